@@ -66,6 +66,9 @@ kills-counts: $(VENV)/.dev ## Counters and sets of three regions under faults: A
 kills-leaders: $(VENV)/.dev ## Copies on three brokers whose leaders die: ARGS="--kills 20 --seed 1 --json".
 	@$(BIN)/python -m tests.kills.leaders $(ARGS)
 
+kills-replicas: $(VENV)/.dev ## How long others wait when one copy lacks its replicas: ARGS="--replicas 1 --json".
+	@$(BIN)/python -m tests.kills.replicas $(ARGS)
+
 kills-guests: $(VENV)/.dev ## A running guest moves while nodes die and the link is cut: ARGS="--rounds 20 --json".
 	@$(BIN)/python -m benchmarks.guest_kills $(ARGS)
 

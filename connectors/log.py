@@ -233,9 +233,31 @@ class AtomicWriter(FencedWriter, Protocol):
             The offset of each record, by append; of batches, that of each one's first record.
 
         Raises:
-            NoLeaderError: One of the partitions cannot be written to now; nothing of this call was
-                written, and the writer goes on.
+            UnknownPartitionError: Nothing of this call was written, and the writer goes on.
             LogError: As `append`.
+        """
+        ...
+
+    async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
+        """Check that a partition takes writes: else a transaction with it cannot even be aborted.
+
+        Returns:
+            The size of the largest batch that it takes; asked anew if below `wanted_bytes`.
+
+        Raises:
+            UnknownPartitionError, NoLeaderError, NotEnoughReplicasError: The writer goes on.
+        """
+        ...
+
+    async def claim(self, topic: str, partition: int, key: bytes) -> int:
+        """Fence all writers that claimed this key in this partition before, whatever their names.
+
+        From now on each append has to write to this partition, too. It fails rather than wait for
+        a partition that takes no writes.
+
+        Returns:
+            The offset of the claim, a record with this key and an empty value. All that the others
+            ever commit to this partition stands before it.
         """
         ...
 
@@ -321,8 +343,11 @@ class Log(Protocol):
         """
         ...
 
-    async def open_writer(self, name: str) -> AtomicWriter:
+    async def open_writer(self, name: str, *spare_names: str) -> AtomicWriter:
         """Become the only writer of this name: what others of it wrote is decided, they are out.
+
+        A name is blocked while a partition of its last transaction takes no writes. Then the next
+        spare name is taken. That fences nobody of the other names: `AtomicWriter.claim` does.
 
         Raises:
             LogUnavailableError: No broker answered.

@@ -37,9 +37,9 @@ from connectors.record_batch import read_header, read_records, rebuilt
 from schemas.errors import (
     LogError,
     LogUnavailableError,
-    NoLeaderError,
     OffsetOutOfRangeError,
     RecordTooLargeError,
+    UnknownPartitionError,
     WriterFencedError,
 )
 
@@ -135,10 +135,14 @@ class MemoryCluster:
         if epoch != self._epochs[writer]:
             raise WriterFencedError(f"append by {writer}: another node took over")
 
+    def size_limit(self, topic: str) -> int:
+        """Return a topic's `max.message.bytes`."""
+        settings = self._specs[topic].settings if topic in self._specs else {}
+        return int(settings.get("max.message.bytes", RECORD_BYTES_MAX))
+
     def check_size(self, topic: str, record: NewRecord) -> None:
         """Raise RecordTooLargeError when the topic does not take a record of this size."""
-        settings = self._specs[topic].settings if topic in self._specs else {}
-        limit = int(settings.get("max.message.bytes", RECORD_BYTES_MAX))
+        limit = self.size_limit(topic)
         if record.size_bytes > limit:
             raise RecordTooLargeError(
                 f"{topic}: a record of {record.size_bytes:,} bytes, {limit:,} are allowed"
@@ -213,8 +217,8 @@ class MemoryLog:
         self._cluster.appended.set()
         return offsets
 
-    async def open_writer(self, name: str) -> "MemoryWriter":
-        """See `Log`."""
+    async def open_writer(self, name: str, *_spare_names: str) -> "MemoryWriter":
+        """See `Log`; no name is ever blocked."""
         return MemoryWriter(self, self._cluster, name)
 
     async def open_batches(self) -> "MemoryBatchReader":
@@ -352,7 +356,7 @@ class MemoryWriter:
         self._log = log
         self._cluster = cluster
         self._name = name
-        self._epoch = cluster.fence(name)
+        self._epochs = {name: cluster.fence(name)}  # and of what it claims
         self._failure: LogError | None = None
 
     async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
@@ -379,8 +383,7 @@ class MemoryWriter:
             for one in appends
         ]
         for one, records in zip(appends, contents, strict=True):
-            if not self._cluster.has(one.topic, one.partition):
-                raise NoLeaderError(f"there is no {one.topic}/{one.partition}")
+            await self.check_partition(one.topic, one.partition)
             for record in records:
                 self._cluster.check_size(one.topic, record)
         found = []
@@ -392,6 +395,20 @@ class MemoryWriter:
         self._cluster.appended.set()
         return found
 
+    async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
+        """See `AtomicWriter`."""
+        del wanted_bytes  # the limit is always the present one
+        if not self._cluster.has(topic, partition):
+            raise UnknownPartitionError(f"there is no {topic}/{partition}")
+        return self._cluster.size_limit(topic)
+
+    async def claim(self, topic: str, partition: int, key: bytes) -> int:
+        """See `AtomicWriter`."""
+        name = f"the writer of {key!r} in {topic}/{partition}"
+        self._epochs[name] = self._cluster.fence(name)
+        ((offset,),) = await self.append_all([Append(topic, partition, [NewRecord(key, b"")])])
+        return offset
+
     async def close(self) -> None:
         """See `FencedWriter`."""
         self._failure = self._failure or LogUnavailableError(f"{self._name} is closed")
@@ -401,7 +418,8 @@ class MemoryWriter:
         return await self._log.append(topic, partition, records)
 
     def _check(self) -> None:
-        self._cluster.check_epoch(self._name, self._epoch)
+        for name, epoch in self._epochs.items():
+            self._cluster.check_epoch(name, epoch)
 
     def _raise_failure(self) -> None:
         if self._failure is not None:

@@ -37,6 +37,7 @@ _DELTA_AT: Final = 23
 _MAGIC: Final = 2
 
 CODEC_MASK: Final = 0x07
+ZSTD: Final = 4
 _APPEND_TIME: Final = 0x08
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
@@ -65,7 +66,7 @@ _CODECS: Final = {
     1: _Codec(codec.gzip_encode, codec.gzip_decode),
     2: _Codec(codec.snappy_encode, codec.snappy_decode),
     3: _Codec(codec.lz4_encode, codec.lz4_decode),
-    4: _Codec(_Zstd().encode, codec.zstd_decode),
+    ZSTD: _Codec(_Zstd().encode, codec.zstd_decode),
 }
 
 
@@ -184,7 +185,7 @@ def read_records(batch: bytes) -> list[LogRecord]:
 
 
 def build_batch(records: Sequence[NewRecord | LogRecord], codec_id: int = 0) -> bytes:
-    """Make one batch of records that all have a time."""
+    """Make one batch of records; those without a time get the present one."""
     builder = DefaultRecordBatchBuilder(
         magic=_MAGIC,
         compression_type=codec_id,

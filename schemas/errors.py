@@ -118,8 +118,16 @@ class LogUnavailableError(LogError):
     """No broker answered; nothing was written."""
 
 
+class UnknownPartitionError(LogUnavailableError):
+    """A partition is not there."""
+
+
 class NoLeaderError(LogUnavailableError):
-    """A partition is not there, or no broker leads it now; others of its topic may do."""
+    """No broker leads a partition now."""
+
+
+class NotEnoughReplicasError(LogUnavailableError):
+    """A partition has fewer in-sync replicas than its `min.insync.replicas`."""
 
 
 class OutcomeUnknownError(LogError):

@@ -8,7 +8,8 @@ from aiokafka.producer.message_accumulator import BatchBuilder
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from connectors.log import NewRecord
-from schemas.errors import OutcomeUnknownError
+from connectors.record_batch import HEADER_BYTES
+from schemas.errors import OutcomeUnknownError, RecordTooLargeError
 
 BATCH_BYTES: Final = 262_144  # less where a topic takes less; one larger record passes
 
@@ -21,23 +22,41 @@ def batch_bytes(record: NewRecord) -> int:
     return size
 
 
+def check_size(topic: str, size: int, limit: int) -> None:
+    """Raise `RecordTooLargeError` for a batch that is over its topic's limit."""
+    if size > limit:
+        raise RecordTooLargeError(
+            f"a batch of {size:,} bytes, {topic} takes {limit:,} (its max.message.bytes): "
+            "split the document, or raise the setting on this topic in every region"
+        )
+
+
+def grouped(records: Sequence[NewRecord], bytes_max: int) -> list[list[NewRecord]]:
+    """Return the records of each batch; a larger record has one of its own."""
+    groups: list[list[NewRecord]] = []
+    room = 0
+    for record in records:
+        size = batch_bytes(record) - HEADER_BYTES
+        if size > room:
+            groups.append([])
+            room = bytes_max - HEADER_BYTES
+        groups[-1].append(record)
+        room -= size
+    return groups
+
+
 def make_batches(
     producer: AIOKafkaProducer, records: Sequence[NewRecord], bytes_max: int
 ) -> list[BatchBuilder]:
-    """Put records into as few batches as fit; a larger record has one of its own."""
+    """Put records into batches of aiokafka's producer."""
     batches: list[BatchBuilder] = []
-    for record in records:
-        if not batches or batches[-1].size() + batch_bytes(record) > bytes_max:
-            batches.append(producer.create_batch())
-        added = batches[-1].append(
-            timestamp=record.record_time_ms,
-            key=record.key,
-            value=record.value,
-            headers=list(record.headers),
-        )
-        assert added is not None, "a batch had less room than it said"
-    for batch in batches:
+    for group in grouped(records, bytes_max):
+        batch = producer.create_batch()
+        for key, value, headers, time_ms in group:
+            added = batch.append(timestamp=time_ms, key=key, value=value, headers=list(headers))
+            assert added is not None, "a batch had less room than it said"
         batch.close()
+        batches.append(batch)
     return batches
 
 

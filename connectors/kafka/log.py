@@ -23,12 +23,13 @@ from typing import Any, ClassVar, Final, Self
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition, errors
 from aiokafka.admin import AIOKafkaAdminClient
+from aiokafka.client import AIOKafkaClient
 from aiokafka.producer.message_accumulator import BatchBuilder
 
 from connectors.kafka.access import Access, missing_access, named, probe
 from connectors.kafka.acls import change_topic_acls, topic_acls
 from connectors.kafka.batch_reader import KafkaBatchReader
-from connectors.kafka.batches import BATCH_BYTES, batch_bytes, make_batches, offsets_of
+from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, make_batches, offsets_of
 from connectors.kafka.consumers import check_fetching, running_consumer
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
@@ -43,6 +44,7 @@ from connectors.kafka.topics import (
     topic_settings,
     usual_replication_factor,
 )
+from connectors.kafka.transactions import Transactions
 from connectors.kafka.writer import KafkaWriter
 from connectors.log import (
     LogRecord,
@@ -55,7 +57,7 @@ from connectors.log import (
 )
 from connectors.memory import group_ranges
 from schemas.access_errors import KafkaAccessError
-from schemas.errors import LogUnavailableError, OffsetOutOfRangeError, RecordTooLargeError
+from schemas.errors import LogUnavailableError, OffsetOutOfRangeError
 
 REQUEST_TIMEOUT_MS: Final = 10_000  # aiokafka's 40 s would make every fault last that long
 APPEND_TIMEOUT_S: Final = 60.0
@@ -136,16 +138,22 @@ class KafkaLog:
             producer, place, make_batches(producer, records, min(BATCH_BYTES, limit))
         )
 
-    async def open_writer(self, name: str) -> KafkaWriter:
-        """See `Log`; `name` is the transactional id."""
+    async def open_writer(self, name: str, *spare_names: str) -> KafkaWriter:
+        """See `Log`; names are transactional ids."""
         await self._say_so()
-        settings = {
-            "transactional_id": name,
-            "transaction_timeout_ms": self._transaction_timeout_ms,
-        }
+        producer = Transactions(AIOKafkaClient(**self._client), self._transaction_timeout_ms)
         with mapped(f"take {name}"):
-            producer = await start_producer({**self._client, **settings})
-        return KafkaWriter(producer, name, self._check_size, self._append_timeout_s)
+            try:
+                async with asyncio.timeout(2 * self._client["request_timeout_ms"] / 1_000):
+                    await producer.start([name, *spare_names])
+            except TimeoutError as error:
+                await producer.close()
+                remedy = "has it as many brokers as transaction.state.log.replication.factor says?"
+                raise TimeoutError(f"Kafka gives no producer id: {remedy}") from error
+            except BaseException:
+                await producer.close()
+                raise
+        return KafkaWriter(producer, self._append_timeout_s)
 
     async def open_batches(self) -> KafkaBatchReader:
         """See `Log`."""
@@ -346,13 +354,8 @@ class KafkaLog:
             async with self._admin(f"ask {topic} for its settings") as admin:
                 settings = await topic_settings(admin, [topic])
             self._limits[topic] = int(settings[topic]["max.message.bytes"])
-        limit = self._limits[topic]
-        if size > limit:
-            raise RecordTooLargeError(
-                f"a batch of {size:,} bytes, {topic} takes {limit:,} (its max.message.bytes): "
-                "split the document, or raise the setting on this topic in every region"
-            )
-        return limit
+        check_size(topic, size, self._limits[topic])
+        return self._limits[topic]
 
     async def _started_producer(self) -> AIOKafkaProducer:
         async with self._starting:

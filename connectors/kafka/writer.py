@@ -6,85 +6,71 @@ it holds. So appends that come while one is being committed wait, and go togethe
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
-from aiokafka import AIOKafkaProducer, TopicPartition, errors
-from aiokafka.producer.message_accumulator import BatchBuilder
+from aiokafka import TopicPartition, errors
 
-from connectors.kafka.batches import BATCH_BYTES, batch_bytes, make_batches, offsets_of
-from connectors.kafka.closed_batch import ClosedBatch, send_closed
+from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, grouped
 from connectors.kafka.errors import mapped, our_error
-from connectors.kafka.producers import STOP_S, drop_producer
+from connectors.kafka.producers import STOP_S
+from connectors.kafka.transactions import Transactions
 from connectors.log import Append, NewRecord
-from schemas.errors import LogUnavailableError, NoLeaderError, WriterFencedError
+from connectors.record_batch import ZSTD, build_batch, read_header
+from schemas.errors import LogUnavailableError, WriterFencedError
 
 GROUP_BYTES: Final = 4 << 20  # of one transaction; one larger append has one of its own
-LEADER_S: Final = 2.0  # a leader that moves is away for less
-LEADER_POLL_S: Final = 0.1
-
-CheckSize = Callable[[str, int], Awaitable[int]]
 
 
-@dataclass(slots=True)
-class _Part:
-    """What of an append goes to one partition.
+class _Part(NamedTuple):
+    """What of an append goes to one partition."""
 
-    Attributes:
-        sent: What aiokafka says of the batches that went through its queues.
-        more: Offsets of those that did not.
-    """
+    place: TopicPartition
+    batches: Sequence[bytes]
+    has_records: bool
 
-    append: Append
-    batch_bytes: int
-    batches: list[BatchBuilder] = field(default_factory=list)
-    sent: list[Any] = field(default_factory=list)
-    more: list[int] = field(default_factory=list)
-
-    @property
-    def place(self) -> TopicPartition:
-        return TopicPartition(self.append.topic, self.append.partition)
-
-    def offsets(self, firsts: Sequence[int]) -> list[int]:
-        return offsets_of(self.place, self.batches, firsts) if self.append.records else [*firsts]
+    def offsets(self, firsts: Iterator[int]) -> list[int]:
+        """Take the first offset of each batch; return these, or those of all records."""
+        found: list[int] = []
+        for batch, first in zip(self.batches, firsts, strict=False):
+            count = read_header(batch).record_count if self.has_records else 1
+            found += range(first, first + count)
+        return found
 
 
-@dataclass(slots=True)
-class _Write:
+class _Write(NamedTuple):
     """One append that waits for its transaction."""
 
     parts: list[_Part]
+    size_bytes: int
     done: "asyncio.Future[list[list[int]]]"
 
-    @property
-    def size_bytes(self) -> int:
-        return sum(part.append.size_bytes for part in self.parts)
+
+@dataclass(slots=True)
+class _Claim:
+    """A key that is ours: nobody else has claimed it before the offset `checked_to`."""
+
+    place: TopicPartition
+    key: bytes
+    checked_to: int
 
 
 class KafkaWriter:
-    """See `FencedWriter`.
+    """See `AtomicWriter`.
 
     Args:
-        producer: Started, with a transactional id of its own.
-        name: That id.
-        check_size: Returns a topic's largest batch, or raises `RecordTooLargeError`.
+        producer: Started.
         append_timeout_s: How long a transaction goes on trying.
     """
 
-    def __init__(
-        self,
-        producer: AIOKafkaProducer,
-        name: str,
-        check_size: CheckSize,
-        append_timeout_s: float,
-    ) -> None:
+    def __init__(self, producer: Transactions, append_timeout_s: float) -> None:
         self._producer = producer
-        self._name = name
-        self._check_size = check_size
+        self._name = producer.name
         self._append_timeout_s = append_timeout_s
         self._waiting: deque[_Write] = deque()
         self._committing: asyncio.Task[None] | None = None
+        self._claim: _Claim | None = None
         self._failure: BaseException | None = None
         self._is_closed = False
         self.transactions = 0
@@ -93,46 +79,36 @@ class KafkaWriter:
         """See `FencedWriter`."""
         if not records:
             return []
-        (offsets,) = await self._append_all([Append(topic, partition, records)])
+        (offsets,) = await self.append_all([Append(topic, partition, records)])
         return offsets
 
     async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
         """See `AtomicWriter`."""
-        for append in appends:
-            await self._require_leader(TopicPartition(append.topic, append.partition))
-        return await self._append_all(appends)
-
-    async def _require_leader(self, place: TopicPartition) -> None:
-        """Leave a partition out that nobody leads: its transaction could not even be aborted."""
-        client = self._producer.client
-        deadline_s = asyncio.get_running_loop().time() + LEADER_S
-        while client.cluster.leader_for_partition(place) in (None, -1):
-            if asyncio.get_running_loop().time() > deadline_s:
-                raise NoLeaderError(f"no broker leads {place.topic}/{place.partition}")
-            client.add_topic(place.topic)
-            with mapped(f"ask who leads {place.topic}"):
-                await client.force_metadata_update()
-            await asyncio.sleep(LEADER_POLL_S)
-
-    async def _append_all(self, appends: Sequence[Append]) -> list[list[int]]:
-        parts = []
-        for append in appends:
-            topic, partition, records, batches = append
-            sizes = (*map(batch_bytes, records), *map(len, batches))
-            limit = await self._check_size(topic, max(sizes))
-            with mapped(f"append to {topic}/{partition}"):
-                known = await self._producer.partitions_for(topic)
-            if partition not in known:
-                raise LogUnavailableError(f"there is no {topic}/{partition}")
-            parts.append(_Part(append, min(BATCH_BYTES, limit)))
+        parts = [await self._part(append) for append in appends]
         self._check_open()
         done: asyncio.Future[list[list[int]]] = asyncio.get_running_loop().create_future()
         # Seen, also when the caller was cancelled meanwhile.
         done.add_done_callback(lambda it: None if it.cancelled() else it.exception())
-        self._waiting.append(_Write(parts, done))
+        self._waiting.append(_Write(parts, sum(one.size_bytes for one in appends), done))
         if self._committing is None:
             self._committing = asyncio.ensure_future(self._commit_all())
         return await asyncio.shield(done)
+
+    async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
+        """See `AtomicWriter`."""
+        place = TopicPartition(topic, partition)
+        limit = await self._batch_limit(place, wanted_bytes)
+        if refusal := self._producer.partitions.refusal(place):
+            raise refusal
+        return limit
+
+    async def claim(self, topic: str, partition: int, key: bytes) -> int:
+        """See `AtomicWriter`."""
+        await self.check_partition(topic, partition)
+        # With a value: compaction would remove a tombstone before an idle writer has seen it.
+        (offset,) = await self.append(topic, partition, [NewRecord(key, b"")])
+        self._claim = _Claim(TopicPartition(topic, partition), key, offset + 1)
+        return offset
 
     async def close(self) -> None:
         """See `FencedWriter`."""
@@ -144,7 +120,22 @@ class KafkaWriter:
             if self._committing is not None:
                 self._committing.cancel()
                 await asyncio.wait({self._committing})
-        await drop_producer(self._producer)
+        with mapped(f"close {self._name}"):
+            await self._producer.close()
+
+    async def _part(self, append: Append) -> _Part:
+        topic, partition, records, batches = append
+        place = TopicPartition(topic, partition)
+        largest = max((*map(batch_bytes, records), *map(len, batches)))
+        limit = await self._batch_limit(place, largest)
+        check_size(topic, largest, limit)
+        built = [build_batch(group, ZSTD) for group in grouped(records, min(BATCH_BYTES, limit))]
+        return _Part(place, built or batches, bool(records))
+
+    async def _batch_limit(self, place: TopicPartition, wanted_bytes: int) -> int:
+        self._check_open()
+        with mapped(f"ask what {place.topic}/{place.partition} takes"):
+            return await self._producer.partitions.batch_limit(place, wanted_bytes)
 
     def _check_open(self) -> None:
         if self._failure is not None:
@@ -171,49 +162,40 @@ class KafkaWriter:
         return group
 
     async def _commit_group(self, group: list[_Write]) -> None:
-        is_ending = False
+        batches: dict[TopicPartition, list[bytes]] = {}
+        for part in (part for write in group for part in write.parts):
+            batches.setdefault(part.place, []).extend(part.batches)
+        is_ending, claim = False, self._claim
         try:
             async with asyncio.timeout(self._append_timeout_s):
-                await self._producer.begin_transaction()
-                parts = [part for write in group for part in write.parts]
-                await self._send_all(_by_place(parts))
-                firsts = [
-                    [*(one.offset for one in await asyncio.gather(*part.sent)), *part.more]
-                    for part in parts
-                ]
+                offsets = await self._producer.write(batches, is_patient=claim is None)
+                if claim is not None:
+                    await self._check_claim(claim, batches[claim.place], offsets[claim.place][-1])
                 is_ending = True
-                await self._producer.commit_transaction()
-        except (errors.KafkaError, OSError, TimeoutError) as error:
+                await self._producer.end(commit=True)
+        except Exception as error:  # noqa: BLE001 - those who wait raise it
             self._fail(group, error, is_ending=is_ending)
         except asyncio.CancelledError as error:
             self._fail(group, TimeoutError("the writer is closed"), is_ending=is_ending)
             raise error from None
         else:
             self.transactions += 1
-            offsets = iter([part.offsets(f) for part, f in zip(parts, firsts, strict=True)])
+            firsts = {place: iter(found) for place, found in offsets.items()}
             for write in group:
-                write.done.set_result([next(offsets) for _ in write.parts])
+                write.done.set_result([part.offsets(firsts[part.place]) for part in write.parts])
 
-    async def _send_all(self, places: Sequence[Sequence[_Part]]) -> None:
-        sending = [asyncio.ensure_future(self._send(parts)) for parts in places]
-        try:
-            await asyncio.gather(*sending)
-        finally:
-            for one in sending:
-                one.cancel()
+    async def _check_claim(self, claim: _Claim, written: Sequence[bytes], last_at: int) -> None:
+        """Abort the transaction if a newer claim stands before its records.
 
-    async def _send(self, parts: Sequence[_Part]) -> None:
-        """Send all batches for one partition, in order: Kafka takes one with each request."""
-        for part in parts:
-            append = part.append
-            part.batches = make_batches(self._producer, append.records, part.batch_bytes)
-            for batch in (*part.batches, *map(ClosedBatch, append.batches[:1])):
-                part.sent.append(
-                    await self._producer.send_batch(batch, append.topic, partition=append.partition)
-                )
-            if len(append.batches) > 1:
-                await asyncio.gather(*part.sent)  # the partition is in the transaction then
-                part.more = await send_closed(self._producer, part.place, append.batches[1:])
+        One that stands behind them does no harm: its writer reads what this transaction wrote.
+        """
+        counts = [read_header(batch).record_count for batch in written]
+        unseen = range(claim.checked_to, last_at + counts[-1])
+        is_shared = len(unseen) > sum(counts) + 1  # one is the marker of our last transaction
+        if is_shared and await self._producer.has_key(claim.place, unseen, claim.key):
+            await self._producer.end(commit=False)
+            raise errors.ProducerFenced
+        claim.checked_to = unseen.stop
 
     def _fail(self, group: list[_Write], error: BaseException, *, is_ending: bool) -> None:
         doing = f"append by {self._name}"
@@ -226,14 +208,4 @@ class KafkaWriter:
             failure = our_error(doing, error, is_definite=not is_ending)
         self._failure = failure
         for write in group:
-            for one in (sent for part in write.parts for sent in part.sent):
-                one.add_done_callback(lambda it: None if it.cancelled() else it.exception())
-            if not write.done.done():
-                write.done.set_exception(failure)
-
-
-def _by_place(parts: Sequence[_Part]) -> list[list[_Part]]:
-    found: dict[TopicPartition, list[_Part]] = {}
-    for part in parts:
-        found.setdefault(part.place, []).append(part)
-    return list(found.values())
+            write.done.set_exception(failure)

@@ -399,19 +399,18 @@ async def test_closing_does_not_wait_for_a_dead_broker(victim: KafkaBroker) -> N
     await victim.start()
 
 
-async def test_an_append_to_a_topic_that_nobody_names_ends_when_its_writer_is_closed(
+async def test_an_append_to_a_topic_that_nobody_names_ends_when_its_log_is_closed(
     victim: KafkaBroker,
 ) -> None:
     """As after a restart, when the broker answers before it has read its topics."""
     log = KafkaLog({"bootstrap_servers": victim.bootstrap, "request_timeout_ms": 30_000})
     topic = unique_topic("unnamed")
     log._limits[topic] = 1 << 20  # so that it is the producer who asks for the topic
-    writer = await log.open_writer(unique_topic("writer"))
-    appending = asyncio.ensure_future(writer.append(topic, 0, values("a")))
-    await until(lambda: topic in writer._producer.client._topics, 10, "it waits for the topic")
+    producer = await log._started_producer()
+    appending = asyncio.ensure_future(log.append(topic, 0, values("a")))
+    await until(lambda: topic in producer.client._topics, 10, "it waits for the topic")
 
     async with asyncio.timeout(10):
-        await writer.close()
+        await log.close()
         with pytest.raises(LogUnavailableError):
             await appending
-    await log.close()

@@ -8,7 +8,7 @@ import pytest
 
 from connectors.kafka import batch_reader as kafka_batch_reader
 from connectors.log import Append, FetchedBatches, Log, LogRecord, NewRecord
-from schemas.errors import NoLeaderError, OffsetOutOfRangeError
+from schemas.errors import OffsetOutOfRangeError, UnknownPartitionError
 from tests.support.clusters import Cluster, OnKafka, flat, new_topic, take, values
 from tests.support.kafka import unique_topic
 from tests.support.waiting import pause_s
@@ -91,7 +91,7 @@ async def test_an_append_to_several_partitions_is_seen_whole(log: Log) -> None:
 async def test_a_partition_that_is_not_there_costs_only_its_append(log: Log) -> None:
     topic = await new_topic(log)
     writer = await log.open_writer(unique_topic("writer"))
-    with pytest.raises(NoLeaderError):
+    with pytest.raises(UnknownPartitionError):
         await writer.append_all([Append(topic, 0, values("a")), Append(topic, 7, values("b"))])
     ((offset,),) = await writer.append_all([Append(topic, 0, values("c"))])
     await writer.close()

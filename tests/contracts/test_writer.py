@@ -1,12 +1,15 @@
 """The promise of `connectors.log.FencedWriter`, kept by every implementation alike."""
 
 import asyncio
+import os
 
 import pytest
+from aiokafka import TopicPartition
 from aiokafka.errors import KafkaError
 
 from connectors.kafka.writer import KafkaWriter
-from connectors.log import AtomicWriter, Log, NewRecord
+from connectors.log import Append, AtomicWriter, Log, NewRecord
+from connectors.record_batch import build_batch
 from schemas.errors import (
     LogError,
     LogUnavailableError,
@@ -103,6 +106,30 @@ async def test_writers_of_other_names_do_not_fence_each_other(log: Log) -> None:
     assert sorted(found) == [b"x", b"x", b"y", b"y"]  # type: ignore[type-var]
 
 
+@pytest.mark.parametrize("between", [0, 40])
+async def test_a_claim_fences_who_had_its_key_and_nobody_else(log: Log, between: int) -> None:
+    claims, topic = await new_topic(log), await new_topic(log)
+    older, other, newer = [await log.open_writer(unique_topic("writer")) for _ in range(3)]
+
+    async def write(writer: AtomicWriter, text: str) -> int:
+        found = await writer.append_all([Append(one, 0, values(text)) for one in (topic, claims)])
+        return found[0][0]
+
+    await older.claim(claims, 0, b"a")
+    await other.claim(claims, 0, b"b")
+    await write(older, "older")
+    await log.append(claims, 0, [NewRecord(None, os.urandom(20_000)) for _ in range(between)])
+    await newer.claim(claims, 0, b"a")
+    with pytest.raises(WriterFencedError):
+        await write(older, "zombie")
+    await write(other, "other")
+    last = await write(newer, "newer")
+    for writer in (older, other, newer):
+        await writer.close()
+
+    assert await committed(log, topic, told=last) == [b"older", b"other", b"newer"]
+
+
 async def test_a_record_over_the_limit_is_refused_and_the_writer_goes_on(log: Log) -> None:
     topic = await new_topic(log, max_message_bytes="10000")
     writer = await log.open_writer(unique_topic("writer"))
@@ -176,13 +203,13 @@ async def test_what_a_killed_owner_had_under_way_is_decided_when_its_successor_i
     assert isinstance(killed, KafkaWriter)
     await killed.append(topic, 0, values("told"))
     producer = killed._producer
-    await producer.begin_transaction()
-    await producer.send_and_wait(topic, b"under way", partition=0)  # killed before the end
+    under_way = {TopicPartition(topic, 0): [build_batch(values("under way"))]}
+    await producer.write(under_way, is_patient=True)  # killed before the end
 
     successor = await cluster.log.open_writer(name)
     assert await committed(cluster.log, topic) == [b"told"]
     with pytest.raises(KafkaError):  # mostly ProducerFenced
-        await producer.commit_transaction()
+        await producer.end(commit=True)
     (last,) = await successor.append(topic, 0, values("after"))
     assert await committed(cluster.log, topic, told=last) == [b"told", b"after"]
     await killed.close()
@@ -199,14 +226,14 @@ async def test_an_answer_that_got_lost_leaves_its_records_once(
     topic, name = await new_topic(cluster.log), unique_topic("writer")
     killed = await cluster.log.open_writer(name)
     assert isinstance(killed, KafkaWriter)
-    commit, has_ended = killed._producer.commit_transaction, asyncio.Event()
+    end, has_ended = killed._producer.end, asyncio.Event()
 
-    async def unheard() -> None:
-        await commit()
+    async def unheard(*, commit: bool) -> None:
+        await end(commit=commit)
         has_ended.set()
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(killed._producer, "commit_transaction", unheard)
+    monkeypatch.setattr(killed._producer, "end", unheard)
     appending = asyncio.ensure_future(killed.append(topic, 0, values("a", "b")))
     async with asyncio.timeout(10):
         await has_ended.wait()

@@ -4,6 +4,7 @@ The mirror alone, on a cluster of three brokers whose leaders move and die.
 """
 
 import asyncio
+import logging
 import sys
 import tempfile
 import time
@@ -49,6 +50,30 @@ class Copying:
         self._log = (folder / "copier.log").open("ab")
         self._copier: GuardedProcess | None = None
         self._seen = 0
+        self._writers: list[strangers.Writer] = []
+
+    async def begin(self, rate_per_s: float, seed: int) -> None:
+        """Create the topics, write to them, and copy them."""
+        await asyncio.to_thread(strangers.create, self.cluster.bootstrap, len(BROKERS))
+        await self.start_copier()
+        for number, topic in enumerate(strangers.TOPICS):
+            writer = strangers.Writer(topic, self.cluster.bootstrap, rate_per_s, seed * 10 + number)
+            writer.start()
+            self._writers.append(writer)
+
+    async def stop_writers(self) -> None:
+        """Write no more, and wait until all is stored."""
+        for writer in self._writers:
+            writer.stop()
+        for writer in self._writers:
+            await asyncio.to_thread(writer.join)
+
+    async def kill_copier(self) -> None:
+        """Kill the copier and start another one."""
+        assert self._copier is not None, "start it first"
+        self._copier.kill()
+        await self._copier.wait()
+        await self.start_copier()
 
     async def start_copier(self) -> None:
         """Start one; whoever copied before is shut out by it."""
@@ -60,9 +85,7 @@ class Copying:
         copier = self._copier
         assert copier is not None, "start it first"
         if strike.fault == "kill copier":
-            copier.kill()
-            await copier.wait()
-            await self.start_copier()
+            await self.kill_copier()
         elif strike.fault == "pause copier":
             pause(copier.pid)
             await self.start_copier()
@@ -110,14 +133,7 @@ async def run(kills: int, seed: int, rate_per_s: float, folder: Path) -> dict[st
     try:
         await copying.cluster.start()
         bootstrap = copying.cluster.bootstrap
-        await asyncio.to_thread(strangers.create, bootstrap, len(BROKERS))
-        writers = [
-            strangers.Writer(topic, bootstrap, rate_per_s, seed * 10 + number)
-            for number, topic in enumerate(strangers.TOPICS)
-        ]
-        await copying.start_copier()
-        for writer in writers:
-            writer.start()
+        await copying.begin(rate_per_s, seed)
         strikes = list(schedule(seed, kills, FAULTS, (0.2, 3.0)))
         copied_under_fire = 0
         for strike in strikes:
@@ -131,11 +147,8 @@ async def run(kills: int, seed: int, rate_per_s: float, folder: Path) -> dict[st
                 f"{strike.number + 1} {strike.fault} {strike.victim}: {took_s:.1f} s, "
                 f"{copied_under_fire:,} copied before"
             )
-        for writer in writers:
-            writer.stop()
-        for writer in writers:
-            await asyncio.to_thread(writer.join)
-        verdict = await _settle(bootstrap)
+        await copying.stop_writers()
+        verdict = await settle(bootstrap)
         copies = strangers.read(bootstrap, PREFIX)
         everything = strangers.read(bootstrap, PREFIX, "read_uncommitted")
     finally:
@@ -151,7 +164,7 @@ async def run(kills: int, seed: int, rate_per_s: float, folder: Path) -> dict[st
     }
 
 
-async def _settle(bootstrap: str) -> Verdict:
+async def settle(bootstrap: str) -> Verdict:
     """Compare until all is well, or the time is over."""
     deadline_s = time.monotonic() + SETTLE_S
     while True:
@@ -178,8 +191,14 @@ async def _settle(bootstrap: str) -> Verdict:
 @json_option
 def main(*, kills: int, seed: int, rate: float, folder: Path | None, as_json: bool) -> None:
     """Kill the mirror and the leaders of its topics, then compare the copies with their sources."""
+    logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # each try to reach a dead broker
     with tempfile.TemporaryDirectory(prefix="dwcp-leaders-") as scratch:
         report = asyncio.run(run(kills, seed, rate, (folder or Path(scratch)).resolve()))
+    finish(report, as_json=as_json)
+
+
+def finish(report: dict[str, Any], *, as_json: bool) -> None:
+    """Print a report and exit, with 1 if a copy is wrong."""
     for name, value in report.items():
         console.print(f"{name}: {value}", markup=False)
     if as_json:

@@ -249,7 +249,7 @@ class _Observer(SlowLog):
         """See `Log`."""
         return []
 
-    async def open_writer(self, name: str) -> SlowWriter:
+    async def open_writer(self, name: str, *_spare_names: str) -> SlowWriter:
         """See `Log`."""
         return await super().open_writer(f"observer of {name}")
 

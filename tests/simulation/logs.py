@@ -67,7 +67,7 @@ class SlowLog(MemoryLog):
             self.on_appended(topic, partition)
         return offsets
 
-    async def open_writer(self, name: str) -> "SlowWriter":
+    async def open_writer(self, name: str, *_spare_names: str) -> "SlowWriter":
         """See `Log`."""
         await self.pause()
         return SlowWriter(self, self._cluster, name)

@@ -3,11 +3,11 @@
 It runs the product's own loops (`streams.mirror.io`). Only Kafka and the sockets are stood in for:
 logs are in memory, and a session is two queues with a delay.
 
-What goes wrong: transactions fail, before or after they are written; sessions end at any moment,
-some after one of their directions has gone silent; partitions move between the nodes of both
-regions, and two nodes may both think that they own one; a broker tells an old end of its log;
-retention deletes records before they are copied, and an operator resumes the copy; the Schema
-Registries of both regions do not answer.
+What goes wrong: transactions fail, before or after they are written, and their ids are blocked;
+sessions end at any moment, some after one of their directions has gone silent; partitions move
+between the nodes of both regions, and two nodes may both think that they own one; a broker tells an
+old end of its log; retention deletes records before they are copied, and an operator resumes the
+copy; the Schema Registries of both regions do not answer.
 """
 
 import asyncio
@@ -80,9 +80,10 @@ class FailingLog(MemoryLog):
             "Writer", (FailingWriter,), {"dice": dice, "failures": failures}
         )
 
-    async def open_writer(self, name: str) -> MemoryWriter:
+    async def open_writer(self, name: str, *spare_names: str) -> MemoryWriter:
         await asyncio.sleep(0.01)
-        return self._kind(self, self._own, name)
+        is_blocked = self._kind.dice.random() < 2 * self._kind.failures
+        return self._kind(self, self._own, spare_names[0] if is_blocked else name)
 
     async def end_offsets(
         self, topic: str, partitions: Collection[int] | None = None

@@ -24,9 +24,14 @@ MIRRORING: Final = (
     Mutant(
         "mirror: positions are stored behind the records, not with them",
         f"{_SLOT}._commit",
-        "await self._writer.append_all(appends)",
-        "await self._writer.append_all(appends[:-1] or appends); "
-        "await self._writer.append_all(appends[-1:])",
+        "await writer.append_all(appends)",
+        "await writer.append_all(appends[:-1] or appends); await writer.append_all(appends[-1:])",
+    ),
+    Mutant(
+        "mirror: writers of a slot with different transactional ids do not fence each other",
+        f"{_SLOT}._read_positions",
+        "json.dumps([self._source])",
+        "json.dumps([self._source, writer._name])",
     ),
     Mutant(
         "mirror: what another node stored meanwhile is not looked at",

@@ -208,15 +208,16 @@ class LeaderlessLog(MemoryLog):
 
     is_away = True
 
-    async def open_writer(self, name: str) -> MemoryWriter:
+    async def open_writer(self, name: str, *_spare_names: str) -> MemoryWriter:
         outer = self
 
         class Writer(MemoryWriter):
-            async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
-                if outer.is_away and any(one[:2] == ("east.orders", 0) for one in appends):
-                    await asyncio.sleep(2)
+            async def check_partition(
+                self, topic: str, partition: int, wanted_bytes: int = 0
+            ) -> int:
+                if outer.is_away and (topic, partition) == ("east.orders", 0):
                     raise NoLeaderError("no broker leads east.orders/0")
-                return await super().append_all(appends)
+                return await super().check_partition(topic, partition, wanted_bytes)
 
         return Writer(self, self._cluster, name)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.kills import leaders
+from tests.kills import leaders, replicas
 from tests.kills.run import Plan, run
 
 pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.timeout(600)]
@@ -42,3 +42,12 @@ async def test_copies_are_whole_when_leaders_of_three_brokers_die(tmp_path: Path
 
     assert report["examples"] == {}, f"seed {seed}"
     assert report["copied_before_last_fault"] > 0
+
+
+async def test_a_copy_without_enough_replicas_holds_up_no_other(tmp_path: Path) -> None:
+    report = await replicas.run(3, 60.0, tmp_path)
+    _show(str(report))
+
+    assert report["examples"] == {}
+    assert report["longest_wait_s"]["meanwhile"] < 10
+    assert max(report["longest_wait_s"].values()) < 55

@@ -5,6 +5,10 @@ of `dwcp.state`. That is a slot: it has one transactional writer for each source
 takes a slot over shuts its last owner out and decides what that one left open. The offsets that a
 copy has reached are written in the same transaction as its records, into the slot's partition of
 `dwcp.mirror`.
+
+A partition that fails within a transaction blocks the writer's transactional id until it is back.
+The slot then goes on with a spare id. Writers of all its ids fence each other by a claim in
+`dwcp.mirror`.
 """
 
 import asyncio
@@ -17,7 +21,7 @@ import structlog
 
 from connectors.log import Append, AtomicWriter, Log, NewRecord
 from connectors.record_batch import read_header
-from schemas.errors import LogError, NoLeaderError, RecordTooLargeError
+from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.kafka_access import group_of
 from streams.mirror.offsets import OffsetMap, Span, spans_of
@@ -26,6 +30,7 @@ log = structlog.get_logger(__name__)
 
 _OFFSETS: Final = "offsets"  # ends the key of an offset map
 MAP_S: Final = 10.0  # least time between two writes of a partition's offset map
+SPARE_IDS: Final = 7  # transactional ids of a slot beside its first one
 
 Place = tuple[str, int]  # topic at the source, and partition
 
@@ -88,13 +93,18 @@ class Slot:
                 await asyncio.wait({self._committing})
             if self._writer is not None:
                 return
-            writer = await self._log.open_writer(self._name)
+            spares = (f"{self._name}.{number + 1}" for number in range(SPARE_IDS))
+            writer = await self._log.open_writer(self._name, *spares)
             try:
                 await self._read_positions(writer)
             except BaseException:
                 await writer.close()
                 raise
             self._writer = writer
+
+    async def check(self, copy: str, partition: int, wanted_bytes: int = 0) -> int:
+        """See `AtomicWriter.check_partition`."""
+        return await self._open_writer().check_partition(copy, partition, wanted_bytes)
 
     def map(self, place: Place) -> OffsetMap:
         """Return where the records of a partition stand in its copy.
@@ -127,7 +137,6 @@ class Slot:
         Goes on when the caller is cancelled; `open` waits for that.
 
         Raises:
-            RecordTooLargeError, NoLeaderError: Nothing was written.
             LogError: Something may have been written: `open` again and look at the positions.
         """
         self._committing = asyncio.ensure_future(self._commit(stored))
@@ -161,8 +170,13 @@ class Slot:
                 log.info("mirror.offsets_not_saved", slot=self._name, error=str(error))
             await writer.close()
 
+    def _open_writer(self) -> AtomicWriter:
+        if self._writer is None:
+            raise LogUnavailableError(f"{self._name} was closed")
+        return self._writer
+
     async def _commit(self, stored: Sequence[Stored]) -> None:
-        assert self._writer is not None, "open the slot first"
+        writer = self._open_writer()
         filled = [one for one in stored if one.batches]
         appends = [Append(s.target, s.place[1], batches=s.batches) for s in filled]
         now_s = asyncio.get_running_loop().time()
@@ -171,11 +185,9 @@ class Slot:
         appends.append(self._append([*positions, *map(self._map_record, due)]))
         begun = await self._begun(stored)
         try:
-            found = await self._writer.append_all(appends)
-        except (RecordTooLargeError, NoLeaderError):
-            raise
+            found = await writer.append_all(appends)
         except LogError:
-            writer, self._writer = self._writer, None
+            self._writer = None
             await writer.close()
             raise
         for place in due:
@@ -211,13 +223,13 @@ class Slot:
         return NewRecord(json.dumps([self._source, *key]).encode(), json.dumps(value).encode())
 
     async def _read_positions(self, writer: AtomicWriter) -> None:
-        """Read all that our predecessors wrote: all that stands before a record of our own.
+        """Read all that our predecessors wrote: all that stands before our claim.
 
         The end that Kafka tells is not enough. It may lie before an open transaction of another
         region's writer, or come from a broker that was paused and does not know its successor.
         """
-        own = NewRecord(json.dumps([self._source]).encode(), None)
-        ((offset,),) = await writer.append_all([Append(topics.MIRROR, self._number, [own])])
+        key = json.dumps([self._source]).encode()
+        offset = await writer.claim(topics.MIRROR, self._number, key)
         starts = await self._log.start_offsets(topics.MIRROR, [self._number])
         newest: dict[bytes, bytes] = {}
         async with contextlib.aclosing(self._log.tail(topics.MIRROR, starts)) as tail:

@@ -18,9 +18,9 @@ from schemas.errors import (
     LogError,
     LogUnavailableError,
     MalformedMessageError,
-    NoLeaderError,
     SchemaRegistryError,
     TopicMismatchError,
+    UnknownPartitionError,
     WriterFencedError,
 )
 from schemas.registry import Record
@@ -61,6 +61,7 @@ class _Copy:
         topic_id: Of the source's topic that the offsets belong to.
         position: What was stored when it began, or by us since.
         retry_s: When to begin, monotonic; infinite: an operator has to decide.
+        was_refused: Kafka failed its last transaction: the next one holds no other partition.
         turn: Who opens its batches: one range after the other.
     """
 
@@ -74,6 +75,7 @@ class _Copy:
     topic_id: str = ""
     position: Position | None = None
     retry_s: float = 0.0
+    was_refused: bool = False
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
@@ -437,6 +439,8 @@ class MirrorTarget:
     async def _begin_where_it_ended(self, copy: _Copy) -> None:
         slot = self._slot(copy)
         await slot.open()
+        if not await self._batch_limit(slot, copy):
+            return
         position = slot.positions.get(copy.place)
         if position is None or position.target_id != copy.target.topic_id:
             try:
@@ -601,38 +605,50 @@ class MirrorTarget:
         """
         slot = self._state.slots.get(self.source, number)
         await slot.open()
-        try:
-            await self._commit(slot, ranges)
-        except WriterFencedError:
-            raise
-        except LogError as error:
+        copies = [self._copies[place] for place in ranges if place in self._copies]
+        together = [copy for copy in copies if not copy.was_refused]
+        alone = [copy for copy in copies if copy.was_refused]
+        if error := await self._commit(slot, together, ranges):
             log.warning("mirror.again", slot=number, error=str(error))
-            for place, parts in ranges.items():
-                began_s = asyncio.get_running_loop().time()
-                await slot.open()
-                try:
-                    await self._commit(slot, {place: parts})
-                except WriterFencedError:
-                    raise
-                except LogError as found:
-                    took_s = asyncio.get_running_loop().time() - began_s
-                    self._set_aside(place, found, max(RETRY_S, 2 * took_s))
+            alone = copies
+        for copy in alone:
+            began_s = asyncio.get_running_loop().time()
+            await slot.open()
+            error = await self._commit(slot, [copy], ranges)
+            copy.was_refused = error is not None
+            if error is not None:
+                took_s = asyncio.get_running_loop().time() - began_s
+                self._set_aside(copy, error, max(RETRY_S, 2 * took_s))
 
-    def _set_aside(self, place: Place, error: LogError, retry_s: float) -> None:
+    async def _batch_limit(self, slot: Slot, copy: _Copy, wanted_bytes: int = 0) -> int:
+        """Return the largest batch that a copy takes; 0 if it takes none now, and was set aside."""
+        try:
+            return await slot.check(copy.target.name, copy.place[1], wanted_bytes)
+        except UnknownPartitionError as error:
+            self._set_aside(copy, error, RETRY_S)
+            self.on_change()  # somebody deleted the copy: make it anew
+        except LogError as error:
+            self._set_aside(copy, error, SLOT_RETRY_S)
+        return 0
+
+    def _set_aside(self, copy: _Copy, error: LogError, retry_s: float) -> None:
         """Go on without a partition that Kafka does not take now."""
-        copy = self._copies.get(place)
-        if copy is not None:  # else nobody wants it any more
+        if self._copies.get(copy.place) is copy:  # else nobody wants it any more
             self._stop(copy, f"{error.reason}: {error}", retry_s)
             self._send()
-        if isinstance(error, NoLeaderError):  # perhaps somebody deleted the copy: make it anew
-            self.on_change()
 
-    async def _commit(self, slot: Slot, ranges: Mapping[Place, list[Range]]) -> None:
+    async def _commit(
+        self, slot: Slot, copies: Sequence[_Copy], ranges: Mapping[Place, list[Range]]
+    ) -> LogError | None:
+        """Store what came for some copies in one transaction; returns why Kafka did not take it."""
+        for copy in copies:
+            if ranges[copy.place][-1].generation == copy.generation:
+                await self._batch_limit(slot, copy)
         stored = []
-        for place, parts in ranges.items():
-            copy = self._copies.get(place)
-            current = [one for one in parts if copy and one.generation == copy.generation]
-            if copy is None or not current:
+        for copy in copies:
+            place = copy.place
+            current = [one for one in ranges[place] if one.generation == copy.generation]
+            if not current:
                 continue
             if slot.positions.get(place) != copy.position:
                 # Another node wrote meanwhile, or we did and the answer was lost.
@@ -644,8 +660,14 @@ class MirrorTarget:
             batches = [batch for part in current for batch in part.batches]
             stored.append(Stored(place, copy.target.name, batches, reached))
         if stored:
-            await slot.commit(stored)
+            try:
+                await slot.commit(stored)
+            except WriterFencedError:
+                raise
+            except LogError as error:
+                return error
             self._note_stored(stored)
+        return None
 
     def _note_stored(self, stored: Sequence[Stored]) -> None:
         durable = []
