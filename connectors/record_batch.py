@@ -161,10 +161,22 @@ def _portable(header: BatchHeader, batch: bytes, from_offset: int) -> list[bytes
     has_gaps = header.record_count != header.last_offset_delta + 1
     if not (has_gaps or header.base_offset < from_offset or header.attributes & _APPEND_TIME):
         return [batch]
-    records = [record for record in read_records(batch) if record.offset >= from_offset]
+    records = [record for record in _exact_records(batch) if record.offset >= from_offset]
     if not records:
         return []
     return [rebuilt(records, header.next_offset, header.attributes & CODEC_MASK)]
+
+
+def pieces(batch: bytes, bytes_max: int) -> Iterator[bytes]:
+    """Yield a batch, halved until each piece is small enough or holds one record."""
+    header = read_header(batch)
+    if len(batch) <= bytes_max or header.record_count == 1:
+        yield batch
+        return
+    records, half = _exact_records(batch), header.record_count // 2
+    for some in (records[:half], records[half:]):
+        piece = rebuilt(some, some[-1].offset + 1, header.attributes & CODEC_MASK)
+        yield from pieces(piece, bytes_max)
 
 
 def rebuilt(records: Sequence[LogRecord], next_offset: int, codec_id: int = 0) -> bytes:
@@ -178,8 +190,13 @@ def rebuilt(records: Sequence[LogRecord], next_offset: int, codec_id: int = 0) -
 
 def read_records(batch: bytes) -> list[LogRecord]:
     """Return the records of a batch with their offsets and the times that a reader sees."""
+    return [one._replace(headers=plain_headers(one.headers)) for one in _exact_records(batch)]
+
+
+def _exact_records(batch: bytes) -> list[LogRecord]:
+    """Return records to build a batch of: null values of headers stay null."""
     return [
-        LogRecord(one.offset, one.timestamp, one.key, one.value, plain_headers(one.headers))
+        LogRecord(one.offset, one.timestamp, one.key, one.value, tuple(one.headers))
         for one in DefaultRecordBatch(batch)
     ]
 

@@ -126,8 +126,9 @@ _changing("pause", "Stop copying TOPIC for a while.")
 @to_option
 @click.option(
     "--at",
-    type=click.Choice(["earliest", "latest"]),
-    help="Where partitions go on that were stopped because records are gone; needed for these.",
+    type=click.Choice(["earliest", "latest", "next"]),
+    help="Where stopped partitions go on: earliest or latest if records are gone; next leaves out "
+    "one record that is too large.",
 )
 @region_url_option
 @access_options

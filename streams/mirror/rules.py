@@ -66,7 +66,8 @@ class Rule:
         schema_ids: Schema ids in records become those of this region's Schema Registry.
         paused: Nothing is copied until it is resumed.
         resume_at: Where partitions go on that wait for an operator: at the `earliest` record that
-            the source has and the copy lacks, or behind the `latest`; empty: where they ended.
+            the source has and the copy lacks, behind the `latest`, or at the `next` behind one
+            that is too large; empty: where they ended.
         resumed_ms: When that was said.
     """
 

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from connectors.record_batch import compressed, expanded
+from connectors.record_batch import compressed, expanded, pieces, read_header
 from schemas.errors import EventError, LogError, MalformedMessageError
 from schemas.registry import decode_bare, encode_bare
 from transport.hde.window import LEVEL, WINDOW_LOG, WindowReader, WindowWriter
@@ -33,6 +33,7 @@ class Range(NamedTuple):
 
     Attributes:
         generation: Of the position that the target asked from.
+        too_large_bytes: Size of the record at `to_offset`, if the partition cannot go on for it.
     """
 
     topic: str
@@ -41,11 +42,38 @@ class Range(NamedTuple):
     from_offset: int
     to_offset: int
     batches: Sequence[bytes]
+    too_large_bytes: int = 0
 
     @property
     def size_bytes(self) -> int:
         """Size of its batches."""
         return sum(map(len, self.batches))
+
+
+def largest_batch(ranges: Sequence[Range]) -> int:
+    """Return its size; 0 if there is none."""
+    return max((len(batch) for one in ranges for batch in one.batches), default=0)
+
+
+def fitted(ranges: Sequence[Range], bytes_max: int) -> list[Range]:
+    """Split batches that are too large; a partition ends before its first record that is."""
+    found: list[Range] = []
+    ended: set[tuple[str, int]] = set()
+    for one in ranges:
+        if (one.topic, one.partition) in ended:
+            continue
+        rest = one._replace(batches=())
+        for piece in (piece for batch in one.batches for piece in pieces(batch, bytes_max)):
+            header = read_header(piece)
+            if len(piece) > bytes_max:
+                rest = rest._replace(to_offset=header.base_offset, too_large_bytes=len(piece))
+                ended.add((one.topic, one.partition))
+                break
+            end = header.next_offset
+            found.append(rest._replace(to_offset=end, batches=[piece], too_large_bytes=0))
+            rest = rest._replace(from_offset=end)
+        found.append(rest)
+    return found
 
 
 class UnitWriter:

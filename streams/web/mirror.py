@@ -9,7 +9,8 @@ POST /mirror                  copies a topic: {"from": "eu-west", "topic": "orde
 POST /mirror/remove           copies it no more; what was copied stays
 POST /mirror/pause            stops for a while
 POST /mirror/resume           goes on; "at": "earliest" or "latest" is needed where a
-                              partition was stopped because records are gone
+                              partition was stopped because records are gone; "next"
+                              leaves out a record that is too large
 ============================  ==========================================================
 
 Rules are changed at the region that the copy is in; every node of it follows them. A region that
@@ -75,8 +76,8 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         fields = await read_fields(request, region)
         at = fields.pop("at", None)
         source, topic = _place(fields)
-        if at not in (None, "earliest", "latest"):
-            raise InvalidChangeError("at", at, "choose earliest or latest")
+        if at not in (None, "earliest", "latest", "next"):
+            raise InvalidChangeError("at", at, "choose earliest, latest or next")
         known = mirror.covering_rule(source, topic)
         if at is None and (
             text := lost_place(await _copies(request, mirror, forwarder), known, region)

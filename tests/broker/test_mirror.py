@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import sys
 from typing import Any
 
@@ -189,6 +190,34 @@ async def test_what_retention_deleted_uncopied_stops_one_partition_until_it_is_r
     keys = [int(key or b"") for key, *_ in copied[0]]
     assert keys == [*range(0, 30, 3), *range(45, 60, 3)]
     assert [len(copied[partition]) for partition in (1, 2)] == [20, 20]
+
+
+async def test_large_batches_are_split_and_one_record_above_32_mib_is_left_out(
+    cluster: DemoCluster,
+) -> None:
+    east, west = cluster.bootstraps["east"], cluster.bootstraps["west"]
+    create(east, "scans", 1, max_message_bytes=str(40 << 20))
+    create(west, "east.scans", 1, max_message_bytes="20000")
+    producer = Producer({"bootstrap.servers": east, "message.max.bytes": 40 << 20})
+    for size in (*[9_000] * 10, 33 << 20, 10):
+        producer.produce("scans", os.urandom(size), headers=[("null", None)])
+    assert await asyncio.to_thread(producer.flush, 30) == 0
+    rule = {"from": "east", "topic": "scans"}
+    await post_json(cluster.urls["west"], "/mirror", rule)
+
+    async def is_stopped() -> bool:
+        rows = (await get_json(cluster.urls["west"], "/mirror"))["topics"]
+        return any("scans/0: the record at offset 10 has 34," in one["reason"] for one in rows)
+
+    await until(is_stopped, 60, "the stop")
+    await post_json(cluster.urls["west"], "/mirror/resume", rule | {"at": "next"})
+    wanted = await asyncio.to_thread(consume, east, "scans", 1)
+    del wanted[0][10]
+
+    async def is_copied() -> bool:
+        return await asyncio.to_thread(consume, west, "east.scans", 1) == wanted
+
+    await until(is_copied, 60, "all other records")
 
 
 async def test_a_killed_node_and_a_cut_link_lose_and_repeat_nothing(cluster: DemoCluster) -> None:

@@ -35,8 +35,8 @@ MIRRORING: Final = (
     ),
     Mutant(
         "mirror: what another node stored meanwhile is not looked at",
-        f"{_TARGET}._commit",
-        "slot.positions.get(place) != copy.position",
+        f"{_TARGET}._is_next",
+        "slot.positions.get(copy.place) != copy.position",
         "False",
     ),
     Mutant(

@@ -105,9 +105,10 @@ def test_what_retention_deleted_uncopied(at: str, expected: str) -> None:
         await copying.link(2)
         copying.assert_only_one_is_held_up("stopped", "RetentionOverrun")
 
-        await copying.resume()  # says nothing of what is gone: no way out
-        await copying.link(2)
-        assert copying.row()["state"] == "stopped"
+        for no_way_out in ("", "next"):  # they say nothing of what is gone
+            await copying.resume(no_way_out)
+            await copying.link(2)
+            assert copying.row()["state"] == "stopped"
 
         await copying.resume(at)
         await copying.link(2)
@@ -200,6 +201,39 @@ def test_a_record_that_is_too_large_for_the_copy(at: str, expected: int) -> None
         assert len(copying.copied()) == expected
         assert copying.row()["state"] == "up"
 
+    simulated(test)
+
+
+@pytest.mark.parametrize("limited", ["link", "copy"])
+def test_only_records_that_are_too_large_are_left_out_one_at_a_time(
+    limited: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    small = [f"{number:050}" for number in range(20)]  # too large as one batch
+
+    async def test(copying: Copying) -> None:
+        settings = {"max.message.bytes": "300" if limited == "copy" else "9000"}
+        copying.world.west.create(TopicSpec("east.orders", PARTITIONS, 1, settings))
+        copying.write(*small, "x" * 400, "between", "y" * 400)
+        copying.write_elsewhere()
+        await copying.link(3)
+        copying.assert_only_one_is_held_up("stopped", "RecordTooLarge")
+        assert "at offset 20 " in copying.row()["reason"]
+        assert copying.copied() == small
+
+        await copying.resume("next")
+        for _ in range(2):  # the decision is not carried out again
+            await copying.link(3)
+            assert "at offset 22 " in copying.row()["reason"]
+
+        await copying.resume("next")
+        await copying.link(3)
+        copying.target = copying.world.node("west", "east", copying.world.west)
+        copying.write("last")
+        await copying.link(3)
+        assert (copying.copied(), copying.row()["state"]) == ([*small, "between", "last"], "up")
+
+    if limited == "link":
+        monkeypatch.setattr("streams.mirror.io.source.BATCH_BYTES_MAX", 300)
     simulated(test)
 
 

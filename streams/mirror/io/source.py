@@ -16,7 +16,6 @@ from schemas.errors import (
     DwcpError,
     LogError,
     OffsetOutOfRangeError,
-    RecordTooLargeError,
     ResidencyError,
 )
 from schemas.log_trouble import (
@@ -41,7 +40,16 @@ from streams.mirror.rules import (
     refusal,
     wanted_topics,
 )
-from streams.mirror.units import EARLIEST, LATEST, NOTHING, Range, UnitWriter, beginning
+from streams.mirror.units import (
+    EARLIEST,
+    LATEST,
+    NOTHING,
+    Range,
+    UnitWriter,
+    beginning,
+    fitted,
+    largest_batch,
+)
 from streams.residency import Residency
 from transport.amst.traffic import Traffic
 
@@ -318,11 +326,11 @@ class MirrorSource:
             due = asyncio.get_running_loop().time() + self._settings.flush_s
             for one in found:
                 flight = self._flights.get((one.topic, one.partition))
-                if flight is not None and _is_over(one):
+                if flight is not None and one.error is not None:
                     self._forget((one.topic, one.partition))
-                    tasks.create_task(self._give_up(one, flight.generation))
+                    tasks.create_task(self._give_up(one, one.error, flight.generation))
             for traffic, ranges in self._ranges(found).items():
-                for group in _groups(ranges):
+                for group in _groups(await self._fitted(ranges)):
                     await self._ship(traffic, group)
             await asyncio.sleep(due - asyncio.get_running_loop().time())
 
@@ -340,13 +348,21 @@ class MirrorSource:
             ranges.setdefault(flight.traffic, []).append(part)
         return ranges
 
-    async def _give_up(self, found: FetchedBatches, generation: int) -> None:
+    async def _fitted(self, ranges: list[Range]) -> list[Range]:
+        """Return ranges that the link carries; nothing is read behind a record that it does not."""
+        if largest_batch(ranges) <= BATCH_BYTES_MAX:
+            return ranges
+        assert self._reader is not None, "they were read"
+        ranges = await asyncio.to_thread(fitted, ranges, BATCH_BYTES_MAX)
+        for one in ranges:
+            flight = self._flights.get((one.topic, one.partition))
+            if one.too_large_bytes and flight is not None and flight.generation == one.generation:
+                self._reader.unfollow(one.topic, one.partition)
+        return ranges
+
+    async def _give_up(self, found: FetchedBatches, error: DwcpError, generation: int) -> None:
         """Say why a partition cannot go on, while the others do."""
         place = (found.topic, found.partition)
-        error: DwcpError = found.error or RecordTooLargeError(
-            f"{place[0]}/{place[1]}: behind {found.from_offset} stands a batch of more than "
-            f"{BATCH_BYTES_MAX:,} bytes, which the link does not carry"
-        )
         if isinstance(error, OffsetOutOfRangeError):
             try:
                 error = await self._why_out_of_range(place, found.from_offset) or error
@@ -482,11 +498,6 @@ class MirrorSource:
                     "groups": [one.to_record(group) for group, one in changed.items()],
                 }
                 self._answer({"topics": None, "lag": [], "errors": [], "groups": said})
-
-
-def _is_over(found: FetchedBatches) -> bool:
-    """Tell whether a partition cannot go on."""
-    return found.error is not None or max(map(len, found.batches), default=0) > BATCH_BYTES_MAX
 
 
 def _groups(ranges: Sequence[Range]) -> list[list[Range]]:

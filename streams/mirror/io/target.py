@@ -31,6 +31,7 @@ from streams.mirror.io.registry import Registry
 from streams.mirror.io.schemas import KnownIds, SchemaTranslator
 from streams.mirror.io.slots import Place, Position, Slot, Slots, Stored
 from streams.mirror.rules import (
+    BATCH_BYTES_MAX,
     PRIORITIES,
     SAME_NAMED,
     Rule,
@@ -40,7 +41,7 @@ from streams.mirror.rules import (
     target_settings,
 )
 from streams.mirror.status import CopyStatus
-from streams.mirror.units import EARLIEST, LATEST, NOTHING, Range, UnitReader
+from streams.mirror.units import EARLIEST, LATEST, NOTHING, Range, UnitReader, fitted, largest_batch
 from streams.settings_topic import load_settings, save_setting
 from transport.amst.traffic import Traffic
 
@@ -351,11 +352,21 @@ class MirrorTarget:
         offset = {"latest": LATEST, "earliest": EARLIEST}.get(rule.resume_at)
         if offset == EARLIEST and known.trouble == status.TOO_LARGE:
             offset = None  # the earliest that is not copied yet is where it ended
-        if known.trouble and offset is not None:
+        if known.trouble == status.TOO_LARGE and rule.resume_at == "next":
+            await self._skip_record(copy)
+        elif known.trouble and offset is not None:
             await self._begin(copy, offset, copy.topic.topic_id)
         else:
             known.resumed_ms = rule.resumed_ms
             await self._begin_where_it_ended(copy)
+
+    async def _skip_record(self, copy: _Copy) -> None:
+        """Go on behind the next record, and store that at once: perhaps no other follows."""
+        offset, topic_id, _ = self._slot(copy).positions[copy.place]
+        await self._begin(copy, offset + 1, topic_id)
+        if copy.next_offset != NOTHING:
+            self._line_up(Range(*copy.place, copy.generation, offset, offset + 1, ()))
+            log.warning("mirror.skipped", topic=copy.place[0], partition=copy.place[1], at=offset)
 
     def _reached(self, copy: _Copy) -> int:
         """Return the source's offset that is stored; -1: none."""
@@ -544,7 +555,10 @@ class MirrorTarget:
             copy.status.trouble, copy.status.trouble_at = kind, self._reached(copy)
             regions = f"--from {self.source} --to {self._settings.region}"
             command = f"dwcp mirror resume {shlex.quote(copy.rule.topic)} {regions}"
-            reason += f"; to go on: `{command} --at earliest`, or latest: see docs/mirror.md"
+            if kind == status.TOO_LARGE:
+                reason += f"; to leave out this record: `{command} --at next`: see docs/mirror.md"
+            else:
+                reason += f"; to go on: `{command} --at earliest`, or latest: see docs/mirror.md"
         if kind in status.TROUBLES or not copy.target.topic_id:  # or it is refused
             state, retry_s = status.STOPPED, math.inf
         if reason != copy.status.reason:
@@ -634,40 +648,52 @@ class MirrorTarget:
     def _set_aside(self, copy: _Copy, error: LogError, retry_s: float) -> None:
         """Go on without a partition that Kafka does not take now."""
         if self._copies.get(copy.place) is copy:  # else nobody wants it any more
-            self._stop(copy, f"{error.reason}: {error}", retry_s)
+            # Kafka does not say which record is too large, so none can be left out.
+            kind = "BatchRefused" if error.reason == status.TOO_LARGE else error.reason
+            self._stop(copy, f"{kind}: {error}", retry_s)
             self._send()
 
     async def _commit(
         self, slot: Slot, copies: Sequence[_Copy], ranges: Mapping[Place, list[Range]]
     ) -> LogError | None:
         """Store what came for some copies in one transaction; returns why Kafka did not take it."""
-        for copy in copies:
-            if ranges[copy.place][-1].generation == copy.generation:
-                await self._batch_limit(slot, copy)
-        stored = []
-        for copy in copies:
-            place = copy.place
-            current = [one for one in ranges[place] if one.generation == copy.generation]
-            if not current:
-                continue
-            if slot.positions.get(place) != copy.position:
-                # Another node wrote meanwhile, or we did and the answer was lost.
-                self._request(copy, NOTHING)
-                copy.retry_s = 0.0
-                self._unsettled.add(copy.place[1] % self._settings.partition_count)
-                continue
-            reached = Position(current[-1].to_offset, copy.topic_id, copy.target.topic_id)
-            batches = [batch for part in current for batch in part.batches]
-            stored.append(Stored(place, copy.target.name, batches, reached))
-        if stored:
-            try:
-                await slot.commit(stored)
-            except WriterFencedError:
-                raise
-            except LogError as error:
-                return error
-            self._note_stored(stored)
+        ready = [(copy, await self._fitted(slot, copy, ranges[copy.place])) for copy in copies]
+        ready = [(copy, parts) for copy, parts in ready if self._is_next(slot, copy, parts)]
+        stored = [_stored(copy, parts) for copy, parts in ready]
+        if not stored:
+            return None
+        try:
+            await slot.commit(stored)
+        except WriterFencedError:
+            raise
+        except LogError as error:
+            return error
+        self._note_stored(stored)
+        for copy, (*_, last) in ready:
+            if last.too_large_bytes and last.generation == copy.generation:
+                self._stop(copy, _too_large(last, copy.target.name))
+                self._send()
         return None
+
+    async def _fitted(self, slot: Slot, copy: _Copy, ranges: Sequence[Range]) -> list[Range]:
+        """Return what a copy takes now of the ranges that came for it."""
+        current = [one for one in ranges if one.generation == copy.generation]
+        largest = largest_batch(current)
+        if not current or not (limit := await self._batch_limit(slot, copy, largest)):
+            return []
+        return current if largest <= limit else await asyncio.to_thread(fitted, current, limit)
+
+    def _is_next(self, slot: Slot, copy: _Copy, ranges: Sequence[Range]) -> bool:
+        """Tell whether ranges go on from what is stored; if that has moved, they are asked anew."""
+        if not ranges or ranges[0].generation != copy.generation:
+            return False
+        if slot.positions.get(copy.place) != copy.position:
+            # Another node wrote meanwhile, or we did and the answer was lost.
+            self._request(copy, NOTHING)
+            copy.retry_s = 0.0
+            self._unsettled.add(copy.place[1] % self._settings.partition_count)
+            return False
+        return True
 
     def _note_stored(self, stored: Sequence[Stored]) -> None:
         durable = []
@@ -680,6 +706,22 @@ class MirrorTarget:
                 copy.status.bytes += sum(map(len, batches))
             durable.append({"topic": place[0], "partition": place[1], "offset": position.offset})
         self._ask({"topics": None, "positions": [], "durable": durable})
+
+
+def _stored(copy: _Copy, ranges: Sequence[Range]) -> Stored:
+    reached = Position(ranges[-1].to_offset, copy.topic_id, copy.target.topic_id)
+    return Stored(copy.place, copy.target.name, [b for one in ranges for b in one.batches], reached)
+
+
+def _too_large(last: Range, copy: str) -> str:
+    """Name the record behind a range that it ended for."""
+    limit = f"{copy} takes (to copy it, raise max.message.bytes and resume)"
+    if last.too_large_bytes > BATCH_BYTES_MAX:
+        limit = f"a link carries ({BATCH_BYTES_MAX:,})"
+    return (
+        f"{status.TOO_LARGE}: {last.topic}/{last.partition}: the record at offset {last.to_offset} "
+        f"has {last.too_large_bytes:,} bytes, more than {limit}"
+    )
 
 
 def _shape(rule: Rule) -> tuple[object, ...]:
