@@ -16,6 +16,7 @@ module           holds
 `io.source`      follows topics for one session with a node of another region
 `io.target`      asks for topics and takes them in, within one session
 `io.slots`       writers and positions of the partitions that this node owns
+`io.peer_lags`   counts what other regions lack, also while they are away and after a restart
 `io.group_sync`  carries committed offsets of consumer groups from their homes
 `io.translator`  translates them, also where the offset map has holes
 ===============  ===================================================================

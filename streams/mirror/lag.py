@@ -9,6 +9,10 @@ SAMPLES_MAX: Final = 64
 class Lag:
     """What of one partition has not reached the target yet.
 
+    Args:
+        durable: See below; `target` likewise.
+        since_ms: Since when the next record is missing, if that is known.
+
     Attributes:
         end: Offset behind the last record at the source.
         durable: All before it is stored at the target.
@@ -17,22 +21,29 @@ class Lag:
         generation: Of the target's last question for it.
     """
 
-    def __init__(self, durable: int, target: str = "") -> None:
+    def __init__(self, durable: int, target: str = "", since_ms: int | None = None) -> None:
         self.end = durable
         self.durable = durable
         self.target = target
-        self.is_read = True
+        self.is_read = False
         self.generation = 0
         self._ends: deque[tuple[int, int]] = deque()  # (when, end), oldest first
+        if since_ms is not None:
+            self.note_end(durable + 1, since_ms)
 
     @property
     def records(self) -> int:
         """Offsets that are missing; transaction markers count, too."""
         return max(0, self.end - self.durable)
 
+    @property
+    def since_ms(self) -> int | None:
+        """When the oldest missing record was first seen; None if none is missing."""
+        return self._ends[0][0] if self._ends else None
+
     def age_ms(self, now_ms: int) -> int:
         """Return how old the oldest missing record is, at most."""
-        return now_ms - self._ends[0][0] if self._ends else 0
+        return max(0, now_ms - self._ends[0][0]) if self._ends else 0
 
     def note_end(self, end: int, now_ms: int) -> None:
         """Note how far the source's log reaches."""

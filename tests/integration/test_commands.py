@@ -101,6 +101,7 @@ async def test_what_was_added_is_listed_with_its_options(us_east: tuple[str, Mir
     url, mirror = us_east
     place = ("--from", "eu-west", "--to", "us-east", "--url", url)
     assert "dwcp mirror add" in (await run("mirror", "list", "--url", url))[1]
+    assert "dwcp mirror list" in (await run("mirror", "status", "--url", url))[1]
     await run("mirror", "add", "pay.*", *place, "--priority", "state", "--limit-mib-s", "2.5")
     await until(lambda: len(mirror.all_rules()) == 1, 5, "the rule")
     await run("mirror", "pause", "pay.*", *place)
@@ -108,7 +109,7 @@ async def test_what_was_added_is_listed_with_its_options(us_east: tuple[str, Mir
 
     row = (await run("mirror", "list", "--url", url))[1].splitlines()[1].split()
     assert row == ["pay.*", "eu-west", "us-east", "state", "paused,", "limit-mib-s", "2.5"]
-    assert "dwcp mirror list" in (await run("mirror", "status", "--url", url))[1]
+    assert "pay.*: eu-west does not answer" in (await run("mirror", "status", "--url", url))[1]
 
     assert (await run("mirror", "resume", "pay.eu", *place))[0] == 0
     await until(lambda: len(mirror.all_rules()) == 2, 5, "a rule of its own")

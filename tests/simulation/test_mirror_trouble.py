@@ -325,6 +325,56 @@ def test_the_source_says_what_a_peer_lacks_while_it_is_away() -> None:
     simulated(test)
 
 
+def test_the_lag_of_a_peer_that_is_away_outlives_the_node_that_counted_it() -> None:
+    async def test(copying: Copying) -> None:
+        running = asyncio.ensure_future(copying.source.run())
+
+        async def restart() -> None:
+            nonlocal running
+            running.cancel()
+            await asyncio.wait([running])
+            copying.write("while no node runs")
+            copying.source = copying.world.node("east", "west", copying.world.east)
+            copying.source.hold(SOME)
+            running = asyncio.ensure_future(copying.source.run())
+            await asyncio.sleep(5)
+
+        copying.write("a")
+        await copying.link(2)
+        copying.write("b", "c")
+        await asyncio.sleep(40)
+        await restart()
+        assert [*copying.row(mirror=copying.source)["partitions"]] == ["1", "2"]
+
+        copying.source.hold(frozenset({0}))
+        await asyncio.sleep(5)
+        row = copying.row(mirror=copying.source)
+        assert (row["state"], row["lag_records"], [*row["partitions"]]) == ("down", 3, ["0", "3"])
+        assert 47 < row["lag_s"] <= 50
+        assert row["reason"] == "no link to west for at least 10 s"
+
+        copying.source.hold(EVERYTHING)
+        await copying.target.change("east", "orders", None)
+        await copying.link(15)
+        await restart()
+        assert [row["topic"] for row in copying.source.to_json()] == ["payments"]
+        running.cancel()
+        await asyncio.wait([running])
+
+    simulated(test)
+
+
+def test_a_pattern_is_shown_while_its_region_has_not_answered() -> None:
+    async def test(copying: Copying) -> None:
+        await copying.target.change("east", "new*", Rule("east", "new*"))
+        await asyncio.sleep(1)
+        assert copying.row("new*")["state"] == "down"
+        await copying.link(2)
+        assert {row["topic"] for row in copying.target.to_json()} == {"orders", "payments"}
+
+    simulated(test)
+
+
 def test_a_first_transaction_that_was_aborted_is_no_foreign_record() -> None:
     async def test(copying: Copying) -> None:
         copying.world.west.create(TopicSpec("east.orders", PARTITIONS))

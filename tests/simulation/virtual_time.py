@@ -186,4 +186,6 @@ def virtual_process(loop: VirtualTimeLoop) -> Iterator[None]:
 def run(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to its end in virtual time."""
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        return runner.run(main)
+        loop = runner.get_loop()
+        with patch("time.time_ns", lambda: WALL_S * 1_000_000_000 + round(loop.time() * 1e9)):
+            return runner.run(main)

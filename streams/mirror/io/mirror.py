@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
@@ -17,12 +17,12 @@ from streams.mirror import status
 from streams.mirror.groups import Home, Homes
 from streams.mirror.io.checksums import checksum
 from streams.mirror.io.group_sync import HOMES, GroupSync
+from streams.mirror.io.peer_lags import PeerLags, wall_ms
 from streams.mirror.io.registry import Registry
 from streams.mirror.io.slots import Place, Slots
 from streams.mirror.io.source import MirrorSource, SourceSettings
 from streams.mirror.io.target import MirrorTarget, TargetSettings, TargetState
 from streams.mirror.io.translator import Translator
-from streams.mirror.lag import Lag
 from streams.mirror.rules import (
     SAME_NAMED,
     Rule,
@@ -41,7 +41,6 @@ from transport.amst.traffic import Traffic
 log = structlog.get_logger(__name__)
 
 SILENT_S: Final = 5.0  # without an answer a region counts as down
-WATCH_S: Final = 2.0  # between looks at our log while a peer is away
 PREFIX: Final = "mirror/"  # of our keys in dwcp.settings
 MOVES: Final = "group-move/"  # likewise: what failovers did
 RANGES: Final = 16  # of a partition, that are compared with their copies
@@ -115,10 +114,11 @@ class Mirror:
         self._incoming = TargetState(
             log_, self._slots, self._rules, self._groups, copies, registry=settings.registry
         )
-        self._outgoing: dict[str, dict[Place, Lag]] = defaultdict(dict)
+        self._lags = PeerLags(log_, settings.peers, settings.partition_count)
         self._shipping = Counter[str]()
+        self._began_ms = wall_ms()
+        self._ended_ms: dict[str, int] = {}  # of the last session with each peer
         self._targets: set[MirrorTarget] = set()
-        self._holds: frozenset[int] | None = None  # not known before the group has met
         self._held: asyncio.Queue[frozenset[int]] = asyncio.Queue()
 
     async def run(self) -> None:
@@ -129,7 +129,7 @@ class Mirror:
                 tasks.create_task(following)
                 learning = follow_settings(self._log, HOMES, self._groups.on_home, lambda: None)
                 tasks.create_task(learning)
-                tasks.create_task(self._watch_lags())
+                tasks.create_task(self._lags.run())
                 tasks.create_task(self._groups.run())
                 while True:
                     await self._slots.release(await self._held.get())
@@ -169,9 +169,7 @@ class Mirror:
         Raises:
             LogError: Kafka is away.
         """
-        lags = self._outgoing[peer]
-        for place in [one for one in lags if not self._is_held(one)]:
-            del lags[place]  # another node ships it now
+        lags = self._lags.by_peer[peer]
         source = MirrorSource(self._source_settings(), self._log, peer, lags, link)
         begun(source)
         self._shipping[peer] += 1
@@ -180,6 +178,7 @@ class Mirror:
             await source.run()
         finally:
             self._shipping[peer] -= 1
+            self._ended_ms[peer] = wall_ms()
             for lag in lags.values():
                 lag.is_read = False
 
@@ -217,12 +216,11 @@ class Mirror:
 
     def hold(self, held: frozenset[int]) -> None:
         """Take note that partitions moved: writers of those that are gone are closed by `run`."""
-        self._holds = held
         copies = self._incoming.copies
         for source, place in [*copies]:
-            if not self._is_held(place):
+            if place[1] % self._settings.partition_count not in held:
                 del copies[source, place]  # another node reports them now
-        self._groups.held = held
+        self._groups.held = self._lags.held = held
         self._held.put_nowait(held)
 
     async def change(self, source: str, topic: str, rule: Rule | None) -> None:
@@ -360,9 +358,6 @@ class Mirror:
         """Return what this node knows of each topic, both ways, as JSON values."""
         return [*self._rows_in(), *self._rows_out()]
 
-    def _is_held(self, place: Place) -> bool:
-        return self._holds is None or place[1] % self._settings.partition_count in self._holds
-
     def _source_settings(self) -> SourceSettings:
         one = self._settings
         return SourceSettings(
@@ -389,33 +384,30 @@ class Mirror:
                 row["state"], row["reason"] = status.DOWN, f"no answer for {silent_s:.0f} s"
                 row["lag_s"] = round(row["lag_s"] + silent_s, 3)  # at most: it may have been quiet
             rows.append(row)
-        known = {(row["from"], row["topic"]) for row in rows}
-        for rule in self._rules.all():
-            if is_pattern(rule.topic) or (rule.source, rule.topic) in known:
+        for rule in self._rules.all() if 0 in self._groups.held else ():  # each topic has slot 0
+            is_down = now_s - self._incoming.heard.get(rule.source, -math.inf) > SILENT_S
+            known = (topic for source, topic in by_topic if source == rule.source)
+            is_shown = any(fnmatchcase(topic, rule.topic) for topic in known)
+            if is_shown or (is_pattern(rule.topic) and not is_down):
                 continue
             waiting = CopyStatus(target_name(rule, rule.topic), status.WAITING)
             waiting.reason = f"{rule.source} has no such topic yet, or its node may not read it"
-            if now_s - self._incoming.heard.get(rule.source, -math.inf) > SILENT_S:
+            if is_down:
                 waiting.state, waiting.reason = status.DOWN, f"{rule.source} does not answer"
             rows.append(topic_row(rule.source, region, rule.topic, {0: waiting}))
         return rows
 
     def _rows_out(self) -> list[dict[str, Any]]:
-        now_ms = round(asyncio.get_running_loop().time() * 1_000)
-        rows = []
-        for peer, lags in self._outgoing.items():
-            by_topic: dict[str, dict[int, CopyStatus]] = {}
-            for (topic, partition), lag in lags.items():
-                copy = CopyStatus(lag.target, offset=lag.durable)
-                copy.note_lag(lag.records, lag.age_ms(now_ms) / 1_000)
-                if not self._shipping[peer]:
-                    copy.state, copy.reason = status.DOWN, f"{peer} is not connected"
-                by_topic.setdefault(topic, {})[partition] = copy
-            rows += [
-                topic_row(self._settings.region, peer, topic, copies)
-                for topic, copies in by_topic.items()
-            ]
-        return rows
+        now_ms = wall_ms()
+        by_topic: dict[tuple[str, str], dict[int, CopyStatus]] = {}
+        for peer, (topic, partition), lag in self._lags.all():
+            copy = CopyStatus(lag.target, offset=lag.durable)
+            copy.note_lag(lag.records, lag.age_ms(now_ms) / 1_000)
+            if not self._shipping[peer]:
+                down_s = (now_ms - self._ended_ms.get(peer, self._began_ms)) // 1_000
+                copy.state, copy.reason = status.DOWN, f"no link to {peer} for at least {down_s} s"
+            by_topic.setdefault((peer, topic), {})[partition] = copy
+        return [topic_row(self._settings.region, *key, copies) for key, copies in by_topic.items()]
 
     def _on_rule(self, key: str, found: Any) -> None:
         self._rules.change(key, found and Rule(**found))
@@ -426,25 +418,6 @@ class Mirror:
     def _on_rules(self) -> None:
         for target in self._targets:
             target.on_change()
-
-    async def _watch_lags(self) -> None:
-        """Go on counting what a peer lacks of partitions that nobody reads now."""
-        while True:
-            await asyncio.sleep(WATCH_S)
-            for lags in [*self._outgoing.values()]:
-                await self._look_at_ends({p: lag for p, lag in lags.items() if not lag.is_read})
-
-    async def _look_at_ends(self, lags: dict[Place, Lag]) -> None:
-        for topic in {topic for topic, _ in lags}:
-            try:
-                ends = await self._log.end_offsets(topic)
-            except LogError as error:
-                log.info("mirror.lag_unknown", topic=topic, error=str(error))
-                continue
-            now_ms = round(asyncio.get_running_loop().time() * 1_000)
-            for place, lag in lags.items():
-                if place[0] == topic and place[1] in ends:
-                    lag.note_end(ends[place[1]], now_ms)
 
 
 def _first(group: BaseExceptionGroup[DwcpError]) -> DwcpError:

@@ -28,6 +28,7 @@ from schemas.registry import Record
 from streams.mirror.groups import Home
 from streams.mirror.io.acls import readers
 from streams.mirror.io.group_sync import Committed, GroupSync
+from streams.mirror.io.peer_lags import wall_ms
 from streams.mirror.io.registry import Registry
 from streams.mirror.io.schemas import describe_schema
 from streams.mirror.io.slots import Place
@@ -152,7 +153,7 @@ class MirrorSource:
         self._reader: BatchReader | None = None
         self._opening = asyncio.Lock()
         self._is_reading = asyncio.Event()
-        self._list_due_s = 0.0
+        self._list_due_s: float | None = None  # not before the target has said what it wants
 
     def on_request(self, request: Record) -> None:
         """Take a `MirrorRequest`."""
@@ -187,7 +188,7 @@ class MirrorSource:
     async def _take_requests(self) -> None:
         request: Record = {"topics": None, "positions": []}
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(self._list_due_s if self._patterns else None):
+            async with asyncio.timeout_at(self._list_due_s):
                 request = await self._requests.get()
         if request["topics"] is not None:
             self._patterns, self._told = request["topics"], None
@@ -336,7 +337,7 @@ class MirrorSource:
 
     def _ranges(self, found: Sequence[FetchedBatches]) -> dict[Traffic, list[Range]]:
         ranges: dict[Traffic, list[Range]] = {}
-        now_ms = round(asyncio.get_running_loop().time() * 1_000)
+        now_ms = wall_ms()
         for one in found:
             place = (one.topic, one.partition)
             flight = self._flights.get(place)
@@ -447,7 +448,7 @@ class MirrorSource:
             await asyncio.sleep(LAG_S)
             if self._paused:
                 self._resume()
-            now_ms = round(asyncio.get_running_loop().time() * 1_000)
+            now_ms = wall_ms()
             lags = {
                 place: (lag.generation, lag.records, lag.age_ms(now_ms))
                 for place, lag in self._lags.items()
