@@ -55,13 +55,13 @@ class Residency:
             is_meant = fnmatchcase(topic, pattern) and (topic != KEYS_TOPIC or pattern == topic)
             if is_meant and target not in regions:
                 return f"residency.topics: {pattern} {_where(regions)}"
-        if topic.startswith("dwcp.log") and (kept := self._kept_from(target)):
+        if topic.startswith("dwcp.log") and (kept := self.kept_from(target)):
             return f"residency.key_spaces: it may hold {kept[0]}, which must not be in {target}"
         return ""
 
     def withhold(self, ranges: list[RecordRange], peer: str) -> tuple[list[RecordRange], int]:
         """Return records of the state topic as a peer may have them, and how many were changed."""
-        kept = self._kept_from(peer)
+        kept = self.kept_from(peer)
         if not kept:
             return ranges, 0
         count = 0
@@ -83,7 +83,12 @@ class Residency:
             for name, rules in (("topics", self.topics), ("key_spaces", self.key_spaces))
         }
 
-    def _kept_from(self, peer: str) -> list[str]:
+    def may_have(self, peer: str, entity_id: str) -> bool:
+        """Tell whether an entity, or its id, may go to a region."""
+        return key_space_of(entity_id) not in self.kept_from(peer)
+
+    def kept_from(self, peer: str) -> list[str]:
+        """Return the key-spaces that a region must not have."""
         return [space for space, regions in self.key_spaces.items() if peer not in regions]
 
 

@@ -140,6 +140,8 @@ def neighbours_of(
         neighbour_context(web),
         web.token("write"),
         web.regions,
+        config.region,
+        config.residency.rules(),
     )
 
 

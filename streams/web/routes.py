@@ -38,6 +38,7 @@ from schemas.errors import (
 from streams.state.io.replica import Replica
 from streams.web.server.access import json_error
 from streams.web.server.forwarding import PARTITIONS, Forwarder, Neighbours
+from streams.web.server.residency import add_residency
 from streams.web.state.documents import entity_json, merged_json
 from streams.web.state.reading import EntityReader
 from streams.web.state.watching import Watching, begin_lines, error_line
@@ -82,6 +83,7 @@ class Routes:
     def add_to(self, app: web.Application) -> None:
         """Add the routes."""
         app.middlewares.append(errors_as_json)
+        add_residency(app, self.forwarder.residency)
         app.router.add_get("/state/{entity:.+}", self._reader.get)
         app.router.add_get("/state", self.get_state)
         app.router.add_post("/state", self._writer.post)

@@ -5,7 +5,7 @@ import json
 import time
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
-from urllib.parse import urlencode
+from urllib.parse import unquote, urlencode
 
 import structlog
 
@@ -46,11 +46,16 @@ class Federation:
         return await self._ask_all(urls, path, query | {"scope": "region"})
 
     async def answers(self, path: str) -> dict[str, Json | None]:
-        """Return what each other region answers to a GET; None: it does not have it."""
+        """Return what each other region answers to a GET; None: it does not have it, or refuses.
+
+        A region is not asked for an entity that it must not have.
+        """
+        entity_id = unquote(path).removeprefix("/state/")  # other paths have no key-space
+        asked = [one for one in self.regions if self._neighbours.residency.may_have(one, entity_id)]
         found = await asyncio.gather(
-            *(self._ask(url, path, is_ours=False) for url in self.regions.values())
+            *(self._ask(self.regions[one], path, is_ours=False) for one in asked)
         )
-        return dict(zip(self.regions, found, strict=True))
+        return dict(zip(asked, found, strict=True))
 
     async def close(self) -> None:
         """Release all connections."""

@@ -30,10 +30,12 @@ from schemas.errors import (
 )
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.residency import Residency
 
 log = structlog.get_logger(__name__)
 
 FORWARDED: Final = "Dwcp-Forwarded"
+REGION: Final = "Dwcp-Region"  # of a node that asks in another region
 PARTITIONS: Final = "partitions"
 CONNECT_S: Final = 3.0
 SILENCE_S: Final = 30.0  # watches say something every 15 s
@@ -60,6 +62,8 @@ class Neighbours:
         context: How to encrypt towards https addresses.
         write_token: Bearer token that lets us write at our neighbours.
         regions: HTTP address of each other region.
+        region: Our own.
+        residency: What the others must not have.
     """
 
     node: str = ""
@@ -69,6 +73,8 @@ class Neighbours:
     context: ssl.SSLContext | None = None
     write_token: str | None = None
     regions: Mapping[str, str] = field(default_factory=dict)
+    region: str = ""
+    residency: Residency = field(default_factory=Residency)
 
 
 class Forwarder:
@@ -81,6 +87,7 @@ class Forwarder:
     def __init__(self, neighbours: Neighbours) -> None:
         self._neighbours = neighbours
         self.moves = neighbours.moves
+        self.residency = neighbours.residency
         self._session: aiohttp.ClientSession | None = None
 
     def plan(self, request: web.Request, partitions: Iterable[int]) -> dict[str, list[int]]:
@@ -232,7 +239,7 @@ class Forwarder:
             self._session = aiohttp.ClientSession(timeout=timeout, read_bufsize=LINE_BYTES_MAX)
         ours, context = self._neighbours, self._neighbours.context
         token = ours.token if method == "GET" else ours.write_token
-        headers = {FORWARDED: ours.node or "unnamed"} if is_here else {}
+        headers = {FORWARDED: ours.node or "unnamed"} if is_here else {REGION: ours.region}
         if trace := traceparent.get():
             headers[HEADER] = trace
         if token is not None:

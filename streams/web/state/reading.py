@@ -89,7 +89,11 @@ class EntityReader:
         if partition not in self._replica.store.partitions:
             return await self._forwarder.fetch(request, partition)
         region = self._lacking(partition, demands)
-        if demands.on_stale == "forward" and region not in (None, self._replica.region):
+        if (
+            demands.on_stale == "forward"
+            and region not in (None, self._replica.region)
+            and self._forwarder.residency.may_have(region, entity_id)
+        ):
             return await self._forwarder.fetch_from(region, request)
         if region is not None and demands.on_stale != "serve":
             await self._wait(partition, demands)

@@ -108,6 +108,8 @@ function List({ region, overview }) {
   const { path, pick } = asked(overview, region);
   const list = usePages(path, { limit: 25 }, 3000);
   const data = pick(list.data);
+  if (list.data && !data)
+    return html`<p class="note">${region} does not show them here: open its own console.</p>`;
   if (!data) return html`<p class="note">${list.error || "Reading …"}</p>`;
   if (!data.letters.length && !list.tokens.length)
     return html`<${Empty} title="No dead letters in ${region}">All records could be handled.<//>`;
