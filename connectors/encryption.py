@@ -2,8 +2,8 @@
 
 A subject is a key-space and a name in it: `patients/17`, which `patients/17/visits/3` belongs to,
 too. Its keys stand in the compacted topic `dwcp.keys`, each encrypted by the newest master key; the
-mirror copies that topic between regions. A tombstone in any region's topic destroys a key in all.
-Ids, paths of fields and times stay readable.
+mirror copies that topic between regions. `DESTROYED` in place of a key, in any region's topic,
+destroys it in all. Ids, paths of fields and times stay readable.
 
 Example:
     async with Encryption(log, master_keys, ["orders"]) as encryption:
@@ -18,6 +18,7 @@ import hashlib
 import json
 import os
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from types import TracebackType
@@ -35,6 +36,8 @@ from schemas.patching import plain_value
 log = structlog.get_logger(__name__)
 
 KEYS_TOPIC: Final = "dwcp.keys"
+# No tombstone: Kafka drops those in time, and the copy of a silent region would still have the key.
+DESTROYED: Final = b"destroyed"
 LOOK_S: Final = 5.0  # between looks for other regions' keys
 RETRY_S: Final = 1.0
 _DOCUMENT: Final = "jwe"
@@ -65,6 +68,10 @@ class Encryption:
         master_keys: Returns them, the one to encrypt by first; asked each time, for they change.
         key_spaces: Whose entities are encrypted.
         rotate_s: After how long a subject gets a new key; what was written keeps its own.
+
+    Attributes:
+        evicted: Returns the regions whose copies the mirror never writes again; we destroy keys
+            there.
     """
 
     def __init__(
@@ -74,6 +81,7 @@ class Encryption:
         key_spaces: Collection[str],
         rotate_s: float = 86_400.0,
     ) -> None:
+        self.evicted: Callable[[], Collection[str]] = tuple
         self._log = log_
         self._master_keys = master_keys
         self._key_spaces = frozenset(key_spaces)
@@ -82,7 +90,7 @@ class Encryption:
         self._by_subject: dict[str, list[_SubjectKey]] = {}  # the newest last
         self._unread: dict[str, str] = {}  # records that need a master key which is not here
         self._destroyed: dict[str, str] = {}  # subjects by key, where we knew them
-        self._ours: set[str] = set()  # that stand in our region's topic
+        self._standing: defaultdict[str, set[str]] = defaultdict(set)  # keys by topic
         self._unstored: list[_SubjectKey] = []
         self._storing = asyncio.Lock()
         self._positions: dict[str, int] = {}
@@ -183,7 +191,7 @@ class Encryption:
             except BaseException:
                 self._unstored += keys
                 raise
-            self._ours |= {one.key.kid for one in keys}
+            self._standing[KEYS_TOPIC] |= {one.key.kid for one in keys}
 
     async def destroy(self, subject: str) -> tuple[int, int]:
         """Destroy all keys of a subject, in all regions.
@@ -195,11 +203,12 @@ class Encryption:
             LogError: They may still be there.
         """
         self.read_again()
-        await self.store()  # one that is written later would outlive its tombstone
+        await self.store()  # one that is written later would replace its `DESTROYED`
         name = _hashed(subject)
         kids = [one.key.kid for one in self._by_subject.get(name, [])]
         # Those of before once more: a region may have missed it.
-        await self._bury([*kids, *(kid for kid, of in self._destroyed.items() if of == name)])
+        before = [kid for kid, of in self._destroyed.items() if of == name]
+        await self._bury(KEYS_TOPIC, kids + before)
         for kid in kids:
             self._forget(kid)
         return len(kids), (await self._log.end_offsets(KEYS_TOPIC))[0]
@@ -253,13 +262,11 @@ class Encryption:
     def _take(self, topic: str, record: LogRecord) -> None:
         """Learn what stands in a topic of keys."""
         kid = (record.key or b"").decode(errors="replace")
-        if record.value is None:
+        if record.value is None or record.value == DESTROYED:
             self._forget(kid)
-            if topic == KEYS_TOPIC:
-                self._ours.discard(kid)
+            self._standing[topic].discard(kid)
             return
-        if topic == KEYS_TOPIC:
-            self._ours.add(kid)
+        self._standing[topic].add(kid)
         if kid not in self._keys and kid not in self._destroyed:
             self._learn(kid, record.value.decode(errors="replace"))
 
@@ -281,11 +288,15 @@ class Encryption:
                 return one
         raise DecryptionError(f"it needs the master key {kid!r}")
 
-    async def _bury(self, kids: Collection[str]) -> None:
+    async def _bury(self, topic: str, kids: Collection[str]) -> None:
         if kids:
-            tombstones = [NewRecord(kid.encode(), None) for kid in sorted(kids)]
-            await self._log.append(KEYS_TOPIC, 0, tombstones)
-            self._ours.difference_update(kids)
+            records = [NewRecord(kid.encode(), DESTROYED) for kid in sorted(kids)]
+            await self._log.append(topic, 0, records)
+            self._standing[topic].difference_update(kids)
+
+    async def _clear(self, topic: str) -> None:
+        """Replace the keys of a topic that were destroyed in another one."""
+        await self._bury(topic, self._destroyed.keys() & self._standing[topic])
 
     async def _topics(self) -> list[str]:
         """Return our region's topic of keys, and the copies of others'."""
@@ -299,6 +310,8 @@ class Encryption:
                     for topic in set(await self._topics()) - followed:
                         followed.add(topic)
                         tasks.create_task(self._follow(topic))
+                    for region in self.evicted():
+                        await self._clear(f"{region}.{KEYS_TOPIC}")
                 except LogError as error:
                     log.warning("keys.unknown", error=str(error))
                 await asyncio.sleep(LOOK_S)
@@ -314,7 +327,7 @@ class Encryption:
                         for record in (record for part in ranges for record in part.records):
                             self._take(topic, record)
                         # What another region destroyed must not stay in our topic.
-                        await self._bury(self._ours & self._destroyed.keys())
+                        await self._clear(KEYS_TOPIC)
                         self._positions[topic] = ranges[-1].to_offset
             except LogError as error:
                 log.warning("keys.unknown", topic=topic, error=str(error))

@@ -103,11 +103,7 @@ def topic_specs(settings: TopicSettings) -> list[TopicSpec]:
     quorum = {"min.insync.replicas": str(_quorum(settings.replication_factor))}
     kept = {"retention.ms": str(settings.retention_hours * _HOUR_MS), "cleanup.policy": "delete"}
     large = {"max.message.bytes": str(2 * SHIPPED_BYTES_MAX)}
-    # A region may be away for so long and still hear of a destroyed key; its record goes soon.
-    destroyed = {
-        "delete.retention.ms": kept["retention.ms"],
-        "max.compaction.lag.ms": str(_HOUR_MS),
-    }
+    destroyed = {"max.compaction.lag.ms": str(_HOUR_MS)}  # a destroyed key's record goes soon
     each: list[tuple[str, int, dict[str, str]]] = [
         (
             STATE,

@@ -90,14 +90,15 @@ class RegionNode:
         self._replica = Replica(config.region, config.state.partition_count, self._log)
         self._replica.merges = load_merges(config.state.merges)
         self._replica.store.resident = frozenset(config.residency.key_spaces)
-        self._encryption = config.encryption.open(self._log)
-        if self._encryption is not None:
-            self._replica.opened = self._encryption.open_value
         self._moves = RebalanceSignal()
         addresses = (
             config.peer_addresses if config.link.enabled else dict.fromkeys(config.peers, ())
         )
         self._peers = Peers(config.region, addresses)
+        self._encryption = config.encryption.open(self._log)
+        if self._encryption is not None:
+            self._replica.opened = self._encryption.open_value
+            self._encryption.evicted = lambda: self._peers.known.keys() - self._peers.members
         self._regions = [config.region]  # those that are linked, ours first
         self._mirror = make_mirror(config, self._log, self._peers.known)
         self._mover = Mover(config.move.folder, self._peers.known)

@@ -12,7 +12,7 @@ import pytest
 from joserfc import jwe
 from joserfc.jwk import OctKey
 
-from connectors.encryption import KEYS_TOPIC, Encryption
+from connectors.encryption import DESTROYED, KEYS_TOPIC, Encryption
 from connectors.jwe import Key
 from connectors.log import Log, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
@@ -137,16 +137,70 @@ async def test_a_subject_that_one_region_erases_cannot_be_read_in_any() -> None:
         await until(lambda: read() == [None] * 4, 5, "the end of all")
         assert two.decrypt("patients/2", other) == b"Bob"
 
-        async def has_tombstone() -> bool:
+        async def is_replaced() -> bool:
             end = await logs[1].end_offsets(KEYS_TOPIC)
             found = [r.value async for _, r in records_until(logs[1], KEYS_TOPIC, {0: 0}, end)]
-            return found[-1] is None
+            return found[-1] == DESTROYED
 
-        await until(has_tombstone, 5, "the tombstone in the other region's own topic")
+        await until(is_replaced, 5, "the end of the key in the other region's own topic")
     for one_copy in copying:
         one_copy.cancel()
     async with region(logs[1]) as again:
         assert [again.decrypt("patients/1", text) for text in texts] == [None, None]
+
+
+async def test_an_erased_key_does_not_return_from_a_copy_that_nobody_writes_any_more() -> None:
+    log, texts = await with_keys_of("gone")
+    async with region(log) as keys:
+        assert (await keys.destroy("patients/1"))[0] == 1
+
+    later = await new_log()
+    for topic in (KEYS_TOPIC, f"gone.{KEYS_TOPIC}"):
+        await fill(later, topic, await compacted(log, topic))
+    async with region(later) as keys:
+        assert [keys.decrypt(*one) for one in texts.items()] == [None, b"data"]
+
+
+async def test_an_erased_key_leaves_the_copy_of_an_evicted_region_and_of_no_other() -> None:
+    log, texts = await with_keys_of("away", "gone")
+    before = await compacted(log, f"away.{KEYS_TOPIC}")
+    async with region(log) as keys:
+        await keys.destroy("patients/1")
+
+    async def is_erased() -> bool:
+        stolen = await new_log()
+        await fill(stolen, KEYS_TOPIC, await compacted(log, f"gone.{KEYS_TOPIC}"))
+        async with region(stolen) as thief:
+            return [thief.decrypt(*one) for one in texts.items()] == [None, b"data"]
+
+    keys = Encryption(log, lambda: [MASTER], ["patients"])
+    keys.evicted = lambda: ["gone", "never-copied"]
+    async with keys:
+        await until(is_erased, 5, "the end of the key in the copy")
+    assert await compacted(log, f"away.{KEYS_TOPIC}") == before
+
+
+async def with_keys_of(*regions: str) -> tuple[MemoryLog, dict[str, str]]:
+    """Return a log with copies of other regions' keys, and what these encrypted by subject."""
+    theirs, log = await new_log(), await new_log()
+    async with region(theirs) as keys:
+        texts = {one: await keys.encrypt(one, b"data") for one in ("patients/1", "patients/2")}
+    for name in regions:
+        await fill(log, f"{name}.{KEYS_TOPIC}", await compacted(theirs, KEYS_TOPIC))
+    return log, texts
+
+
+async def compacted(log: Log, topic: str) -> list[NewRecord]:
+    """Return what Kafka keeps in the end: the last record of each key, and no tombstones."""
+    end = await log.end_offsets(topic)
+    last = {r.key: r.value async for _, r in records_until(log, topic, {0: 0}, end)}
+    return [NewRecord(key, value) for key, value in last.items() if value is not None]
+
+
+async def fill(log: Log, topic: str, records: list[NewRecord]) -> None:
+    await log.create_topics([TopicSpec(topic, 1)])
+    if records:
+        await log.append(topic, 0, records)
 
 
 async def copy(source: MemoryLog, target: MemoryLog) -> None:
