@@ -80,7 +80,7 @@ class Site:
     async def accept(self, *partitions: int) -> None:
         log = self.log
         for partition in partitions:
-            await accept(log, "east", partition, {})
+            await accept(log, "east", partition, {}, has_peers=False)
         await log.close()
 
     async def admin(self) -> AIOKafkaAdminClient:

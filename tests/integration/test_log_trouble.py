@@ -175,9 +175,29 @@ async def test_retention_that_overran_a_restart_is_named_and_can_be_skipped(site
     assert site.reason() == "RetentionOverrun"
     assert "15 offsets are gone" in str(site.steward.troubles[1])
 
-    await accept(site.log, "ams", 1, {})
+    await accept(site.log, "ams", 1, {}, has_peers=False)
     await site.until_held(*range(4))
     assert site.replica.store.partitions[1].vector["ams"] == 30
+
+
+@pytest.mark.parametrize("skip", [{}, {"sin": 0}])
+async def test_our_own_changes_are_not_skipped_while_a_peer_may_hold_them(
+    site: Site, skip: dict[str, int]
+) -> None:
+    await site.steward.close()
+    site.cluster.truncate(topics.STATE, 1, 11)  # one more than the snapshot holds
+    before = site.cluster.offsets(topics.SNAPSHOTS)
+
+    with pytest.raises(ConfigError, match=r"dwcp federation evict ams.*--no-peers"):
+        await accept(site.log, "ams", 1, skip)
+    assert site.cluster.offsets(topics.SNAPSHOTS) == before
+
+
+async def test_retention_of_what_the_snapshot_holds_is_no_reason_to_refuse(site: Site) -> None:
+    site.cluster.truncate(topics.STATE, 1, 10)
+    found = await accept(site.log, "ams", 1, {})
+
+    assert found["after"]["state_offset"] == 10
 
 
 async def test_retention_that_overran_a_slow_consumer_is_named(site: Site) -> None:

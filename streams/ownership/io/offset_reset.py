@@ -15,7 +15,9 @@ from streams.state.io.replica import writer_name
 from streams.state.snapshot import MANIFEST_KEY
 
 
-async def accept(log_: Log, region: str, partition: int, skip: Mapping[str, int]) -> dict[str, Any]:
+async def accept(
+    log_: Log, region: str, partition: int, skip: Mapping[str, int], *, has_peers: bool = True
+) -> dict[str, Any]:
     """Let a partition go on with its topics as they are; whoever holds it is shut out meanwhile.
 
     Args:
@@ -23,6 +25,7 @@ async def accept(log_: Log, region: str, partition: int, skip: Mapping[str, int]
         region: Its name.
         partition: The partition.
         skip: Next offset to want of other regions' logs.
+        has_peers: Whether another region may hold changes of this one.
 
     Returns:
         What it was before and is now.
@@ -31,10 +34,11 @@ async def accept(log_: Log, region: str, partition: int, skip: Mapping[str, int]
         ConfigError: The decision cannot be carried out like this.
         LogError: Kafka did not do its part.
     """
-    await _look(log_, partition, skip)  # a refusal must not shut the holder out
+    # A refusal must not shut the holder out.
+    await _look(log_, region, partition, skip, has_peers=has_peers)
     writer = await log_.open_writer(writer_name(region, partition))
     try:
-        bounds, before = await _look(log_, partition, skip)
+        bounds, before = await _look(log_, region, partition, skip, has_peers=has_peers)
         after = accepted_manifest(before, region, bounds, skip)
         records = accepted_records(after, await log_.topic_ids(FOLDED))
         await writer.append(topics.SNAPSHOTS, partition, records)
@@ -44,11 +48,13 @@ async def accept(log_: Log, region: str, partition: int, skip: Mapping[str, int]
 
 
 async def _look(
-    log_: Log, partition: int, skip: Mapping[str, int]
+    log_: Log, region: str, partition: int, skip: Mapping[str, int], *, has_peers: bool
 ) -> tuple[dict[str, Bounds], Record | None]:
     """Return how the topics are, and the last manifest."""
     bounds = {topic: await _bounds(log_, topic, partition) for topic in FOLDED}
     manifest = await _last_manifest(log_, partition)
+    if has_peers:
+        _check_not_overrun(region, partition, manifest, bounds[topics.STATE])
     if skip:
         await _check_covered(log_, partition, manifest, bounds[topics.REPLICA], skip)
     return bounds, manifest
@@ -69,6 +75,22 @@ async def _last_manifest(log_: Log, partition: int) -> Record | None:
         if record.key == MANIFEST_KEY and record.value is not None:
             found = decode_event(record.value)[1]
     return found
+
+
+def _check_not_overrun(
+    region: str, partition: int, manifest: Record | None, bounds: Bounds
+) -> None:
+    """Refuse to count own changes as applied that are gone: peers would take them for removed."""
+    saved = 0 if manifest is None else manifest["state_offset"]
+    if saved < bounds.start:
+        raise ConfigError(
+            "--partition",
+            partition,
+            f"{topics.STATE} begins at {bounds.start} and the snapshot ends at {saved}: peers that "
+            f"take state from here would lose what lies between. Say `dwcp federation evict "
+            f"{region}` in the others, and start it with an empty Kafka under another name. If no "
+            f"other region holds its changes, add --no-peers",
+        )
 
 
 async def _check_covered(
