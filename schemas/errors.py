@@ -335,6 +335,7 @@ class PeerRefusedError(LinkError):
     def __init__(self, reason_code: str, text: str) -> None:
         super().__init__(f"{reason_code}: {text}")
         self.reason_code = reason_code
+        self.text = text
 
 
 class NodeError(DwcpError):

@@ -282,6 +282,7 @@ class RegionNode:
             config.state.partition_count,
             partitions=tuple(sorted(self._steward.holds)),
             left=self._peers.left,
+            log_id=self._replica.log_id,
         )
 
     def _on_moved(self) -> None:

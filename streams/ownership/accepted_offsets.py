@@ -8,7 +8,7 @@ from connectors.log import NewRecord
 from schemas.registry import Record, encode_event
 from streams import topics
 from streams.state.partition import BUCKET_COUNT
-from streams.state.snapshot import LOGS_KEY, MANIFEST_KEY, TROUBLE_KEY
+from streams.state.snapshot import LOGS_KEY, MANIFEST_KEY, TROUBLE_KEY, origin_key
 
 
 class Bounds(NamedTuple):
@@ -47,6 +47,7 @@ def accepted_records(manifest: Record, ids: Mapping[str, str]) -> list[NewRecord
     return [
         NewRecord(MANIFEST_KEY, encode_event("SnapshotManifest", manifest)),
         NewRecord(LOGS_KEY, json.dumps(dict(ids)).encode()),
+        *(NewRecord(origin_key(region), None) for region in manifest["replaced"]),
         NewRecord(TROUBLE_KEY, None),
     ]
 

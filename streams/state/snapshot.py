@@ -8,6 +8,7 @@ key                 value
 ``bucket/B/C``      `SnapshotBucket`: chunk C of bucket B; null when there is none any more
 ``manifest``        `SnapshotManifest`: all buckets hold at least what lies below its offsets
 ``logs``            JSON: ids of the topics that the manifest's offsets mean
+``origin/R``        id of region R's `dwcp.state`, which our offsets of R mean; null: any
 ``trouble``         JSON: why nothing of the partition goes on; null when an operator decided
 ==================  ======================================================================
 
@@ -35,6 +36,12 @@ CHUNK_BYTES: Final = 262_144
 MANIFEST_KEY: Final = b"manifest"
 LOGS_KEY: Final = b"logs"
 TROUBLE_KEY: Final = b"trouble"
+_ORIGIN_PREFIX: Final = b"origin/"
+
+
+def origin_key(region: str) -> bytes:
+    """Return the record key of the id of another region's log."""
+    return _ORIGIN_PREFIX + region.encode()
 
 
 def bucket_key(bucket: int, chunk: int) -> bytes:
@@ -99,6 +106,7 @@ class SnapshotReader:
         replica_offset: Where to replay the replica topic from; 0 without a manifest.
         standing: Numbers of the chunks standing in the topic, by bucket.
         logs: Ids of the topics that the offsets mean; empty when nobody wrote them yet.
+        origins: Ids of other regions' logs, by region; empty where an operator accepts any.
         trouble: What stands in the way, by `reason` and `text`; empty when nothing does.
     """
 
@@ -108,6 +116,7 @@ class SnapshotReader:
         self._manifest: bytes | None = None
         self.replica_offset = 0
         self.logs: dict[str, str] = {}
+        self.origins: dict[str, str] = {}
         self.trouble: dict[str, str] = {}
         self.standing: dict[int, set[int]] = {}
 
@@ -115,6 +124,9 @@ class SnapshotReader:
         """Take one record; later ones of the same key replace earlier ones."""
         if key == MANIFEST_KEY:
             self._manifest = value
+            return
+        if key.startswith(_ORIGIN_PREFIX):
+            self.origins[key.removeprefix(_ORIGIN_PREFIX).decode()] = (value or b"").decode()
             return
         if key in (LOGS_KEY, TROUBLE_KEY):
             found: dict[str, str] = {} if value is None else json.loads(value)

@@ -225,6 +225,7 @@ class Node:
             self.world.profile.partition_count,
             partitions=tuple(sorted(self.ownership.holds)),
             left=frozenset(self.world.gone),
+            log_id=self.replica.log_id,
         )
 
     def _sender(self, peer: str) -> OutboundSettings:

@@ -88,7 +88,8 @@ class Region:
             asyncio.ensure_future(self._retake(p))
         )
         self._retakes: list[asyncio.Task[None]] = []
-        self.identity = Identity("test", name, f"{name}-1", "hash", PARTITION_COUNT)
+        log_id = self.cluster.topic_id(topics.STATE)
+        self.identity = Identity("test", name, f"{name}-1", "hash", PARTITION_COUNT, log_id=log_id)
         self.address = f"127.0.0.1:{free_port()}"
         self.heard: list[str] = []
         self.tls: LinkTls | None = None  # plain, where TLS is not the subject

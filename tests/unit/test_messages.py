@@ -22,6 +22,7 @@ RECORDS: dict[FrameType, Record] = {
         "key_spaces": [],
         "partition_count": 4,
         "partitions": [0, 3],
+        "log_id": "1f",
     },
     FrameType.WELCOME: {
         "protocol": 1,
@@ -31,6 +32,7 @@ RECORDS: dict[FrameType, Record] = {
         "session_token": b"t",
         "cursors": [{"partition": 0, "offset": 1 << 40}],
         "credit_bytes": 5,
+        "log_id": "2e",
     },
     FrameType.REFUSAL: {"code": "protocol", "text": "upgrade"},
     FrameType.ATTACH: {"session_token": b"t", "stream": 1},

@@ -17,6 +17,7 @@ class Identity:
     Attributes:
         partitions: Partitions that this node holds, ascending; None for all.
         left: Regions that left the federation and may not come in.
+        log_id: Tells our log from an earlier one of the same region; empty while not known.
     """
 
     cluster_id: str
@@ -27,6 +28,7 @@ class Identity:
     key_spaces: tuple[str, ...] = ("default",)
     partitions: tuple[int, ...] | None = None
     left: frozenset[str] = frozenset()
+    log_id: str = ""
 
     @property
     def held(self) -> frozenset[int]:
@@ -75,6 +77,7 @@ class HelloReceived:
     node: str
     partitions: frozenset[int]
     config_differs: bool
+    log_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +88,7 @@ class Established:
     node: str
     cursors: Mapping[int, int]
     config_differs: bool
+    log_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

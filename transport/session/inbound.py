@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
+from typing import NoReturn
 
 from schemas.errors import CreditExceededError, PeerRefusedError
 from schemas.registry import Record
@@ -113,8 +114,14 @@ class InboundSession(ControlConnection):
             "session_token": self.token,
             "cursors": positions(cursors),
             "credit_bytes": self._credit_bytes,
+            "log_id": self.identity.log_id,
         }
         self._send(FrameType.WELCOME, record)
+
+    def refuse(self, code: str, text: str) -> NoReturn:
+        """Queue a refusal, and raise it as `PeerRefusedError`."""
+        self._send(FrameType.REFUSAL, {"code": code, "text": text})
+        raise PeerRefusedError(code, text)
 
     def take_unit(self, payload: Payload) -> Unit:
         """Check a unit of the state flow that is whole and in its turn.
@@ -196,13 +203,13 @@ class InboundSession(ControlConnection):
     def _on_hello(self, record: Record) -> HelloReceived:
         broken = broken_rule(self.identity, record, self._certified)
         if broken is not None:
-            code, text = broken
-            self._send(FrameType.REFUSAL, {"code": code, "text": text})
-            raise PeerRefusedError(code, text)
+            self.refuse(*broken)
         self.peer_region, self.peer_node = record["region"], record["node"]
         self.partitions = self.identity.held & frozenset(record["partitions"])
         differs = record["config_hash"] != self.identity.config_hash
-        return HelloReceived(self.peer_region, self.peer_node, self.partitions, differs)
+        return HelloReceived(
+            self.peer_region, self.peer_node, self.partitions, differs, record["log_id"]
+        )
 
     def _step(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
         if frame.type is FrameType.UNIT and self.is_established:

@@ -79,6 +79,7 @@ class OutboundSession(ControlConnection):
                 "key_spaces": sorted(identity.key_spaces),
                 "partition_count": identity.partition_count,
                 "partitions": sorted(identity.held),
+                "log_id": identity.log_id,
             },
         )
 
@@ -161,7 +162,7 @@ class OutboundSession(ControlConnection):
         cursors = read_positions(record["cursors"])
         if not cursors.keys() <= self.identity.held:
             raise UnexpectedMessageError(f"the peer wants partitions {sorted(cursors)}: not ours")
-        return Established(record["region"], record["node"], cursors, differs)
+        return Established(record["region"], record["node"], cursors, differs, record["log_id"])
 
 
 def _read_data_plane(kind: FrameType, record: Record) -> Event:

@@ -14,6 +14,7 @@ from schemas.errors import (
     DwcpError,
     LinkClosedError,
     LinkError,
+    PeerRefusedError,
     UnexpectedMessageError,
 )
 from schemas.registry import Record
@@ -294,7 +295,11 @@ class InboundLink:
 
     async def _handle(self, event: Event) -> None:
         match event:
-            case HelloReceived(region=region, config_differs=differs):
+            case HelloReceived(region=region, config_differs=differs, log_id=log_id):
+                try:
+                    await self._incoming.replica.note_origin(region, log_id)
+                except PeerRefusedError as error:
+                    self.session.refuse(error.reason_code, error.text)
                 self._state.peer = region
                 cursors = await self._listener.open(self)
                 status = self._listener.status_of(self)

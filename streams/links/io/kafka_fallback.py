@@ -79,6 +79,8 @@ class KafkaFallback:
     async def _copy(self) -> None:
         """Copy until a session of the peer comes, or our partitions move."""
         check_owner(self.peer, await region_of(self._log))
+        ids = await self._log.topic_ids([topics.STATE])
+        await self._settings.replica.note_origin(self.peer, ids[topics.STATE])
         await self._settings.listener.end_copies(self.peer)  # a relay brings no copied topics
         if self._settings.listener.has_session(self.peer):
             return  # a link began while we asked

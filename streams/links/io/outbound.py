@@ -296,6 +296,8 @@ class OutboundLink:
     def _on_established(self, event: Established) -> None:
         status = self.status
         assert self._control is not None, "an answer on a connection"
+        if self._outgoing.replica is not None:  # our state would remove writes of a new log
+            self._outgoing.replica.check_origin(event.region, event.log_id)
         status.state, status.error, status.node = "up", "", event.node
         status.is_encrypted = self._control.is_encrypted
         status.sessions += 1

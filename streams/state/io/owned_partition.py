@@ -29,6 +29,7 @@ from streams.state.snapshot import (
     chunk_numbers,
     encode_bucket,
     encode_manifest,
+    origin_key,
     take_dirty,
 )
 
@@ -47,6 +48,8 @@ class OwnedPartition:
     Attributes:
         positions: Next offset to fold, by topic.
         cursors: Next offset wanted of every origin's log, where it is beyond what is folded.
+        logs: Ids of our topics, by name.
+        origins: Ids of the logs that our offsets of other regions mean, by region.
         pauses: Topics of which nothing is applied now, and why.
         is_restored: It holds all that stood in the log when it was taken.
         is_lost: Its writer failed: nothing is written any more.
@@ -59,6 +62,8 @@ class OwnedPartition:
         self.writer = writer
         self.positions = dict.fromkeys(FOLDED, 0)
         self.cursors: dict[str, int] = {}
+        self.logs: dict[str, str] = {}
+        self.origins: dict[str, str] = {}
         self.pauses: dict[str, Pause] = {}
         self.is_restored = False
         self.is_lost = False
@@ -66,7 +71,6 @@ class OwnedPartition:
         self.on_reached: Callable[[], None] = lambda: None
         self._region = region
         self._log = log_
-        self._logs: dict[str, str] = {}
         self._standing: dict[int, set[int]] = {}
         self._snapshotting = asyncio.Lock()
         self._manifest: tuple[int, dict[str, int]] = (0, {})
@@ -114,6 +118,7 @@ class OwnedPartition:
             await asyncio.sleep(0)  # other partitions live on meanwhile
         await self._check_logs(reader)
         self._standing = reader.standing
+        self.origins = reader.origins
         self.positions[topics.REPLICA] = reader.replica_offset
         self.positions[topics.STATE] = self.state.vector.get(self._region, 0)
         return count
@@ -163,7 +168,7 @@ class OwnedPartition:
             ends: Their ends, by topic and partition.
             at: Our positions from before somebody asked for the ends.
         """
-        for topic, known in self._logs.items():
+        for topic, known in self.logs.items():
             if ids[topic] != known:
                 return TopicRecreatedError(topic, self.partition, known, ids[topic])
         for topic, offset in at.items():
@@ -177,15 +182,21 @@ class OwnedPartition:
         text = json.dumps({"reason": error.reason, "topic": error.topic, "text": str(error)})
         await self._append([NewRecord(TROUBLE_KEY, text.encode())])
 
+    async def note_origin(self, origin: str, log_id: str) -> None:
+        """Write down which log of another region we take, unless that is known."""
+        if log_id and not self.origins.get(origin):
+            await self._append([NewRecord(origin_key(origin), log_id.encode())])
+            self.origins[origin] = log_id
+
     async def _check_logs(self, reader: SnapshotReader) -> None:
         if reader.trouble:
             raise LogStoppedError(self.partition, reader.trouble)
-        self._logs = await self._log.topic_ids(FOLDED)
+        self.logs = await self._log.topic_ids(FOLDED)
         for topic, known in reader.logs.items():
-            if self._logs[topic] != known:
-                raise TopicRecreatedError(topic, self.partition, known, self._logs[topic])
+            if self.logs[topic] != known:
+                raise TopicRecreatedError(topic, self.partition, known, self.logs[topic])
         if not reader.logs:
-            await self._append([NewRecord(LOGS_KEY, json.dumps(self._logs).encode())])
+            await self._append([NewRecord(LOGS_KEY, json.dumps(self.logs).encode())])
 
     async def _write_bucket(self, bucket: int, chunks: list[bytes]) -> int:
         """Write a bucket's chunks, and delete the old ones when the new ones are durable."""

@@ -22,9 +22,11 @@ from schemas.errors import (
     LogError,
     NewerSchemaError,
     PartitionNotHeldError,
+    PeerRefusedError,
     RecordTooLargeError,
 )
 from schemas.log_trouble import (
+    HINT,
     LogStoppedError,
     LogTroubleError,
     LogTruncatedError,
@@ -64,6 +66,7 @@ class Replica(Folding):
         log_: The region's log.
 
     Attributes:
+        log_id: Id of our own log; empty until a partition was taken.
         restored: What the last restore of each partition cost.
         on_lost: Told when a partition's writer failed; it has to be dropped and taken again.
         on_trouble: Told what is wrong with a partition that is nobody's.
@@ -72,6 +75,7 @@ class Replica(Folding):
 
     def __init__(self, region: str, partition_count: int, log_: Log) -> None:
         super().__init__(StateStore(region, partition_count), log_)
+        self.log_id = ""
         self.restored: dict[int, dict[str, float]] = {}
         self.on_lost: Callable[[int, DwcpError], None] = lambda _partition, _error: None
         self.on_trouble: Callable[[int, DwcpError], None] = lambda _partition, _error: None
@@ -109,6 +113,7 @@ class Replica(Folding):
         self._holdings[partition] = holding
         try:
             found = await restore(self._log, holding, self._fold, self._left_out)
+            self.log_id = holding.logs[topics.STATE]
             holding.is_restored = True
             holding.unchecked.update(FOLDED)
             state.reach(
@@ -161,6 +166,35 @@ class Replica(Folding):
         lost or another node still writes; it is then appended again, and folded once.
         """
         return {p: self._holdings[p].cursor(origin) for p in sorted(self.held)}
+
+    def check_origin(self, origin: str, log_id: str) -> None:
+        """Raise `PeerRefusedError` if our offsets of an origin mean another log than this one."""
+        for partition in sorted(self.held):
+            known = self._holdings[partition].origins.get(origin)
+            if log_id and known and known != log_id:
+                raise PeerRefusedError(
+                    "region_log",
+                    f"{topics.STATE} of {origin!r} is not the topic that {self.region!r} knows in "
+                    f"partition {partition}. If its Kafka was lost, say `dwcp federation evict "
+                    f"{origin}` and start it with an empty Kafka under another name; else {HINT}",
+                )
+
+    async def note_origin(self, origin: str, log_id: str) -> None:
+        """Make durable which log of an origin we take, before any of it is taken.
+
+        Raises:
+            PeerRefusedError: We know another one.
+            PartitionNotHeldError: A partition has moved meanwhile.
+            LogError: Kafka did not take it, or did not say; the partition is lost.
+        """
+        self.check_origin(origin, log_id)
+        for partition in sorted(self.held):
+            holding = self._writable(partition)
+            try:
+                await holding.note_origin(origin, log_id)
+            except LogError as error:
+                self._lose(holding, error)
+                raise
 
     async def take_in(self, origin: str, part: RecordRange) -> int:
         """Append what is new of a range of an origin's log; returns how many records that was.
