@@ -193,6 +193,33 @@ async def test_our_own_changes_are_not_skipped_while_a_peer_may_hold_them(
     assert site.cluster.offsets(topics.SNAPSHOTS) == before
 
 
+@pytest.mark.parametrize("what", ["overrun", "recreated", "cut"])
+async def test_peers_ship_again_what_the_replica_topic_lost(site: Site, what: str) -> None:
+    if what == "overrun":
+        site.cluster.truncate(topics.REPLICA, 1, 15)
+    elif what == "recreated":
+        site.cluster.recreate(topics.REPLICA)
+    else:
+        site.cluster.cut_end(topics.REPLICA, 1, 15)
+        await site.replica.watch_logs()
+    await site.steward.close()
+    await site.write(30, is_folded=False)  # behind the hole
+    await accept(site.log, "ams", 1, {})
+    site.start()
+    await site.replica.take(1)
+    await site.fold()  # the consumer group brings them all the same
+
+    assert site.replica.cursors("iad") == {1: 10}
+
+
+async def test_all_of_our_own_topic_counts_when_it_was_made_anew(site: Site) -> None:
+    site.cluster.recreate(topics.STATE)
+    await site.write(30, is_folded=False)
+    found = await accept(site.log, "ams", 1, {})
+
+    assert (found["before"]["state_offset"], found["after"]["state_offset"]) == (10, 0)
+
+
 async def test_retention_of_what_the_snapshot_holds_is_no_reason_to_refuse(site: Site) -> None:
     site.cluster.truncate(topics.STATE, 1, 10)
     found = await accept(site.log, "ams", 1, {})

@@ -1,5 +1,6 @@
 """Carries out what an operator decided about a partition in trouble; for `dwcp topics accept`."""
 
+import json
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,7 +13,7 @@ from streams.ownership.accepted_offsets import Bounds, accepted_manifest, accept
 from streams.replication import read_origin
 from streams.state.io.owned_partition import FOLDED
 from streams.state.io.replica import writer_name
-from streams.state.snapshot import MANIFEST_KEY
+from streams.state.snapshot import LOGS_KEY, MANIFEST_KEY, TROUBLE_KEY
 
 
 async def accept(
@@ -50,9 +51,20 @@ async def accept(
 async def _look(
     log_: Log, region: str, partition: int, skip: Mapping[str, int], *, has_peers: bool
 ) -> tuple[dict[str, Bounds], Record | None]:
-    """Return how the topics are, and the last manifest."""
+    """Return within which offsets the topics may go on, and the last manifest."""
     bounds = {topic: await _bounds(log_, topic, partition) for topic in FOLDED}
-    manifest = await _last_manifest(log_, partition)
+    notes = await _last_notes(log_, partition)
+    manifest = decode_event(notes[MANIFEST_KEY])[1] if MANIFEST_KEY in notes else None
+    known, trouble = (json.loads(notes.get(key, "{}")) for key in (LOGS_KEY, TROUBLE_KEY))
+    ids = await log_.topic_ids(FOLDED)
+    recreated = {topic for topic in known if known[topic] != ids[topic]}
+    own, replica = bounds[topics.STATE], bounds[topics.REPLICA]
+    if topics.STATE in recreated:  # all that it holds is new
+        bounds[topics.STATE] = own._replace(end=own.start)
+    is_overrun = (manifest["replica_offset"] if manifest else 0) < replica.start
+    if is_overrun or topics.REPLICA in {*recreated, trouble.get("topic")}:
+        # A record behind a hole would count the hole as applied. Peers ship all of it again.
+        bounds[topics.REPLICA] = replica._replace(start=replica.end)
     if has_peers:
         _check_not_overrun(region, partition, manifest, bounds[topics.STATE])
     if skip:
@@ -67,14 +79,15 @@ async def _bounds(log_: Log, topic: str, partition: int) -> Bounds:
     return Bounds(starts[partition], ends[partition])
 
 
-async def _last_manifest(log_: Log, partition: int) -> Record | None:
-    found: Record | None = None
+async def _last_notes(log_: Log, partition: int) -> dict[bytes, bytes]:
+    """Return the snapshot's manifest, topic ids and trouble, as far as it has them."""
+    found: dict[bytes, bytes | None] = {}
     start, end = await _bounds(log_, topics.SNAPSHOTS, partition)
     at, ends = {partition: start}, {partition: end}
     async for _, record in records_until(log_, topics.SNAPSHOTS, at, ends):
-        if record.key == MANIFEST_KEY and record.value is not None:
-            found = decode_event(record.value)[1]
-    return found
+        if record.key in (MANIFEST_KEY, LOGS_KEY, TROUBLE_KEY):
+            found[record.key] = record.value
+    return {key: value for key, value in found.items() if value}
 
 
 def _check_not_overrun(

@@ -47,6 +47,7 @@ class OwnedPartition:
 
     Attributes:
         positions: Next offset to fold, by topic.
+        replica_start: Where the snapshot that was loaded, or an operator, left the replica topic.
         cursors: Next offset wanted of every origin's log, where it is beyond what is folded.
         logs: Ids of our topics, by name.
         origins: Ids of the logs that our offsets of other regions mean, by region.
@@ -61,6 +62,7 @@ class OwnedPartition:
         self.state = state
         self.writer = writer
         self.positions = dict.fromkeys(FOLDED, 0)
+        self.replica_start = 0
         self.cursors: dict[str, int] = {}
         self.logs: dict[str, str] = {}
         self.origins: dict[str, str] = {}
@@ -119,7 +121,7 @@ class OwnedPartition:
         await self._check_logs(reader)
         self._standing = reader.standing
         self.origins = reader.origins
-        self.positions[topics.REPLICA] = reader.replica_offset
+        self.positions[topics.REPLICA] = self.replica_start = reader.replica_offset
         self.positions[topics.STATE] = self.state.vector.get(self._region, 0)
         return count
 

@@ -155,7 +155,8 @@ class Replica(Folding):
     async def fold_replica(self, partition: int, record: LogRecord) -> None:
         """Fold a record of our replica topic."""
         holding = await self._ready(topics.REPLICA, partition, record)
-        if holding is not None:
+        # The consumer group may stand before records that `dwcp topics accept` has passed over.
+        if holding is not None and record.offset >= holding.replica_start:
             await self._fold(holding, topics.REPLICA, record)
 
     def cursors(self, origin: str) -> dict[int, int]:
