@@ -88,6 +88,11 @@ class BatchHeader(NamedTuple):
     record_count: int
 
     @property
+    def has_gaps(self) -> bool:
+        """Whether compaction has removed records of it."""
+        return self.record_count != self.last_offset_delta + 1
+
+    @property
     def next_offset(self) -> int:
         """Offset behind the batch."""
         return self.base_offset + self.last_offset_delta + 1
@@ -158,8 +163,9 @@ def committed_batches(
 
 def _portable(header: BatchHeader, batch: bytes, from_offset: int) -> list[bytes]:
     """Return a batch as it can be produced: mostly itself."""
-    has_gaps = header.record_count != header.last_offset_delta + 1
-    if not (has_gaps or header.base_offset < from_offset or header.attributes & _APPEND_TIME):
+    if not (
+        header.has_gaps or header.base_offset < from_offset or header.attributes & _APPEND_TIME
+    ):
         return [batch]
     records = [record for record in _exact_records(batch) if record.offset >= from_offset]
     if not records:
@@ -180,8 +186,9 @@ def pieces(batch: bytes, bytes_max: int) -> Iterator[bytes]:
 
 
 def rebuilt(records: Sequence[LogRecord], next_offset: int, codec_id: int = 0) -> bytes:
-    """Make one batch of records; its header tells the offsets they had, [first, next_offset)."""
-    batch = bytearray(build_batch(records, codec_id))
+    """Make one batch of records that keep their offsets; it covers [first, next_offset)."""
+    deltas = [record.offset - records[0].offset for record in records]
+    batch = bytearray(build_batch(records, codec_id, deltas))
     _BASE_OFFSET.pack_into(batch, 0, records[0].offset)
     _DELTA.pack_into(batch, _DELTA_AT, next_offset - 1 - records[0].offset)
     _CRC.pack_into(batch, _CRC_AT, calc_crc32c(memoryview(batch)[_CHECKED_AT:]))
@@ -201,7 +208,9 @@ def _exact_records(batch: bytes) -> list[LogRecord]:
     ]
 
 
-def build_batch(records: Sequence[NewRecord | LogRecord], codec_id: int = 0) -> bytes:
+def build_batch(
+    records: Sequence[NewRecord | LogRecord], codec_id: int = 0, offsets: Sequence[int] = ()
+) -> bytes:
     """Make one batch of records; those without a time get the present one."""
     builder = DefaultRecordBatchBuilder(
         magic=_MAGIC,
@@ -212,7 +221,7 @@ def build_batch(records: Sequence[NewRecord | LogRecord], codec_id: int = 0) -> 
         base_sequence=-1,
         batch_size=1 << 30,
     )
-    for number, record in enumerate(records):
+    for number, record in zip(offsets or range(len(records)), records, strict=True):
         time_ms, headers = record.record_time_ms, list(record.headers)
         builder.append(number, time_ms, record.key, record.value, headers)
     return bytes(builder.build())
@@ -268,12 +277,14 @@ def payloads(plain: bytearray) -> Iterator[tuple[int, int, bool]]:
 def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> bytes:
     """Return a batch as this transactional producer sends it."""
     header = read_header(batch)
+    if header.has_gaps:  # Kafka takes none; until here its records keep the source's offsets
+        batch = build_batch(_exact_records(batch), header.attributes & CODEC_MASK)
+        header = read_header(batch)
     attributes = (header.attributes | _TRANSACTIONAL) & ~_DELETE_HORIZON
     new = header._replace(
         base_offset=0,
         leader_epoch=-1,
         attributes=attributes,
-        last_offset_delta=header.record_count - 1,  # see `rebuilt`
         producer_id=producer_id,
         producer_epoch=epoch,
         base_sequence=sequence,
