@@ -123,7 +123,7 @@ class UnknownPartitionError(LogUnavailableError):
 
 
 class NoLeaderError(LogUnavailableError):
-    """No broker leads a partition now."""
+    """No broker that answers leads a partition now."""
 
 
 class NotEnoughReplicasError(LogUnavailableError):

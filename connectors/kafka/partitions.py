@@ -1,6 +1,7 @@
 """What a writer knows of partitions: who leads them, and what they take."""
 
 import asyncio
+import contextlib
 import math
 from typing import Any, Final, NamedTuple
 
@@ -13,6 +14,8 @@ from schemas.errors import NoLeaderError, NotEnoughReplicasError, UnknownPartiti
 
 UNKNOWN_S: Final = 2.0  # all brokers hear of a new topic in less
 FRESH_S: Final = 0.2  # least time between two questions about a topic
+ANSWER_S: Final = 3.0  # for a broker to let us in
+PAUSE_FACTOR: Final = 5  # a silent broker is left alone so many times as long as it made us wait
 _SETTINGS: Final = ("max.message.bytes", "segment.bytes", "min.insync.replicas")
 
 
@@ -32,6 +35,7 @@ class Partitions:
     def __init__(self, client: AIOKafkaClient) -> None:
         self._client = client
         self._limits: dict[str, _Limits] = {}
+        self._silent_until_s: dict[int | None, float] = {}  # by broker
 
     async def batch_limit(self, place: TopicPartition, wanted_bytes: int) -> int:
         """Return the size of the largest batch that a partition takes.
@@ -50,12 +54,18 @@ class Partitions:
                 if loop.time() > deadline_s:
                     raise UnknownPartitionError(f"there is no {place.topic}/{place.partition}")
                 await asyncio.sleep(FRESH_S)
-        known = self._limits.get(place.topic, _Limits())
-        is_doubtful = wanted_bytes >= known.batch_bytes or self.refusal(place) is not None
-        if is_doubtful and loop.time() > known.asked_s + FRESH_S:
-            await self._refresh(place.topic)
-            known = self._limits[place.topic] = await self._ask_limits(place)
-        return known.batch_bytes
+        if wanted_bytes >= self._limits.get(place.topic, _Limits()).batch_bytes:
+            await self._ask_again(place)
+        return self._limits[place.topic].batch_bytes
+
+    async def check(self, place: TopicPartition) -> None:
+        """Raise why a partition takes no writes from us, if it does not."""
+        if self.refusal(place):
+            await self._ask_again(place)
+        if refusal := self.refusal(place):
+            raise refusal
+        if not await self._is_reachable(self.leader(place)):
+            raise NoLeaderError(f"the leader of {place.topic}/{place.partition} does not answer")
 
     def leader(self, place: TopicPartition) -> int | None:
         """Return the broker that leads a partition, if one does."""
@@ -84,13 +94,36 @@ class Partitions:
         # A client that is closed meanwhile never answers.
         await asyncio.wait([self._client.force_metadata_update()], timeout=UNKNOWN_S)
 
-    async def _ask_limits(self, place: TopicPartition) -> _Limits:
-        leader = self.leader(place)
-        node = self._client.get_random_node() if leader is None else leader
-        request = DescribeConfigsRequest([(ConfigResourceType.TOPIC, place.topic, _SETTINGS)])
-        ((code, text, _, _, entries),) = (await self._client.send(node, request)).resources
+    async def _is_reachable(self, broker: int | None) -> bool:
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        if began_s >= self._silent_until_s.get(broker, began_s):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(ANSWER_S):
+                    if await self._client.ready(broker):
+                        return True
+            self._silent_until_s[broker] = loop.time() + PAUSE_FACTOR * (loop.time() - began_s)
+        self._client.force_metadata_update()  # another one may lead by now
+        return False
+
+    async def _ask_again(self, place: TopicPartition) -> None:
+        asked_s = self._limits.get(place.topic, _Limits()).asked_s
+        if asyncio.get_running_loop().time() < asked_s + FRESH_S:
+            return
+        await self._refresh(place.topic)
+        # The leader first: it is the one who refuses.
+        brokers = (one.nodeId for one in self._client.cluster.brokers())
+        for broker in sorted(brokers, key=lambda one: one != self.leader(place)):
+            if await self._is_reachable(broker):
+                self._limits[place.topic] = await self._ask_limits(broker, place.topic)
+                return
+        raise errors.KafkaConnectionError("no broker answers")
+
+    async def _ask_limits(self, broker: int, topic: str) -> _Limits:
+        request = DescribeConfigsRequest([(ConfigResourceType.TOPIC, topic, _SETTINGS)])
+        ((code, text, _, _, entries),) = (await self._client.send(broker, request)).resources
         if code:
-            raise errors.for_code(code)(f"settings of {place.topic}: {text}")
+            raise errors.for_code(code)(f"settings of {topic}: {text}")
         found = {name: int(value) for name, value, *_ in entries}
         message_bytes = found["max.message.bytes"]
         return _Limits(

@@ -98,8 +98,8 @@ class KafkaWriter:
         """See `AtomicWriter`."""
         place = TopicPartition(topic, partition)
         limit = await self._batch_limit(place, wanted_bytes)
-        if refusal := self._producer.partitions.refusal(place):
-            raise refusal
+        with mapped(f"ask whether {topic}/{partition} takes writes"):
+            await self._producer.partitions.check(place)
         return limit
 
     async def claim(self, topic: str, partition: int, key: bytes) -> int:

@@ -306,10 +306,12 @@ class Writer:
 
 
 async def test_nothing_acknowledged_is_lost_and_nothing_comes_twice(victim: KafkaBroker) -> None:
-    """SIGKILL under load, twice; a tail and a writer from before go on by themselves."""
+    """SIGKILL under load, twice; a tail and writers from before go on by themselves."""
     log = KafkaLog({"bootstrap_servers": victim.bootstrap})
     topic = await new_topic(log)
     writer = Writer(log, topic)
+    fenced, other = await log.open_writer(unique_topic("writer")), await new_topic(log)
+    await fenced.append(other, 0, values("before"))
     tailed: list[LogRecord] = []
 
     async def follow() -> None:
@@ -322,7 +324,8 @@ async def test_nothing_acknowledged_is_lost_and_nothing_comes_twice(victim: Kafk
         await until(lambda: len(writer.acknowledged) > enough, 30, "appends that are acknowledged")  # noqa: B023 - awaited here
         victim.kill()
         await victim.wait_died()
-        await victim.start()
+        await asyncio.gather(victim.start(), fenced.append(other, 0, values("meanwhile")))
+    await fenced.close()
     last = max(writer.acknowledged) + 30
     await until(lambda: max(writer.acknowledged) > last, 30, "appends after the restart")
     await until(lambda: tailed[-1].offset > last, 30, "the tail after the restart")
