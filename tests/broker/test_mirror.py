@@ -178,7 +178,12 @@ async def test_what_retention_deleted_uncopied_stops_one_partition_until_it_is_r
     await until(lambda: is_in("stopped"), 60, "the stop")
     found = await row(cluster, "west", "visits")
     assert found["reason"].startswith("RetentionOverrun: visits/0: it begins at 15, and 10 is")
-    assert [one["state"] for one in found["partitions"].values()] == ["stopped", "up", "up"]
+
+    async def have_others_caught_up() -> bool:
+        partitions = (await row(cluster, "west", "visits"))["partitions"]
+        return [one["state"] for one in partitions.values()] == ["stopped", "up", "up"]
+
+    await until(have_others_caught_up, 30, "the other partitions")
 
     command = "mirror resume visits --from east --to west --at earliest --url"
     resuming = await asyncio.create_subprocess_exec(

@@ -364,6 +364,27 @@ def test_the_lag_of_a_peer_that_is_away_outlives_the_node_that_counted_it() -> N
     simulated(test)
 
 
+def test_a_partition_without_a_leader_hides_no_lag_of_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    end_offsets = MemoryLog.end_offsets
+
+    async def all_but_one(log: MemoryLog, topic: str, partitions: Any = None) -> dict[int, int]:
+        if topic == "orders" and 1 in (partitions or [1]):
+            raise LogUnavailableError("no broker leads orders/1")
+        return await end_offsets(log, topic, partitions)
+
+    async def test(copying: Copying) -> None:
+        await copying.link(2)
+        copying.write("a", "b")
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(copying.source.run(), 5)
+        assert copying.row(mirror=copying.source)["lag_records"] == 2
+
+    monkeypatch.setattr(MemoryLog, "end_offsets", all_but_one)
+    simulated(test)
+
+
 def test_a_pattern_is_shown_while_its_region_has_not_answered() -> None:
     async def test(copying: Copying) -> None:
         await copying.target.change("east", "new*", Rule("east", "new*"))

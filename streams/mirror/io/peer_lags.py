@@ -66,6 +66,13 @@ class PeerLags:
 
     async def run(self) -> None:
         """Load, save and count until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep())
+            while True:
+                await asyncio.sleep(WATCH_S)
+                await self._look_at_ends()
+
+    async def _keep(self) -> None:
         while True:
             gone = {*range(self._slot_count)} - {*self.held}
             for peer, place, _ in [*self._of_slots(gone)]:
@@ -74,9 +81,8 @@ class PeerLags:
             for slot in self.held:
                 try:
                     await (self._save(slot) if slot in self._saved else self._load(slot))
-                except LogError as error:
-                    log.info("mirror.lag_not_kept", slot=slot, error=str(error))
-            await self._look_at_ends()
+                except (LogError, TimeoutError) as error:
+                    log.info("mirror.lag_not_kept", slot=slot, error=repr(error))
             await asyncio.sleep(WATCH_S)
 
     def _of_slots(self, slots: Collection[int]) -> Iterator[tuple[str, Place, Lag]]:
@@ -105,7 +111,10 @@ class PeerLags:
             for peer, place, lag in self._of_slots([slot])
         }
         changed = [key for key in before | now if before.get(key) != now.get(key)]
-        await self._log.append(topics.MIRROR, slot, [_record(*k, now.get(k)) for k in changed])
+        records = [_record(*key, now.get(key)) for key in changed]
+        # Sooner than the log gives up: it would drop the producer that other appends share.
+        async with asyncio.timeout(WATCH_S):
+            await self._log.append(topics.MIRROR, slot, records)
         self._saved[slot] = now
 
     async def _look_at_ends(self) -> None:
@@ -114,13 +123,19 @@ class PeerLags:
             if not lag.is_read:
                 unread[topic].append((partition, lag))
         for topic, lags in unread.items():
-            try:
-                ends = await self._log.end_offsets(topic)
-            except LogError as error:
-                log.info("mirror.lag_unknown", topic=topic, error=str(error))
-                continue
-            for partition, lag in lags:
-                lag.note_end(ends.get(partition, 0), wall_ms())
+            if not await self._note_ends(topic, lags) and lags[1:]:  # perhaps one has no leader
+                await asyncio.gather(*(self._note_ends(topic, [one]) for one in lags))
+
+    async def _note_ends(self, topic: str, lags: list[tuple[int, Lag]]) -> bool:
+        """Ask where partitions end; returns whether Kafka said it."""
+        try:
+            ends = await self._log.end_offsets(topic, {partition for partition, _ in lags})
+        except LogError as error:
+            log.info("mirror.lag_unknown", topic=topic, error=str(error))
+            return False
+        for partition, lag in lags:
+            lag.note_end(ends[partition], wall_ms())
+        return True
 
 
 def _record(peer: str, place: Place, saved: _Saved | None) -> NewRecord:

@@ -299,9 +299,10 @@ class MirrorSource:
                 self._reader = await self._log.open_batches()
                 self._is_reading.set()
         lag = self._lags.get(place)
-        if lag is None or lag.durable != offset:  # else it was tried before, and is as old as then
-            lag = self._lags[place] = Lag(offset, position["target"])
-        lag.is_read, lag.generation = True, position["generation"]
+        if lag is None or not lag.durable <= offset <= lag.end:  # else it is as old as it was
+            lag = self._lags[place] = Lag(offset)
+        lag.note_durable(offset)
+        lag.is_read, lag.generation, lag.target = True, position["generation"], position["target"]
         traffic = PRIORITIES.get(position["priority"], Traffic.BULK)
         if offset != position["offset"]:  # the target stores it: it may not be the same tomorrow
             self._submit(traffic, beginning(*place, position["generation"], offset))
