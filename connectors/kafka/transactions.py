@@ -168,11 +168,13 @@ class Transactions:
         for place, batch in turn.items():
             ours = readdressed(batch, *self._identity, self._sequences[place] % _SEQUENCES)
             by_leader.setdefault(self.partitions.leader(place), {})[place] = ours
-        asked = [
-            self._ask_leader(leader, _Produce(self.name, self._timeout_ms, batches))
-            for leader, batches in by_leader.items()
-        ]
-        answers = await asyncio.gather(*asked) if asked[1:] else [await asked[0]]
+        requests = {n: _Produce(self.name, self._timeout_ms, b) for n, b in by_leader.items()}
+        asked = [asyncio.ensure_future(self._ask_leader(*one)) for one in requests.items()]
+        try:
+            answers = await asyncio.gather(*asked)
+        finally:
+            for one in asked:  # else it may open a connection after we are closed
+                one.cancel()
         return {place: found[0] for answer in answers for place, found in answer.items()}
 
     async def _ask_leader(self, leader: int | None, request: Any) -> dict[TopicPartition, Any]:
