@@ -125,7 +125,8 @@ async def test_a_group_stays_while_part_of_its_offsets_is_unknown(
     assert "use `dwcp mirror failover`" in (await run(*add, "ap-south"))[1]
     mirror.hold(frozenset({0}))  # the other node does not answer
 
-    code, text = await run("mirror", "failover", "billing", "--to", "us-east", "--url", url)
+    failover = ("mirror", "failover", "billing", "--to", "us-east", "--wait", "1")
+    code, text = await run(*failover, "--url", url)
     assert (code, "held by no node that answers" in text) == (1, True)
 
 

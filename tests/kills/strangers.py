@@ -146,7 +146,7 @@ def count_copied(bootstrap: str, prefix: str) -> int:
     count = 0
     with contextlib.suppress(KafkaException, KeyError):  # no copies yet, or a broker is away
         for topic in (COMPRESSED, TRANSACTIONAL):
-            for _ in topics.read_all(bootstrap, prefix + topic):
+            for _ in topics.read_all(bootstrap, prefix + topic, is_live=True):
                 count += 1
     return count
 

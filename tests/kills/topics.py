@@ -117,8 +117,13 @@ def digest_of(message: Message, headers: list[tuple[str, bytes]]) -> bytes:
     return hashlib.blake2b(text.encode(), digest_size=16).digest()
 
 
-def read_all(bootstrap: str, topic: str, isolation: str = "read_committed") -> Iterator[Message]:
-    """Yield all records that a reader gets, partition by partition, in order."""
+def read_all(
+    bootstrap: str, topic: str, isolation: str = "read_committed", *, is_live: bool = False
+) -> Iterator[Message]:
+    """Yield all records that a reader gets, partition by partition, in order.
+
+    Of a topic that `is_live`, about those that it holds now: a reader seldom meets its end.
+    """
     consumer = Consumer(
         {
             "bootstrap.servers": bootstrap,
@@ -135,8 +140,11 @@ def read_all(bootstrap: str, topic: str, isolation: str = "read_committed") -> I
         for partition in consumer.list_topics(topic, timeout=_POLL_S).topics[topic].partitions:
             found[partition] = []
         places = [TopicPartition(topic, partition) for partition in sorted(found)]
+        ends = {}
         for place in places:
-            place.offset, _ = consumer.get_watermark_offsets(place, timeout=_POLL_S)
+            place.offset, ends[place.partition] = consumer.get_watermark_offsets(
+                place, timeout=_POLL_S
+            )
         consumer.assign(places)  # all at once: each assignment takes librdkafka a second
         unread = set(found)
         while unread:
@@ -146,6 +154,8 @@ def read_all(bootstrap: str, topic: str, isolation: str = "read_committed") -> I
             error = message.error()
             if error is None:
                 found[message.partition()].append(message)
+                if is_live and message.offset() >= ends[message.partition()]:
+                    unread.discard(message.partition())
             elif error.code() == KafkaError._PARTITION_EOF:
                 unread.discard(message.partition())
             else:

@@ -19,6 +19,8 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
+from structlog.testing import capture_logs
+
 from connectors.log import Append, LogRecord, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog, MemoryWriter
 from schemas.errors import (
@@ -360,7 +362,8 @@ async def simulate(schedule: Schedule) -> MirrorReport:
 
 def run_mirror(seed: int) -> MirrorReport:
     """Run the schedule of a seed."""
-    return run(simulate(Schedule(seed)))
+    with capture_logs():  # each fault is logged, and stdout is for results
+        return run(simulate(Schedule(seed)))
 
 
 def _shares(dice: random.Random) -> list[frozenset[int]]:
