@@ -289,6 +289,20 @@ def test_a_partition_whose_broker_is_away(side: str, reason: str) -> None:
     simulated(test)
 
 
+def test_a_writer_that_reaches_no_broker_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: object) -> int:
+        raise NoLeaderError("all brokers have other addresses now")
+
+    async def test(copying: Copying) -> None:
+        await copying.link(2)
+        monkeypatch.setattr(copying.target._slots.get("east", 0)._writer, "check_partition", refuse)
+        copying.write("a")
+        await copying.link(5)
+        assert copying.copied() == ["a"]
+
+    simulated(test)
+
+
 def test_a_busy_topic() -> None:
     async def test(copying: Copying) -> None:
         linked = asyncio.ensure_future(copying.link(20))

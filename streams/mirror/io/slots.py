@@ -14,7 +14,7 @@ The slot then goes on with a spare id. Writers of all its ids fence each other b
 import asyncio
 import contextlib
 import json
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Final, NamedTuple
 
 import structlog
@@ -103,8 +103,10 @@ class Slot:
             self._writer = writer
 
     async def check(self, copy: str, partition: int, wanted_bytes: int = 0) -> int:
-        """See `AtomicWriter.check_partition`."""
-        return await self._open_writer().check_partition(copy, partition, wanted_bytes)
+        """See `AtomicWriter.check_partition`; `open` again after an error."""
+        async with self._writing() as writer:  # a new writer also finds brokers that have moved
+            await writer.check_partition(topics.MIRROR, self._number)
+        return await writer.check_partition(copy, partition, wanted_bytes)
 
     def map(self, place: Place) -> OffsetMap:
         """Return where the records of a partition stand in its copy.
@@ -170,13 +172,21 @@ class Slot:
                 log.info("mirror.offsets_not_saved", slot=self._name, error=str(error))
             await writer.close()
 
-    def _open_writer(self) -> AtomicWriter:
-        if self._writer is None:
+    @contextlib.asynccontextmanager
+    async def _writing(self) -> AsyncIterator[AtomicWriter]:
+        """Yield the writer, and give it up if it fails."""
+        writer = self._writer
+        if writer is None:
             raise LogUnavailableError(f"{self._name} was closed")
-        return self._writer
+        try:
+            yield writer
+        except LogError:
+            if self._writer is writer:
+                self._writer = None
+            await writer.close()
+            raise
 
     async def _commit(self, stored: Sequence[Stored]) -> None:
-        writer = self._open_writer()
         filled = [one for one in stored if one.batches]
         appends = [Append(s.target, s.place[1], batches=s.batches) for s in filled]
         now_s = asyncio.get_running_loop().time()
@@ -184,12 +194,8 @@ class Slot:
         positions = (self._record(one.position._asdict(), *one.place) for one in stored)
         appends.append(self._append([*positions, *map(self._map_record, due)]))
         begun = await self._begun(stored)
-        try:
+        async with self._writing() as writer:
             found = await writer.append_all(appends)
-        except LogError:
-            self._writer = None
-            await writer.close()
-            raise
         for place in due:
             del self._maps_due[place]
         self._maps |= begun
