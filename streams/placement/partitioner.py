@@ -62,7 +62,7 @@ def hypergraph_of(graph: TaskGraph, regions: Sequence[Region], items: Items) -> 
     is_stored = any(file.region is not None for file in graph.files)
     stored = range(len(regions)) if is_stored else ()
     most = _SUM_MAX // len(regions)  # of a region's limit: their sum has to fit, too
-    scale = most / (sum(items.work_s) or 1)
+    scale = most / max(sum(items.work_s), 1e-9)  # finite, however little work there is
     work = [max(1, round(work_s * scale)) for work_s in items.work_s] + [1 for _ in stored]
     rounding = len(work)
     limits = [min(most, int(limit_s * scale)) + rounding for limit_s in items.limits_s]

@@ -1,7 +1,7 @@
 """Placement: each task once, pins and limits kept, the same answer twice, the bytes as counted."""
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from schemas.errors import TaskGraphError
@@ -34,6 +34,7 @@ def graphs(draw: st.DrawFn) -> TaskGraph:
 
 @settings(deadline=None, max_examples=60)
 @given(graph=graphs(), rate=st.sampled_from([1e3, 1e6]))
+@example(graph=TaskGraph([Task("tiny", 1e-307)], []), rate=1e3)
 def test_pins_and_limits_are_kept_and_the_answer_is_the_same_twice(
     graph: TaskGraph, rate: float
 ) -> None:
