@@ -20,7 +20,7 @@ from aiokafka import codec
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 from aiokafka.record.util import calc_crc32c, decode_varint
 
-from connectors.log import LogRecord, NewRecord, plain_headers
+from connectors.log import LogRecord, NewRecord
 from schemas.errors import LogError
 
 _HEADER: Final = struct.Struct(">qiibIhiqqqhii")
@@ -162,12 +162,15 @@ def committed_batches(
 
 
 def _portable(header: BatchHeader, batch: bytes, from_offset: int) -> list[bytes]:
-    """Return a batch as it can be produced: mostly itself."""
+    """Return a batch as `readdressed` takes it: mostly itself.
+
+    One with gaps is rebuilt here, too, so that it has about its final size when limits are checked.
+    """
     if not (
         header.has_gaps or header.base_offset < from_offset or header.attributes & _APPEND_TIME
     ):
         return [batch]
-    records = [record for record in _exact_records(batch) if record.offset >= from_offset]
+    records = [record for record in read_records(batch) if record.offset >= from_offset]
     if not records:
         return []
     return [rebuilt(records, header.next_offset, header.attributes & CODEC_MASK)]
@@ -179,7 +182,7 @@ def pieces(batch: bytes, bytes_max: int) -> Iterator[bytes]:
     if len(batch) <= bytes_max or header.record_count == 1:
         yield batch
         return
-    records, half = _exact_records(batch), header.record_count // 2
+    records, half = read_records(batch), header.record_count // 2
     for some in (records[:half], records[half:]):
         piece = rebuilt(some, some[-1].offset + 1, header.attributes & CODEC_MASK)
         yield from pieces(piece, bytes_max)
@@ -196,12 +199,7 @@ def rebuilt(records: Sequence[LogRecord], next_offset: int, codec_id: int = 0) -
 
 
 def read_records(batch: bytes) -> list[LogRecord]:
-    """Return the records of a batch with their offsets and the times that a reader sees."""
-    return [one._replace(headers=plain_headers(one.headers)) for one in _exact_records(batch)]
-
-
-def _exact_records(batch: bytes) -> list[LogRecord]:
-    """Return records to build a batch of: null values of headers stay null."""
+    """Return records with their offsets and the times a reader sees; null headers stay null."""
     return [
         LogRecord(one.offset, one.timestamp, one.key, one.value, tuple(one.headers))
         for one in DefaultRecordBatch(batch)
@@ -278,7 +276,7 @@ def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> by
     """Return a batch as this transactional producer sends it."""
     header = read_header(batch)
     if header.has_gaps:  # Kafka takes none; until here its records keep the source's offsets
-        batch = build_batch(_exact_records(batch), header.attributes & CODEC_MASK)
+        batch = build_batch(read_records(batch), header.attributes & CODEC_MASK)
         header = read_header(batch)
     attributes = (header.attributes | _TRANSACTIONAL) & ~_DELETE_HORIZON
     new = header._replace(

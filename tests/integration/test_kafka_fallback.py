@@ -30,6 +30,17 @@ def fallback(
     return KafkaFallback(settings, source.name, source.log), mirror
 
 
+async def refusal(target: Region, source: Region, wait_s: float) -> str:
+    """Run a fallback until it fails, and return why."""
+    async with target.listening() as listener:
+        one, _ = fallback(target, listener, source)
+        running = asyncio.ensure_future(one.run())
+        await until(lambda: one.status.state == "failed", wait_s, "the refusal")
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+    return one.status.error
+
+
 async def test_it_takes_over_from_a_link_and_hands_back() -> None:
     ams, iad = Region("ams"), Region("iad")
     await claim_region(ams.log, "ams")
@@ -85,14 +96,8 @@ async def test_another_region_s_kafka_is_refused() -> None:
     ams, iad = Region("ams"), Region("iad")
     await claim_region(ams.log, "fra")
     await ams.produce(1)
-    async with iad.listening() as listener:
-        one, _ = fallback(iad, listener, ams)
-        running = asyncio.ensure_future(one.run())
-        await until(lambda: one.status.state == "failed", WAIT_S, "the refusal")
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
 
-    assert "belongs to region fra" in one.status.error
+    assert "belongs to region fra" in await refusal(iad, ams, WAIT_S)
     assert iad.count("dwcp.replica.state") == 0
 
 

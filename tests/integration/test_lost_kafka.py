@@ -1,6 +1,5 @@
 """A region that comes back under its old name with an empty Kafka is refused, on every path."""
 
-import asyncio
 from dataclasses import replace
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from connectors.regions import claim_region
 from streams import topics
 from streams.ownership.io.offset_reset import accept
-from tests.integration.test_kafka_fallback import fallback
+from tests.integration.test_kafka_fallback import refusal
 from tests.integration.test_state_transfer import forget, restarted, shown, write
 from tests.support.events import put
 from tests.support.links import PARTITION_COUNT, Region, has_all, shipping
@@ -61,14 +60,8 @@ async def test_it_gets_no_state_that_would_remove_its_new_writes(ams: Region, ia
 
 async def test_its_kafka_is_not_read_directly(ams: Region, iad: Region) -> None:
     await claim_region(ams.log, "ams")
-    async with iad.listening() as listener:
-        one, _ = fallback(iad, listener, ams)
-        running = asyncio.ensure_future(one.run())
-        await until(lambda: one.status.state == "failed", WAIT_S, "the refusal")
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
 
-    assert REMEDY in one.status.error
+    assert REMEDY in await refusal(iad, ams, WAIT_S)
     assert iad.count(topics.REPLICA) == OLD
 
 
