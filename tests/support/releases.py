@@ -1,0 +1,44 @@
+"""Earlier releases, unpacked from git history and run with today's interpreter and packages."""
+
+import io
+import os
+import subprocess
+import sys
+import tarfile
+from dataclasses import dataclass
+from pathlib import Path
+
+FIRST = "635789f"
+PREVIOUS = "eba383a"
+RELEASES = (FIRST, PREVIOUS)
+_REPOSITORY = Path(__file__).resolve().parents[2]
+
+
+@dataclass(frozen=True)
+class Release:
+    """The source tree of a release. Run it with `Popen(release.command(...), env=release.env)`."""
+
+    root: Path
+
+    @property
+    def env(self):
+        """An environment in which Python and its children import this release, in any folder."""
+        path = os.pathsep.join([str(self.root), str(self.root / "clients" / "python")])
+        return {**os.environ, "PYTHONPATH": path, "PYTHONSAFEPATH": "1"}
+
+    def command(self, *arguments):
+        """The command line for `dwcp ARGUMENTS`; it runs this release only under `env`."""
+        return [sys.executable, "-m", "dwcp", *map(str, arguments)]
+
+
+def unpack_release(commit, parent):
+    """Unpack a commit into `parent/commit`."""
+    command = ["git", "-C", str(_REPOSITORY), "archive", commit]
+    archive = subprocess.run(command, capture_output=True, check=False)
+    assert archive.returncode == 0, (
+        f"release {commit} is not in this clone; try `git fetch --unshallow`: {archive.stderr!r}"
+    )
+    root = Path(parent) / commit
+    with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
+        files.extractall(root, filter="data")
+    return Release(root)
