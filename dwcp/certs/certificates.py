@@ -1,4 +1,4 @@
-"""X.509 for `dwcp.certs.authority`: what is written into a certificate, and what is read from one."""
+"""X.509 for `dwcp.certs.authority`: what is written into a certificate and read from one."""
 
 import ipaddress
 from collections.abc import Iterator, Sequence

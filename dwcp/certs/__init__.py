@@ -1,0 +1,1 @@
+"""Certificates for links and clients, and the authority that signs them."""
