@@ -1,25 +1,24 @@
-"""A region's configuration: the only reader of the YAML file.
+"""A region's settings. `loading` reads and validates the YAML file.
 
 Every field has a default but `region`; `dwcp config show` prints the effective values.
 """
 
-import difflib
 import hashlib
 import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any
 
-import yaml
 from pydantic import (
     AfterValidator,
     BaseModel,
+    BeforeValidator,
     Field,
     PlainValidator,
-    ValidationError,
     model_validator,
 )
 
+from dwcp.config import loading
 from dwcp.config.access import KafkaClientConfig, Section, TlsConfig, WebConfig, raised_by
 from dwcp.config.baselines import BaselineConfig
 from dwcp.config.compliance import check_settings
@@ -29,7 +28,6 @@ from dwcp.config.group import GroupConfig
 from dwcp.config.mirror import MirrorConfig
 from dwcp.config.modules import ForecastConfig, PlacementConfig
 from dwcp.config.move import MoveConfig
-from dwcp.config.original_keys import original_keys
 from dwcp.config.presets import Preset, with_preset
 from dwcp.config.residency import ResidencyConfig
 from schemas.errors import ConfigError, InvalidChangeError
@@ -41,10 +39,12 @@ from streams.mirror.rules import make_rule
 _PORT_MAX = 65_535
 
 
-def _check_addresses(value: str) -> str:
-    for address in value.split(","):
-        check_address(address)
-    return value
+def _check_addresses(value: object) -> object:
+    """Accept bootstrap servers as a list, or as text with commas or spaces between them."""
+    written = ",".join(map(str, value)) if isinstance(value, list) else value
+    if not isinstance(written, str):
+        return value
+    return ",".join(map(check_address, written.replace(",", " ").split() or [""]))
 
 
 def _check_peer(value: object) -> str | list[str]:
@@ -62,20 +62,11 @@ def _check_peer(value: object) -> str | list[str]:
 
 Port = Annotated[int, Field(ge=1, le=_PORT_MAX)]
 Address = Annotated[str, AfterValidator(check_address)]
-Addresses = Annotated[str, AfterValidator(_check_addresses)]
+Addresses = Annotated[str, BeforeValidator(_check_addresses)]
 Peer = Annotated[str | list[str], PlainValidator(_check_peer)]
 
 # What should be equal in all regions.
 SHARED = ("cluster", "state.partition_count", "state.retention_hours")
-
-# A secret in the wrong place must not come out in an error.
-_SECRET = ("password", "token", "secret")
-
-# What pydantic says of these names no remedy.
-_REMEDIES = {
-    "missing": "write this field",
-    "extra_forbidden": "there is no such field: mend its name or remove it",
-}
 
 
 class KafkaConfig(Section):
@@ -339,50 +330,17 @@ def load_config(path: Path, bootstrap: str | None = None) -> RegionConfig:
     Raises:
         ConfigError: The file cannot be read, or a field is wrong: which, its value, the remedy.
     """
-    content = _read(path)
-    if bootstrap is not None:
-        content["kafka"] = {**(content.get("kafka") or {}), "bootstrap": bootstrap}
-    return parse_config(content)
+    return loading.load(RegionConfig, path, bootstrap)
 
 
 def parse_config(content: dict[str, Any]) -> RegionConfig:
     """Check a region's configuration; see `load_config`."""
-    config, problems = _parsed(content)
-    if problems:
-        raise problems[0]
-    return config
+    return loading.parse(RegionConfig, content)
 
 
 def config_problems(path: Path) -> list[ConfigError]:
-    """Return all that is wrong with a file, missing files that it names included."""
-    try:
-        config, problems = _parsed(_read(path))
-    except ConfigError as error:
-        return [error]
-    return problems + [
-        ConfigError(name, str(file), "there is no such file: create it or mend the path")
-        for name, file in _files(config)
-        if not file.is_file()
-    ]
-
-
-def _parsed(content: dict[str, Any]) -> tuple[RegionConfig, list[ConfigError]]:
-    """Return a configuration and what is wrong with it; sections with wrong values are left out."""
-    try:
-        config = RegionConfig.model_validate(content)
-    except ValidationError as error:
-        broken = {one["loc"][0] for one in error.errors()}
-        whole = {name: value for name, value in content.items() if name not in broken}
-        config = RegionConfig.model_validate({"region": "unknown", **whole})
-        return config, [*_config_errors(error), *_problems_below(config)]
-    return config, [*_problems_below(config), *config.problems()]
-
-
-def _problems_below(section: Section) -> Iterator[ConfigError]:
-    for _, value in section:
-        if isinstance(value, Section):
-            yield from _problems_below(value)
-            yield from value.problems()
+    """Return all that is wrong with a file, and with the files that it names."""
+    return loading.check(RegionConfig, path)
 
 
 def flat_settings(section: BaseModel, prefix: str = "") -> dict[str, Any]:
@@ -394,53 +352,3 @@ def flat_settings(section: BaseModel, prefix: str = "") -> dict[str, Any]:
         else:
             found[prefix + name] = section.model_dump(mode="json", include={name})[name]
     return found
-
-
-def _read(path: Path) -> dict[str, Any]:
-    try:
-        content = yaml.safe_load(path.read_text())
-    except (OSError, UnicodeDecodeError) as error:
-        raise ConfigError("--config", str(path), f"give a readable file ({error})") from error
-    except yaml.YAMLError as error:
-        raise ConfigError("--config", str(path), f"mend the YAML: {error}") from error
-    if not isinstance(content, dict):
-        raise ConfigError("--config", str(path), "write fields, at least `region: <name>`")
-    return content
-
-
-def _files(section: BaseModel, prefix: str = "") -> Iterator[tuple[str, Path]]:
-    """Yield each file that a configuration names."""
-    for name, value in section:
-        if isinstance(value, BaseModel):
-            yield from _files(value, f"{prefix}{name}.")
-        elif isinstance(value, Path) and name not in ("data_dir", "folder"):
-            yield prefix + name, value
-
-
-def _config_errors(error: ValidationError) -> list[ConfigError]:
-    found = []
-    for one in error.errors():
-        field = ".".join(str(part) for part in one["loc"]) or "configuration"
-        value = None if one["type"] == "missing" else one["input"]
-        if any(word in field.lower() for word in _SECRET):
-            value = "***"
-        remedy = _REMEDIES.get(one["type"], one["msg"].removeprefix("Value error, "))
-        if one["type"] == "extra_forbidden":
-            if old := list(original_keys(field, value)):
-                found += [ConfigError(*key) for key in old]
-                continue
-            if near := _nearest(one["loc"]):
-                remedy = f"there is no such field: did you mean {near!r}?"
-        found.append(ConfigError(field, value, remedy))
-    return found
-
-
-def _nearest(place: tuple[int | str, ...]) -> str | None:
-    """Return the field that an unknown name is most like."""
-    section: Any = RegionConfig
-    for part in place[:-1]:
-        field = section.model_fields.get(part)
-        section = field and field.annotation
-        if not (isinstance(section, type) and issubclass(section, BaseModel)):
-            return None
-    return next(iter(difflib.get_close_matches(str(place[-1]), section.model_fields, 1)), None)
