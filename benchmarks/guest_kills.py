@@ -81,7 +81,7 @@ def run(rounds: int, seed: int) -> list[Row]:
                 finally:
                     gone, here = sorted((here, there), key=lambda one: one.last_s)
                     gone.kill()
-                console.print(f"[dim]{rows[-1]}[/]")
+                console.print(str(rows[-1]), style="dim")
         finally:
             here.kill()
     return rows

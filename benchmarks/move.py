@@ -93,7 +93,7 @@ def measure(options: argparse.Namespace) -> list[Row]:
                         "load": os.getloadavg()[0],
                     }
                 )
-                console.print(f"[dim]{rows[-1]}[/]")
+                console.print(str(rows[-1]), style="dim")
     return rows
 
 

@@ -4,7 +4,6 @@ from typing import Any
 
 import click
 from rich.console import Console
-from rich.markup import escape
 from rich.table import Table
 
 from benchmarks.link import bench as engine
@@ -59,7 +58,7 @@ def main(  # noqa: PLR0913 - one a command-line option
         return
     scenarios, left_out = engine.chosen_scenarios(names, is_quick=quick)
     if left_out:
-        console.print(f"[yellow]{escape(left_out)}[/]")
+        console.print(left_out, style="yellow")
     found = engine.run_bench(scenarios, 2.0 if quick else seconds, repeat, _tell, rivals)
     _show_rows(found["rows"])
     if as_json:
@@ -67,7 +66,7 @@ def main(  # noqa: PLR0913 - one a command-line option
 
 
 def _tell(text: str) -> None:
-    console.print(f"[dim]{escape(text)}[/]")
+    console.print(text, style="dim")
 
 
 def _show_rows(rows: list[dict[str, Any]]) -> None:

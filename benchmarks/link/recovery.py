@@ -57,7 +57,7 @@ def measure(options: argparse.Namespace) -> list[Row]:
             runs = []
             for _ in range(options.repeat):
                 runs.append(measure_once(cut_s + dice.random(), options.seconds, certificates))
-                console.print(f"[dim]{json.dumps(runs[-1])}[/]")
+                console.print(json.dumps(runs[-1]), style="dim")
             rows.append(_row(cut_s, runs))
     return rows
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 import click
 
 import dwcp
+from schemas.errors import DwcpError
 
 _COMMANDS: Final = {
     "audit": "Show who changed what, and verify the record of it.",
@@ -39,7 +40,7 @@ _COMMANDS: Final = {
     "state": "Get, watch or dump a region's state.",
     "status": "Show nodes and their links.",
     "support": "Pack what is known of nodes into one file, without secrets.",
-    "topics": "Decide about topics that are not what they were.",
+    "topics": "Recover from truncated or recreated internal topics.",
     "up": "Start linked regions on this machine.",
 }
 
@@ -56,6 +57,7 @@ class _Lazy(click.Group):
         **extra: Any,
     ) -> Any:
         """Run; a wrong use is one JSON object too, where `--json` was asked for."""
+        as_json = "--json" in (sys.argv if args is None else args)
         try:
             done = super().main(args, prog_name, complete_var, standalone_mode=False, **extra)
             return sys.exit(done) if standalone_mode else done
@@ -64,12 +66,19 @@ class _Lazy(click.Group):
                 raise
             if isinstance(error, click.UsageError):
                 error.message += _suggestion(error)
-            if "--json" in (sys.argv if args is None else args):
+            if as_json:
                 reason = type(error).__name__
                 text = {"error": {"reason": reason, "message": error.format_message()}}
                 click.echo(json.dumps(text))
+            from dwcp.cli.literal import visible_lines  # noqa: PLC0415 - `dwcp --help` stays fast
+
+            error.message = visible_lines(error.message)
             error.show()
             sys.exit(error.exit_code)
+        except DwcpError as error:  # from resolving options, before the command itself runs
+            from dwcp.cli.output import fail  # noqa: PLC0415
+
+            fail(error, as_json=as_json)
         except click.Abort:
             if not standalone_mode:
                 raise

@@ -5,7 +5,6 @@ import json
 from typing import IO, Any
 
 import click
-from rich.markup import escape
 from rich.table import Table
 
 from dwcp.cli.client import access_options, asks_node, url_option
@@ -42,7 +41,7 @@ def list_acts(url: str, access: NodeAccess, limit: int, *, as_json: bool) -> Non
     for act in acts[-limit:]:
         content = "" if act.get("content") is None else json.dumps(act["content"])
         row = [str(act.get(name, "")) for name in ("number", "time", "who", "right", "act")]
-        table.add_row(*map(escape, (*row, content)))
+        table.add_row(*row, content)
     console.print(table)
 
 
@@ -73,7 +72,7 @@ def verify(file: IO[str] | None, head: str, url: str, access: NodeAccess, *, as_
     if as_json:
         emit_json({"ok": True, "count": len(acts), "head": last})
     else:
-        console.print(f"{len(acts):,} acts, nothing was changed; --head {last}", soft_wrap=True)
+        console.print(f"{len(acts):,} acts, nothing was changed; --head {last}")
 
 
 async def _read(url: str, access: NodeAccess) -> list[dict[str, Any]]:

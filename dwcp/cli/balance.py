@@ -5,7 +5,6 @@ import time
 from typing import TYPE_CHECKING, Any
 
 import click
-from rich.markup import escape
 from rich.table import Table
 
 from dwcp.cli.kafka_option import kafka_options
@@ -82,20 +81,20 @@ def _show(name: str, found: "Rebalance", placement: "Record") -> None:
     from dwcp.demo.view import human_bytes  # noqa: PLC0415
 
     before, after = found.before.measures, found.after.measures
-    table = Table(title=escape(name), title_justify="left", box=None)
+    table = Table(title=name, title_justify="left", box=None)
     for column in ("region", "busy now", "then"):
         table.add_column(column, justify="left" if column == "region" else "right")
     for region, now_s, then_s in zip(
         found.before.regions, before.loads_s, after.loads_s, strict=True
     ):
-        table.add_row(escape(region.name), f"{now_s:,.0f} s", f"{then_s:,.0f} s")
+        table.add_row(region.name, f"{now_s:,.0f} s", f"{then_s:,.0f} s")
     console.print(table)
     if not found.moved:
         console.print("No move saves more than it costs.")
         return
     for move in placement["moves"]:
         way = f"{move['task']}: {move['from_region']} to {move['to_region']}"
-        console.print(f"  {escape(way)}, {human_bytes(move['state_bytes'])} of state")
+        console.print(f"  {way}, {human_bytes(move['state_bytes'])} of state")
     console.print(
         f"Load imbalance {before.lif:.1%}, then {after.lif:.1%}; across the WAN "
         f"{human_bytes(before.cross_bytes)}, then {human_bytes(after.cross_bytes)}."

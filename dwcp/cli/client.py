@@ -12,8 +12,10 @@ from schemas.errors import ConfigError
 
 P = ParamSpec("P")
 R = TypeVar("R")
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 URL: Final = "http://127.0.0.1:6066"
+_REGION_HELP: Final = "Instead of --url: a region that `dwcp up` started, or a saved node's name"
 
 
 def named_url(region: str) -> str:
@@ -45,7 +47,21 @@ def default_urls() -> list[str]:
     return [*local_urls().values()] or [URL]
 
 
-url_option = click.option(
+def node_options(add_url: Decorator, region_flag: str = "--region") -> Decorator:
+    """Pair a --url option with --region. The command gets either one as `url`."""
+
+    def decorate(command: Callable[..., R]) -> Callable[..., R]:
+        @functools.wraps(command)
+        def wrapped(*args: Any, node_region: str | None, url: str | None, **options: Any) -> R:
+            return command(*args, url=named_url(node_region) if node_region else url, **options)
+
+        add_region = click.option(region_flag, "node_region", help=f"{_REGION_HELP}.")
+        return add_url(add_region(wrapped))
+
+    return decorate
+
+
+default_url_option = click.option(
     "--url",
     envvar="DWCP_URL",
     default=lambda: default_urls()[0],
@@ -53,37 +69,39 @@ url_option = click.option(
     help="The node's web address.",
     metavar="URL",
 )
-urls_option = click.option(
-    "--url",
-    "urls",
-    multiple=True,
-    envvar="DWCP_URL",
-    default=default_urls,
-    show_default="the node in use (`dwcp context`), or all that `dwcp up` started",
-    help="A node's web address; may be repeated.",
-    metavar="URL",
-)
-
-
-def region_options(command: Callable[..., R]) -> Callable[..., R]:
-    """Add --url and --region, which name the node to ask, and hand it over as `url`."""
-
-    @functools.wraps(command)
-    def wrapped(*args: Any, region: str | None, url: str, **options: Any) -> R:
-        return command(*args, url=named_url(region) if region else url, **options)
-
-    region_option = click.option(
-        "--region", help="Instead of --url: one that `dwcp up` started, or a saved node's name."
+url_option = region_options = node_options(default_url_option)
+region_url_option = node_options(
+    click.option(
+        "--url",
+        envvar="DWCP_URL",
+        help="A node of the target region. Default: the saved one of that name, or the "
+        "node in use (`dwcp context`, `dwcp up`).",
     )
-    return url_option(region_option(wrapped))
-
-
-region_url_option = click.option(
-    "--url",
-    envvar="DWCP_URL",
-    help="A node of the region that the copy is in. Default: the saved one of that name, or the "
-    "node in use (`dwcp context`, `dwcp up`).",
 )
+
+
+def urls_option(command: Callable[..., R]) -> Callable[..., R]:
+    """Add repeatable --url and --region. The command gets all the nodes they name as `urls`."""
+
+    @click.option(
+        "--url",
+        "urls",
+        multiple=True,
+        envvar="DWCP_URL",
+        default=default_urls,
+        show_default="the node in use (`dwcp context`), or all that `dwcp up` started",
+        help="A node's web address; may be repeated.",
+        metavar="URL",
+    )
+    @click.option("--region", "regions", multiple=True, help=f"{_REGION_HELP}; may be repeated.")
+    @functools.wraps(command)
+    def wrapped(*args: Any, regions: tuple[str, ...], urls: tuple[str, ...], **options: Any) -> R:
+        source = click.get_current_context().get_parameter_source("urls")
+        if regions and source is not click.core.ParameterSource.COMMANDLINE:
+            urls = ()
+        return command(*args, urls=(*urls, *map(named_url, regions)), **options)
+
+    return wrapped
 
 
 def region_url(region: str, url: str | None) -> str:
@@ -127,7 +145,7 @@ def access_options(command: Callable[..., R]) -> Callable[..., R]:
             "--ca",
             envvar="DWCP_CA",
             type=path,
-            help="Authorities that the node's certificate may be of.",
+            help="CA certificate file.",
         ),
         click.option(
             "--token",

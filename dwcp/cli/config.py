@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 import click
 from rich.table import Table
 
-from dwcp.cli.client import access_options
+from dwcp.cli.client import access_options, node_options
+from dwcp.cli.literal import styled
 from dwcp.cli.output import ERROR, FAILED, console, emit_json, json_option
 
 if TYPE_CHECKING:
@@ -63,19 +64,21 @@ def check(path: Path, *, as_json: bool) -> None:
             texts = [{"field": one.field, "message": str(one)} for one in problems]
             emit_json({"ok": False, "error": {"reason": "Config", "problems": texts}})
         for one in problems:
-            console.print(str(one), style="red", markup=False, soft_wrap=True)
+            console.print(str(one), style="red")
         raise SystemExit(ERROR)
     checked = load_config(path)
     if as_json:
         emit_json({"ok": True, "region": checked.region, "shared_hash": checked.shared_hash})
     else:
-        console.print(f"[green]ok[/]: region {checked.region}, peers {', '.join(checked.peers)}")
+        console.print(
+            styled("ok:", "green"), f"region {checked.region}, peers {', '.join(checked.peers)}"
+        )
 
 
 @config.command()
 @config_argument
 @click.argument("other", required=False, type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--url", help="Compare with what the node at this address runs with.")
+@node_options(click.option("--url", help="Compare with what the node at this address runs with."))
 @access_options
 @json_option
 def diff(

@@ -30,7 +30,7 @@ def context() -> None:
 @click.argument("name")
 @click.option("--url", required=True, help="The node's web address.")
 @click.option("--token", help="Bearer token.")
-@click.option("--ca", type=_FILE, help="Authorities that its certificate may be of.")
+@click.option("--ca", type=_FILE, help="CA certificate file.")
 @click.option("--cert", type=_FILE, help="Our certificate, instead of a token.")
 @click.option("--key", type=_FILE, help="Its key.")
 @json_option

@@ -4,10 +4,10 @@ import asyncio
 from typing import Any
 
 import click
-from rich.markup import escape
 from rich.table import Table
 
 from dwcp.cli.kafka_option import kafka_options
+from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from schemas.errors import EventError, InvalidChangeError
 
@@ -15,7 +15,7 @@ from schemas.errors import EventError, InvalidChangeError
 @click.group(
     epilog="""\b
 Examples:
-  dwcp deadletter list --bootstrap 127.0.0.1:9092
+  dwcp deadletter list --region eu-west
   dwcp deadletter show dwcp.state/0/17/-1
   dwcp deadletter replay dwcp.state/0/17/-1
   dwcp deadletter replay --reason WrongPartition
@@ -45,9 +45,7 @@ def list_letters(client: dict[str, Any], limit: int, *, as_json: bool) -> None:
         table.add_column(name, overflow="fold")
     for name, letter in newest:
         size = f"{letter['value_bytes']:,}"
-        table.add_row(
-            name, letter["origin_region"], letter["reason"], size, escape(letter["detail"])
-        )
+        table.add_row(name, letter["origin_region"], letter["reason"], size, letter["detail"])
     console.print(table)
 
 
@@ -65,7 +63,7 @@ def show(letter_id: str, client: dict[str, Any], *, as_json: bool) -> None:
         emit_json({"id": letter_id, **letter})
         return
     for name, value in letter.items():
-        console.print(f"[bold]{name}[/]: {escape(str(value))}", soft_wrap=True)
+        console.print(styled(f"{name}:", "bold"), visible(str(value)))
 
 
 @deadletter.command()
@@ -85,7 +83,7 @@ def replay(
     else:
         console.print(f"{result['replayed']:,} changes written again")
         for name, text in result["refused"].items():
-            console.print(f"[red]{name}[/]: {escape(text)}", soft_wrap=True)
+            console.print(styled(f"{name}:", "red"), visible(text))
     if result["refused"]:
         raise SystemExit(FAILED)
 

@@ -54,15 +54,17 @@ def erase(subject: str, wait_s: float, url: str, access: NodeAccess, *, as_json:
         console.print("and copied topics when their own retention ends")
         if found["unread"]:
             console.print(
-                f"[red]{found['unread']:,} keys need a master key that this node lacks[/]:"
+                f"{found['unread']:,} keys need a master key that this node lacks:", style="red"
             )
             console.print("some may be of this subject; erase it at a node that has them all")
         for one in found["left"]:
             text = f"{one['entity']} keeps {', '.join(one['merged'])}:"
-            console.print(text, style="red", markup=False, soft_wrap=True)
+            console.print(text, style="red")
             console.print("a deletion only hides counters, sets and concurrent values: empty them")
         for region in found["waiting"]:
-            console.print(f"[red]{region} has not heard it yet[/]: it will when its link is up")
+            console.print(
+                f"{region} has not heard it yet: it will when its link is up", style="red"
+            )
     if found["left"] or found["waiting"] or found["unread"]:
         raise SystemExit(FAILED)
 

@@ -7,8 +7,8 @@ from urllib.parse import quote, urlencode
 import click
 from rich.table import Table
 
-from dwcp.cli.client import asks_node
-from dwcp.cli.output import FAILED, console, emit_json
+from dwcp.cli.client import access_options, asks_node, default_url_option, node_options
+from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client import resources
 from dwcp.client.http import NodeAccess, get_json, post_json
 
@@ -148,7 +148,9 @@ def request(kind: str, amount: int, url: str, access: NodeAccess, *, as_json: bo
 @federation.command()
 @click.argument("id_", metavar="ID")
 @click.option("--region", required=True, help="Who grants.")
-@asks_node
+@node_options(default_url_option, region_flag="--node-region")
+@access_options
+@json_option
 def grant(id_: str, region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
     """Grant the request ID, at a node of the region that asked; only the first one does."""
     found = asyncio.run(resources.grant(url, access, id_, region))
@@ -161,7 +163,7 @@ def _show(found: dict[str, Any], text: str, *, as_json: bool) -> None:
     if as_json:
         emit_json(found)
     else:
-        console.print(text, markup=False)
+        console.print(text)
 
 
 def _report(found: dict[str, Any], *, as_json: bool) -> None:

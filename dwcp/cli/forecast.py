@@ -5,14 +5,12 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-from rich.console import Console
 from rich.progress import track
 from rich.table import Table
 
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from schemas.errors import ConfigError
 
-TABLE_WIDTH: Final = 100  # also where there is no terminal
 _PLOTTED_S: Final = 30
 
 
@@ -73,9 +71,8 @@ def backtest(path: Path, name: str | None, plot: Path | None, *, as_json: bool) 
             "--input", str(path), f"no link has enough samples beyond the first {least}"
         )
     summary = engine.summary(rows)
-    wide = Console(stderr=True, highlight=False, width=max(console.width, TABLE_WIDTH))
     for target, title in (("window", "mean of the horizon"), ("instant", "single last sample")):
-        wide.print(_table(title, [row for row in summary if row["target"] == target]))
+        console.print(_table(title, [row for row in summary if row["target"] == target]))
     if plot is not None:
         _draw(links, plot)
     if as_json:
@@ -94,7 +91,7 @@ def _draw(links: dict[str, Any], file: Path) -> None:
         file.write_text(draw_forecasts(known[_PLOTTED_S], title))
     except OSError as error:
         raise ConfigError("--plot", str(file), f"give a file to write ({error})") from error
-    console.print(f"{title}: {file}", markup=False)
+    console.print(f"{title}: {file}")
 
 
 def _table(title: str, rows: list[dict[str, Any]]) -> Table:

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
-from rich.markup import escape
 
+from dwcp.cli.literal import shell_command, styled
 from dwcp.cli.output import console, emit_json, json_option, progress_console, reports_errors
 from schemas.errors import ConfigError
 
@@ -108,7 +108,7 @@ def down(name: str, data_dir: Path | None, *, as_json: bool) -> None:
         emit_json({"name": name, "stopped": is_stopped, "data_dir": str(place.data_dir)})
     else:
         said = "stopped" if is_stopped else "does not run"
-        _say(f"broker {escape(name)} {said}; data in {escape(str(place.data_dir))}")
+        console.print(f"broker {name} {said}; data in {place.data_dir}")
 
 
 @kafka.command(epilog="Example: dwcp kafka status --json")
@@ -158,22 +158,20 @@ def _report(
             }
         )
         return
-    title, folder = escape(f"broker {place.name}"), escape(str(place.data_dir))
+    title, folder = f"broker {place.name}", str(place.data_dir)
     if not found.is_running:
-        _say(f"{title} does not run; data in {folder}")
+        console.print(f"{title} does not run; data in {folder}")
     elif found.pid is None:
-        _say(f"{title} is starting, or runs as another user; data in {folder}")
+        console.print(f"{title} is starting, or runs as another user; data in {folder}")
     else:
-        state = "[green]ready[/]" if found.is_ready else "[red]not answering[/]"
-        _say(
-            f"{title}: {state} on {found.bootstrap}, Kafka {found.kafka_version}, "
+        state = styled("ready", "green") if found.is_ready else styled("not answering", "red")
+        console.print(
+            f"{title}:",
+            state,
+            f"on {found.bootstrap}, Kafka {found.kafka_version}, "
             f"pid {found.pid}, {(found.resident_bytes or 0) >> 20} MiB, "
-            f"up {found.uptime_s or 0:.0f} s; data in {folder}"
+            f"up {found.uptime_s or 0:.0f} s; data in {folder}",
         )
-
-
-def _say(text: str) -> None:
-    console.print(text, soft_wrap=True)
 
 
 @kafka.command(
@@ -210,12 +208,13 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
         emit_json({"user": user, "acls": [dataclasses.asdict(one) for one in wanted]})
         return
     for one in wanted:
-        operations = " ".join(f"--operation {name}" for name in one.operations)
-        pattern = " --resource-pattern-type prefixed" if one.is_prefix else ""
-        click.echo(
-            f"kafka-acls.sh $KAFKA --add --allow-principal User:{user} {operations} "
-            f"--{one.kind} {one.name}{pattern}".rstrip()
-        )
+        words = ["--add", "--allow-principal", f"User:{user}"]
+        for operation in one.operations:
+            words += ["--operation", operation]
+        words += [f"--{one.kind}", one.name] if one.name else [f"--{one.kind}"]
+        if one.is_prefix:
+            words += ["--resource-pattern-type", "prefixed"]
+        console.print(f"kafka-acls.sh $KAFKA {shell_command(*words)}")
 
 
 def _add_tool(name: str, class_name: str) -> None:

@@ -1,15 +1,20 @@
 """How commands name a region's Kafka and get into it."""
 
+import asyncio
 import contextlib
 import functools
+import inspect
 import json
+import os
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 import click
 
+from dwcp.cli.client import named_url
 from dwcp.cli.output import progress_console
 from schemas.errors import ConfigError
 from streams.federation.peers import check_address
@@ -18,25 +23,58 @@ R = TypeVar("R")
 
 BOOTSTRAP = "127.0.0.1:9092"
 _DATA = ("produce",)
+_LOOPBACK = ("127.", "localhost", "::1", "[::1]")
 
 
 def kafka_options(command: Callable[..., R]) -> Callable[..., R]:
-    """Add the options that say which Kafka, and hand them over as `client`: aiokafka's settings."""
+    """Add the options that say which Kafka, and hand them over as `client`: aiokafka's settings.
+
+    A command that needs the region itself declares its own --region.
+    """
+    takes_region = "region" in inspect.signature(command).parameters
 
     @functools.wraps(command)
-    def wrapped(*args: Any, bootstrap: str | None, config_path: Path | None, **options: Any) -> R:
+    def wrapped(
+        *args: Any, bootstrap: str | None, config_path: Path | None, url: str | None, **options: Any
+    ) -> R:
+        region = None if takes_region else options.pop("region")
+        if region or url:
+            if bootstrap or config_path:
+                raise click.UsageError("give --region or --url, or else --bootstrap or --config")
+            bootstrap = (region and _local(region)) or _bootstrap_of(url or named_url(str(region)))
         with _recorded(click.get_current_context()):
             given = bootstrap or (None if config_path else _local(options.get("region")))
             return command(*args, client=_client(given, config_path), **options)
 
+    wrapped = click.option("--url", help="Use the Kafka of the node at this web address.")(wrapped)
+    if not takes_region:
+        text = "Use the Kafka of a region that `dwcp up` started, or of a saved node."
+        wrapped = click.option("--region", help=text)(wrapped)
     wrapped = click.option(
         "--config",
         "config_path",
         type=click.Path(path_type=Path, dir_okay=False),
-        help="A region's YAML: its Kafka, with what gets us in.",
+        help="A region's YAML: bootstrap servers and credentials.",
     )(wrapped)
     text = f"The region's Kafka; default: one that `dwcp up` started, else {BOOTSTRAP}."
     return click.option("--bootstrap", help=text)(wrapped)
+
+
+def _bootstrap_of(url: str) -> str:
+    """Ask a node for its bootstrap servers."""
+    from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
+    from dwcp.client.http import NodeAccess, get_json  # noqa: PLC0415
+
+    token = os.environ.get("DWCP_TOKEN")
+    access = NodeAccess(token, saved=Contexts().access())
+    kafka = asyncio.run(get_json(url, "/config", access))["kafka"]
+    bootstrap: str = kafka["bootstrap"] or f"127.0.0.1:{kafka['port']}"
+    if kafka["client"]["security_protocol"] != "PLAINTEXT":
+        raise ConfigError("--url", url, "this node's Kafka needs credentials: give --config")
+    if bootstrap.startswith(_LOOPBACK) and not str(urlsplit(url).hostname).startswith(_LOOPBACK):
+        remedy = f"this node reaches Kafka at {bootstrap}, on its own host: give --bootstrap"
+        raise ConfigError("--url", url, remedy)
+    return bootstrap
 
 
 def _local(region: str | None) -> str | None:
@@ -46,7 +84,7 @@ def _local(region: str | None) -> str | None:
     regions = (find_local(local_folder()) or {"regions": []})["regions"]
     found = (one["bootstrap"] for one in regions if not region or one["region"] == region)
     if (address := next(found, None)) is not None:
-        progress_console.print(f"Kafka {address}, of `dwcp up`", markup=False)
+        progress_console.print(f"Kafka {address}, of `dwcp up`")
     return address
 
 

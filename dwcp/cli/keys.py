@@ -32,7 +32,7 @@ def new(file: Path, *, as_json: bool) -> None:
     if as_json:
         emit_json({"key": kid, "file": str(file)})
     else:
-        console.print(f"{file}: key {kid}; name the file in encryption.keys", soft_wrap=True)
+        console.print(f"{file}: key {kid}; name the file in encryption.keys")
 
 
 @keys.command()

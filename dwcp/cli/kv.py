@@ -9,6 +9,7 @@ import click
 
 from dwcp.cli.client import asks_node
 from dwcp.cli.kafka_option import kafka_options
+from dwcp.cli.literal import json_text
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess
 
@@ -110,7 +111,7 @@ def _do(
     if as_json:
         emit_json({"key": name, **found._asdict()})
     else:
-        click.echo(json.dumps(found.value, ensure_ascii=False))
+        click.echo(json_text(found.value))
         console.print(f"version {found.version}")
 
 

@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-from rich.markup import escape
 from rich.table import Table
 
 from dwcp.cli.client import access_options, asks_node, url_option
@@ -61,12 +60,18 @@ def plot(url: str, peer: str | None, out: Path, access: NodeAccess, *, as_json: 
         title = f"{one['region']} to {one['peer']} ({one['node'] or 'no session'})"
         name.write_text(draw_link(one, title))
         files.append(str(name))
-        console.print(f"{escape(title)}: {name}")
+        console.print(f"{title}: {name}")
     if as_json:
         emit_json({"files": files})
 
 
-@link.command()
+@link.command(
+    epilog="""\b
+Examples:
+  dwcp link shape
+  dwcp link shape --peer iad --mbit-s 50 --share bulk=4
+"""
+)
 @url_option
 @click.option("--peer", help="Only the links to this region.")
 @click.option("--mbit-s", type=float, help="Rate of all data streams to a peer; 0: no limit.")
@@ -88,15 +93,10 @@ def shape(
     *,
     as_json: bool,
 ) -> None:
-    r"""Show how fast a node may send and who gets how much of it; or change it while it runs.
+    """Show how fast a node may send and who gets how much of it; or change it while it runs.
 
     A change holds for this node until it ends; its configuration, `link.pacing_mbit_s` and
     `link.shares`, is what it begins with.
-
-    \b
-    Examples:
-      dwcp link shape
-      dwcp link shape --peer iad --mbit-s 50 --share bulk=4
     """
     wanted: dict[str, Any] = {}
     if mbit_s is not None:

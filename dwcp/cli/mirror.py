@@ -5,7 +5,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 import click
-from rich.markup import escape
 from rich.table import Table
 
 from dwcp.cli.client import (
@@ -14,6 +13,7 @@ from dwcp.cli.client import (
     region_url_option,
     urls_option,
 )
+from dwcp.cli.literal import styled
 from dwcp.cli.mirror_groups import GROUP_COMMANDS
 from dwcp.cli.mirror_verify import verify
 from dwcp.cli.output import console, emit_json, json_option, report_silent
@@ -88,7 +88,7 @@ def add(
         emit_json(found)
     else:
         copied = f"{found['topic']} of {source} will be copied to {found['target']} in {target}"
-        console.print(f"{copied}; `dwcp mirror status` shows how far it is", soft_wrap=True)
+        console.print(f"{copied}; `dwcp mirror status` shows how far it is")
 
 
 def _changing(name: str, text: str) -> Callable[..., None]:
@@ -176,11 +176,11 @@ def list_rules(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> N
     elif rules:
         table = Table("topic", "from", "to", "priority", "options", box=None)
         for rule in rules:
-            place = (escape(rule["topic"]), rule["from"], rule["to"])
+            place = (rule["topic"], rule["from"], rule["to"])
             table.add_row(*place, rule["priority"], ", ".join(_options(rule)))
         console.print(table)
     elif not silent:
-        console.print("nothing was added: begin with `dwcp mirror add`", markup=False)
+        console.print("nothing was added: begin with `dwcp mirror add`")
     report_silent(silent)
 
 
@@ -198,12 +198,12 @@ def _show_status(
         _show(rows)
     elif is_complete:
         text = "no topic is copied: `dwcp mirror list` shows what was added"
-        console.print(text, markup=False)
+        console.print(text)
     for region, rules in residency.items():
         for what, regions in (rules["topics"] | rules["key_spaces"]).items():
             where = f"may only go to {', '.join(regions)}" if regions else "never leaves"
             kind = "topic" if what in rules["topics"] else "key-space"
-            console.print(f"{region}: {kind} {what} {where}", markup=False, soft_wrap=True)
+            console.print(f"{region}: {kind} {what} {where}")
 
 
 def _show(rows: list[dict[str, Any]]) -> None:
@@ -216,13 +216,13 @@ def _show(rows: list[dict[str, Any]]) -> None:
         behind = "-" if row["lag_records"] is None else f"{row['lag_records']:,}"
         if row["lag_s"]:
             behind += f" / {row['lag_s']:.1f} s"
-        state = f"[{_COLOURS.get(row['state'], 'red')}]{row['state']}[/]"
-        place = (escape(row["topic"]), row["from"], row["to"])
+        state = styled(row["state"], _COLOURS.get(row["state"], "red"))
+        place = (row["topic"], row["from"], row["to"])
         table.add_row(state, *place, behind, f"{row['records']:,}")
     console.print(table)
     for row in rows:
         if row["reason"]:
-            console.print(f"{row['topic']}: {row['reason']}", markup=False, soft_wrap=True)
+            console.print(f"{row['topic']}: {row['reason']}")
 
 
 def _change(
@@ -232,7 +232,7 @@ def _change(
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{fields['topic']} of {fields['from']}: {action}d", markup=False)
+        console.print(f"{fields['topic']} of {fields['from']}: {action}d")
 
 
 def _joined(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -34,7 +34,7 @@ def add_group(group: str, home: str, url: str, access: NodeAccess, *, as_json: b
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{group} is at home in {home}", markup=False)
+        console.print(f"{group} is at home in {home}")
 
 
 @click.command("remove-group")
@@ -46,7 +46,7 @@ def remove_group(group: str, url: str, access: NodeAccess, *, as_json: bool) -> 
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{group}: removed", markup=False)
+        console.print(f"{group}: removed")
 
 
 @click.command()
@@ -121,18 +121,18 @@ async def _until_moved(
             break
         if found["problems"] != told:
             told = found["problems"]
-            progress_console.print("\n".join(told), markup=False, soft_wrap=True)
+            progress_console.print("\n".join(told))
         await asyncio.sleep(POLL_S)
     return found
 
 
 def _show(found: dict[str, Any]) -> None:
     for text in found["problems"]:
-        console.print(text, markup=False, soft_wrap=True)
+        console.print(text)
     for one in found["not_copied"]:
         place = f"{one['topic']}/{one['partition']} of {one['region']}"
         text = f"{place}: {one['offsets']:,} offsets from {one['from_offset']:,} are not copied yet"
-        console.print(text, markup=False, soft_wrap=True)
+        console.print(text)
     group, source, target = found["group"], found["from"], found["to"]
     if found["moved"]:
         text = f"{group} is at home in {target} now: start its consumers there"
@@ -140,7 +140,7 @@ def _show(found: dict[str, Any]) -> None:
         text = f"{group} stays in {source}"
     else:
         text = f"{group} can go on in {target}: nothing would be skipped or repeated"
-    console.print(text, markup=False, soft_wrap=True)
+    console.print(text)
 
 
 GROUP_COMMANDS: Final = (

@@ -41,11 +41,11 @@ def verify(topic: str, source: str, target: str, access: NodeAccess, **options: 
             place = f"{one['topic']}/{one['partition']}, offsets {one['from_offset']:,}"
             counts = f"{one['source'][0]:,} records, {one['copy'][0]:,} in the copy"
             text = f"{place} to {one['to_offset']:,}: {counts}, and they differ"
-            console.print(text, markup=False, soft_wrap=True)
+            console.print(text)
         same = f"{found['records']:,} records are the same"
         text = same if is_compared else "no records to compare: see `dwcp mirror status`"
         gone = f"; {found['gone']} ranges skipped: deleted by retention" if found["gone"] else ""
-        console.print(f"{topic}: {text}{gone}", markup=False, soft_wrap=True)
+        console.print(f"{topic}: {text}{gone}")
     if found["different"] or not is_compared:
         raise SystemExit(FAILED)
 

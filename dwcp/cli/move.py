@@ -14,6 +14,7 @@ from rich.progress import (
 )
 
 from dwcp.cli.client import asks_node
+from dwcp.cli.literal import visible
 from dwcp.cli.output import console, emit_json, progress_console
 from dwcp.client.http import NodeAccess
 
@@ -40,7 +41,7 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str
     from streams.move.status import MoveOrder  # noqa: PLC0415
 
     columns = (
-        TextColumn("{task.description}"),
+        TextColumn("{task.description}", markup=False),
         BarColumn(),
         DownloadColumn(),
         TransferSpeedColumn(),
@@ -48,12 +49,14 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str
     )
     wanted = MoveOrder(path, **order)
     with Progress(*columns, console=progress_console, transient=True) as progress:
-        bar = progress.add_task(path, total=None)
+        bar = progress.add_task(visible(path), total=None)
 
         def show(found: dict[str, Any]) -> None:
             text = f"{path}: {found['reason'] or found['state']}"
             total = found["size_bytes"] or None
-            progress.update(bar, description=text, total=total, completed=found["done_bytes"])
+            progress.update(
+                bar, description=visible(text), total=total, completed=found["done_bytes"]
+            )
 
         found = asyncio.run(move_image(url, wanted, access, show))
     if as_json:
@@ -63,6 +66,4 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str
         f"{wanted.target_path or path} is in {found['to']}: {found['size_bytes']:,} bytes in "
         f"{found['duration_s']:.1f} s, {found['sent_bytes']:,} of them over the link\n"
         f"sha256 {found['sha256']}",
-        markup=False,
-        soft_wrap=True,
     )

@@ -6,16 +6,14 @@ Exit codes: 0 done, 1 the command's own verdict is bad, 2 wrong use, 3 an error 
 """
 
 import functools
-import json
 import os
 import sys
 from collections.abc import Callable
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
 import click
-from rich.console import Console
-from rich.markup import escape
 
+from dwcp.cli.literal import LiteralConsole, json_text, styled
 from schemas.errors import ConfigError, DwcpError
 
 P = ParamSpec("P")
@@ -24,27 +22,27 @@ R = TypeVar("R")
 FAILED: Final = 1
 ERROR: Final = 3
 
-console = Console(highlight=False)  # results
-progress_console = Console(stderr=True, highlight=False)  # progress and errors
+console = LiteralConsole()  # results
+progress_console = LiteralConsole(stderr=True)  # progress and errors
 
 
 def emit_json(value: dict[str, Any]) -> None:
     """Write the one JSON object of a command, as the last line of stdout."""
-    click.echo(json.dumps(value, ensure_ascii=False))
+    click.echo(json_text(value))
 
 
 def fail(error: DwcpError, *, as_json: bool) -> NoReturn:
     """Report an error and exit."""
     if as_json:
         emit_json({"error": {"reason": error.reason, "message": str(error)}})
-    progress_console.print(f"[bold red]{error.reason}[/]: {escape(str(error))}", soft_wrap=True)
+    progress_console.print(styled(f"{error.reason}:", "bold red"), str(error))
     sys.exit(ERROR)
 
 
 def report_silent(silent: list[str]) -> None:
     """Name the nodes that did not answer, if there are any, and exit."""
     for text in silent:
-        console.print(text, style="bold red", markup=False, soft_wrap=True)
+        console.print(text, style="bold red")
     if silent:
         sys.exit(FAILED)
 

@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-from rich.markup import escape
 from rich.table import Table
 
 from dwcp.cli.output import console, emit_json, json_option
@@ -69,10 +68,10 @@ def place(path: str, regions: str, pins: tuple[str, ...], *, as_json: bool, **op
         on_nodes = place_on_nodes(graph, found, inputs.load_nodes(options["nodes_path"]))
         report["nodes"] = dict(zip(report["assignment"], on_nodes, strict=True))
         for node, count in sorted(Counter(on_nodes).items()):
-            console.print(f"node {escape(node)}: {count:,} tasks")
+            console.print(f"node {node}: {count:,} tasks")
     if options["out"] is not None:
         options["out"].write_text(draw_placement(graph, found, usual))
-        console.print(f"drawn: {escape(str(options['out']))}")
+        console.print(f"drawn: {options['out']}")
     if as_json:
         emit_json(report)
 
@@ -111,7 +110,7 @@ def _show(graph: "TaskGraph", found: "Plan", usual: int, seconds: float) -> None
     for number, region in enumerate(found.regions):
         load_s = measures.loads_s[number]
         table.add_row(
-            escape(region.name),
+            region.name,
             f"{found.assignment.count(number):,}",
             f"{load_s * region.capacity:,.0f} s",
             f"{load_s:,.0f} s",

@@ -52,7 +52,7 @@ def produce(
             f"{result['failed']:,} failed"
         )
         for text in result["errors"]:
-            console.print(f"[red]{text}[/]")
+            console.print(text, style="red")
     if result["failed"]:
         raise SystemExit(FAILED)
 

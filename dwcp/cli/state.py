@@ -10,10 +10,12 @@ from contextlib import aclosing, suppress
 from typing import Any
 
 import click
+from rich.highlighter import JSONHighlighter
 from rich.table import Table
 
 from dwcp.cli.client import access_options, region_options
 from dwcp.cli.kafka_option import kafka_options
+from dwcp.cli.literal import json_text, shell_command
 from dwcp.cli.output import console, emit_json, json_option, progress_console, reports_errors
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from schemas.errors import ConfigError
@@ -64,7 +66,7 @@ def get(entity: str, url: str, access: NodeAccess, *, as_json: bool, **demands: 
     if as_json:
         emit_json(found)
     else:
-        console.print_json(data=found)
+        console.print(JSONHighlighter()(json_text(found, indent=2)))
 
 
 @state.command()
@@ -128,7 +130,7 @@ def _show_verified(found: dict[str, Any]) -> None:
             if one["undecided"]:
                 paths = ", ".join(path or "the document" for path in one["undecided"])
                 text += f"; nothing says which {paths} is right: look, and write it again"
-            console.print(f"{row['peer']}: {text}", markup=False)
+            console.print(f"{row['peer']}: {text}")
 
 
 @state.command()
@@ -181,7 +183,7 @@ def _writes(change_of: Callable[..., dict[str, Any]]) -> Callable[..., None]:
         if as_json:
             emit_json(answer)
         else:
-            console.print(f"stored; read it with --after {answer['token']}")
+            console.print(f"stored; read it with {shell_command('--after', answer['token'])}")
 
     return write
 

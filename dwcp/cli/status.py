@@ -7,18 +7,22 @@ from typing import Any, Final
 import click
 from rich.filesize import decimal
 from rich.table import Table
+from rich.text import Text
 
 from dwcp.cli.client import access_options, urls_option
+from dwcp.cli.literal import styled
 from dwcp.cli.output import console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_from_all
 
 _GOOD: Final = ("up", "path")  # path: another way to the same node, kept open
+_TLS: Final[dict[bool | None, str | Text]] = {True: "yes", False: styled("NO", "red"), None: "-"}
 
 
 @click.command(
     epilog="""\b
 Examples:
   dwcp status
+  dwcp status --region eu-west
   dwcp status --url http://127.0.0.1:6066 --url http://127.0.0.1:6067 --json
 """
 )
@@ -38,16 +42,17 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
 def _show(nodes: list[dict[str, Any]]) -> None:
     for node in nodes:
         problems = list(_problems(node))
-        health = "[red]needs attention[/]" if problems else "[green]healthy[/]"
-        console.print(f"[bold]{node['region']} · {node['node']}[/] {node['version']}: {health}")
+        health = styled("needs attention", "red") if problems else styled("healthy", "green")
+        name = styled(f"{node['region']} · {node['node']}", "bold")
+        console.print(name, f"{node['version']}:", health)
         for problem in problems:
-            console.print(f"  {problem}", style="red", markup=False)
+            console.print(f"  {problem}", style="red")
         console.print(_node_table(node))
         if node["links_out"]:
             console.print(_link_table(node))
             for link in node["links_out"]:
                 text = "  {peer}: {tier[name]} ({tier[reason]}); {mode[name]} ({mode[reason]})"
-                console.print(text.format(**link), markup=False, style="dim")
+                console.print(text.format(**link), style="dim")
 
 
 def _problems(node: dict[str, Any]) -> Iterator[str]:
@@ -61,7 +66,7 @@ def _node_table(node: dict[str, Any]) -> Table:
     for name in (
         "partitions",
         "entities",
-        "changes folded",
+        "changes applied",
         "dead letters",
         "lag",
         "visible p50/p99",
@@ -102,8 +107,8 @@ def _link_table(node: dict[str, Any]) -> Table:
         colour = "green" if link["state"] in _GOOD else "red"
         table.add_row(
             link["peer"],
-            f"[{colour}]{link['state']}[/]",
-            {True: "yes", False: "[red]NO[/]", None: "-"}[link["is_encrypted"]],
+            styled(link["state"], colour),
+            _TLS[link["is_encrypted"]],
             link["encoding"] or "-",
             "-" if link["rtt_ms"] is None else f"{link['rtt_ms']:.0f} ms",
             decimal(link["wire_bytes"]),

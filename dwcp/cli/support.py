@@ -54,7 +54,7 @@ def support(
     if as_json:
         emit_json({"path": str(path), "files": sorted(files), "silent": silent})
     else:
-        console.print(f"{path}: {len(files)} files, {path.stat().st_size:,} bytes", markup=False)
+        console.print(f"{path}: {len(files)} files, {path.stat().st_size:,} bytes")
     report_silent(silent)
 
 

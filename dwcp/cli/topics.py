@@ -17,7 +17,7 @@ Examples:
 """
 )
 def topics() -> None:
-    """Decide about topics that were cut, made anew, or overrun: see docs/log-trouble.md."""
+    """Recover from truncated or recreated internal topics: see docs/log-trouble.md."""
 
 
 @topics.command()
@@ -50,7 +50,7 @@ def accept(  # noqa: PLR0913 - one for each option
         emit_json(found)
         return
     for name in ("before", "after"):
-        console.print(f"{name}: {found[name]}", markup=False)
+        console.print(f"{name}: {found[name]}")
 
 
 async def _accept(

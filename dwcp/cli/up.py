@@ -4,6 +4,7 @@ import asyncio
 
 import click
 
+from dwcp.cli.literal import styled
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from schemas.errors import ConfigError, NodeError
 from schemas.ids import check_region
@@ -51,7 +52,9 @@ def up(regions: str, *, as_json: bool) -> None:
         emit_json({"regions": found["regions"]})
         return
     for one in found["regions"]:
-        console.print(f"[bold]{one['region']}[/]  console {one['url']}  Kafka {one['bootstrap']}")
+        console.print(
+            styled(one["region"], "bold"), f" console {one['url']}  Kafka {one['bootstrap']}"
+        )
     first, second = found["regions"][0]["region"], found["regions"][-1]["region"]
     console.print(
         "\nTry:\n"
@@ -62,6 +65,4 @@ def up(regions: str, *, as_json: bool) -> None:
         "--from-beginning --max-messages 1\n"
         "  dwcp mirror status\n"
         "  dwcp down",
-        markup=False,
-        soft_wrap=True,
     )

@@ -228,7 +228,7 @@ function Entity({ entity, overview }) {
         </section>
         <section>
           <h2>The same for scripts</h2>
-          <pre>dwcp state get ${entity} --url ${location.origin}</pre>
+          <pre>dwcp state get --url ${shellWord(location.origin)} -- ${shellWord(entity)}</pre>
         </section>
       </aside>
     </div>`;
@@ -237,4 +237,9 @@ function Entity({ entity, overview }) {
 export default function State({ overview, args: [entity] }) {
   if (!entity) return html`<${Search} overview=${overview} />`;
   return html`<${Entity} key=${entity} entity=${entity} overview=${overview} />`;
+}
+
+/** Quote text so that a shell passes it on as one word. */
+function shellWord(text) {
+  return /^[\w@%+:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
