@@ -1,4 +1,4 @@
-"""What a broker is told: its properties, its log settings and its command lines. Pure."""
+"""What a broker is told: its properties, its log settings and its command lines."""
 
 import base64
 import os
@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from connectors.embedded.class_archive import archive_flags
 from connectors.embedded.host import LOOPBACK
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.embedded.java import Java
@@ -165,12 +166,12 @@ def _escaped(text: str) -> str:
 def format_command(java: Java, jars: Sequence[Path], cluster_id: str) -> list[str]:
     """Return the command that makes an empty data folder one of a cluster."""
     tool = ["kafka.tools.StorageTool", "format", "-t", cluster_id, "-c", PROPERTIES_NAME]
-    return [*_java(java, jars), _LOGGING, *tool]
+    return [*java_command(java, jars), _LOGGING, *tool]
 
 
 def tool_command(java: Java, jars: Sequence[Path], name: str) -> list[str]:
     """Return the command that runs a class of `org.apache.kafka.tools`."""
-    return [*_java(java, jars), f"org.apache.kafka.tools.{name}"]
+    return [*java_command(java, jars), f"org.apache.kafka.tools.{name}"]
 
 
 def broker_command(java: Java, jars: Sequence[Path], data_folder: Path, port: int) -> list[str]:
@@ -179,7 +180,7 @@ def broker_command(java: Java, jars: Sequence[Path], data_folder: Path, port: in
     The three `dwcp` properties mean nothing to Kafka: by them `dwcp kafka` knows a broker of ours.
     """
     return [
-        *_java(java, jars),
+        *java_command(java, jars),
         _LOGGING,
         "-Xms64M",
         "-Xmx256M",
@@ -200,10 +201,12 @@ def identity(data_folder: Path, port: int) -> dict[str, str]:
     }
 
 
-def _java(java: Java, jars: Sequence[Path]) -> list[str]:
+def java_command(java: Java, jars: Sequence[Path]) -> list[str]:
+    """Return the start of every command: Java, its flags and the class path."""
     return [
         str(java.executable),
         *java.quiet_flags,
+        *archive_flags(java, jars),
         # For a short start on few cores: no parallel collector, no optimising compiler.
         "-XX:+UseSerialGC",
         "-XX:TieredStopAtLevel=1",
