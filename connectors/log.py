@@ -5,16 +5,18 @@ Two implementations keep it, under one contract suite (`tests/contracts/test_log
 `connectors.memory.MemoryLog`.
 """
 
-from collections.abc import AsyncGenerator, Collection, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
-from schemas.errors import LogError, TopicMismatchError
+from connectors.errors import RecordRefusedError
+from schemas.errors import DwcpError, LogError, TopicMismatchError
 
 _MUST_MATCH: Final = ("cleanup.policy", "message.timestamp.type")
 
 Headers = tuple[tuple[str, bytes], ...]
+TopicPartition = tuple[str, int]
 
 
 class NewRecord(NamedTuple):
@@ -73,9 +75,11 @@ class FetchedBatches(NamedTuple):
     """Whole record batches of one partition: all that is committed in [from_offset, to_offset).
 
     Attributes:
-        end_offset: Offset behind the last committed record when they were read.
+        end_offset: The last stable offset when they were read.
         batches: As `connectors.record_batch` reads them; ready to be appended elsewhere.
         error: Why the partition is not followed any more, if so.
+        high_watermark: Beyond `end_offset` while a transaction is open.
+        leader_epoch: Of the entry before `to_offset`; `BatchReader.follow` takes the two together.
     """
 
     topic: str
@@ -85,20 +89,87 @@ class FetchedBatches(NamedTuple):
     end_offset: int
     batches: list[bytes]
     error: LogError | None = None
+    high_watermark: int | None = None
+    leader_epoch: int | None = None
+
+
+class ReadStatus(NamedTuple):
+    """What the leader last said about a followed partition; None where it has not answered yet.
+
+    Attributes:
+        answered_s: When it said so, by the event loop's clock.
+        error: Why the partition cannot be read now; the reader keeps trying.
+    """
+
+    high_watermark: int | None = None
+    last_stable_offset: int | None = None
+    answered_s: float | None = None
+    error: LogError | None = None
+
+
+class EpochOffset(NamedTuple):
+    """An offset, and the leader epoch of the entry before it.
+
+    After an unclean leader election the same offset may follow other records. The epoch tells.
+    """
+
+    offset: int
+    leader_epoch: int
+
+
+class PartitionOffsets(NamedTuple):
+    """The bounds of a partition, and the epoch of the leader that reported them."""
+
+    start_offset: int
+    last_stable_offset: int
+    high_watermark: int
+    leader_epoch: int
 
 
 class Append(NamedTuple):
-    """One part of an atomic append: records, or whole batches that stay closed."""
+    """One part of an atomic append: records, or whole batches.
+
+    Attributes:
+        topic_id: If given, the append fails rather than write to another topic of this name.
+    """
 
     topic: str
     partition: int
     records: Sequence[NewRecord] = ()
     batches: Sequence[bytes] = ()
+    topic_id: str = ""
 
     @property
     def size_bytes(self) -> int:
         """Size without Kafka's framing."""
         return sum(map(len, self.batches)) + sum(record.size_bytes for record in self.records)
+
+
+class Written(NamedTuple):
+    """How far `AtomicWriter.append_some` got with one append.
+
+    Attributes:
+        batches: Those that were written, with their source offsets; some may have been split.
+        offsets: Where the first record of each stands in the target.
+        rest: Those that were not written.
+        end: The target's offset after the last record written, if there is one.
+        refused: Set if the target refuses the first record of `rest`.
+    """
+
+    batches: list[bytes]
+    offsets: list[int]
+    rest: list[bytes]
+    end: EpochOffset | None = None
+    refused: RecordRefusedError | None = None
+
+    @property
+    def resume_offset(self) -> int | None:
+        """The source offset of the first record that was not written, if there is one."""
+        return int.from_bytes(self.rest[0][:8]) if self.rest else None  # a batch begins with it
+
+
+Checkpoint = Callable[[list[Written]], Sequence[NewRecord]]
+"""Returns the records that say how far a transaction got; they are committed with it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,6 +210,18 @@ class TopicInfo(NamedTuple):
     topic_id: str
     partition_count: int
     settings: Mapping[str, str]
+
+
+class TopicDescription(NamedTuple):
+    """A topic with all settings that apply to it, including the broker's defaults."""
+
+    info: TopicInfo
+    effective_settings: Mapping[str, str]
+    replication_factor: int
+
+
+RefusedSettings = dict[str, str]
+"""Kafka's reason for each topic setting that it did not accept, by the setting's name."""
 
 
 class TopicAcl(NamedTuple):
@@ -238,6 +321,26 @@ class AtomicWriter(FencedWriter, Protocol):
         """
         ...
 
+    async def append_some(
+        self, appends: Sequence[Append], checkpoint_tp: TopicPartition, checkpoint: Checkpoint
+    ) -> list[Written]:
+        """Commit as many batches as one transaction has time for, together with a checkpoint.
+
+        Each partition advances by at least one record, or stops before a record that it refuses.
+        Neither a refusal nor running out of time aborts the transaction.
+
+        Args:
+            appends: Batches only, and at most one append for each partition.
+            checkpoint_tp: Where the checkpoint's records go.
+            checkpoint: Called once, after the batches are written and before the commit.
+
+        Raises:
+            TopicIdChangedError: A topic is not the one that its append names.
+            LogDivergedError: A partition has lost what this writer wrote to it before.
+            LogError: As `append_all`.
+        """
+        ...
+
     async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
         """Check that a partition takes writes: else a transaction with it cannot even be aborted.
 
@@ -265,8 +368,25 @@ class AtomicWriter(FencedWriter, Protocol):
 class BatchReader(Protocol):
     """Follows partitions, and hands over their batches unopened."""
 
-    def follow(self, topic: str, partition: int, offset: int) -> None:
-        """Begin, or begin again, at an offset."""
+    def follow(
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        *,
+        topic_id: str = "",
+        leader_epoch: int | None = None,
+    ) -> None:
+        """Begin, or begin again, at an offset.
+
+        Reading ends with `TopicIdChangedError` or `LogDivergedError` once the offset no longer
+        follows the records that it did. Without `topic_id` and `leader_epoch`, that holds only
+        for changes after the first fetch.
+        """
+        ...
+
+    def status(self, topic: str, partition: int) -> ReadStatus:
+        """Return the outcome of the last fetch, even an empty one; paused partitions get none."""
         ...
 
     def unfollow(self, topic: str, partition: int) -> None:
@@ -297,6 +417,13 @@ GroupOffsets = dict[tuple[str, int], int]
 """The next offset that a consumer group reads, by topic and partition."""
 
 
+class GroupCommit(NamedTuple):
+    """A committed offset, and the text that the consumer stored with it."""
+
+    offset: int
+    metadata: str = ""
+
+
 class ConsumerGroups(Protocol):
     """The consumer groups of a cluster."""
 
@@ -308,7 +435,16 @@ class ConsumerGroups(Protocol):
         """Return what a group has committed."""
         ...
 
-    async def commit(self, group: str, offsets: GroupOffsets) -> bool:
+    async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
+        """Return what a group has committed, with its metadata."""
+        ...
+
+    async def commit(
+        self,
+        group: str,
+        offsets: GroupOffsets,
+        metadata: Mapping[TopicPartition, str] | None = None,
+    ) -> bool:
         """Commit for a group without members; returns False, and does nothing, if it has some."""
         ...
 
@@ -411,6 +547,42 @@ class Log(Protocol):
 
     async def describe_topics(self, topics: Sequence[str]) -> list[TopicInfo]:
         """Say what topics are; one that is missing is left out."""
+        ...
+
+    async def inspect_topics(self, topics: Sequence[str]) -> dict[str, TopicDescription | LogError]:
+        """Describe each topic, or say why that is not possible; a missing one is left out."""
+        ...
+
+    async def create_each(
+        self, specs: Sequence[TopicSpec]
+    ) -> dict[str, RefusedSettings | DwcpError]:
+        """Create topics independently of each other, without the settings that Kafka refuses.
+
+        A topic that exists is left as it is, and counts as created.
+        """
+        ...
+
+    async def alter_topic_settings(
+        self, topic: str, changes: Mapping[str, str | None]
+    ) -> RefusedSettings:
+        """Make the changes that Kafka accepts and keep other settings; None restores a default."""
+        ...
+
+    async def partition_offsets(
+        self, partitions: Collection[TopicPartition]
+    ) -> dict[TopicPartition, PartitionOffsets | LogError]:
+        """Return the bounds of each partition, or why its leader does not report them."""
+        ...
+
+    async def check_positions(
+        self, positions: Mapping[TopicPartition, EpochOffset]
+    ) -> dict[TopicPartition, LogError]:
+        """Check that no leader election has removed records before these positions.
+
+        Returns:
+            `LogDivergedError` where one has, another error where that is unknown, and no entry
+            for an intact partition.
+        """
         ...
 
     async def set_topic_settings(self, topic: str, settings: Mapping[str, str]) -> None:

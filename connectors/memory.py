@@ -5,7 +5,6 @@ abort records, which leaves gaps in the offsets as Kafka's transactions do. `Mem
 `Log` over it, `MemoryWriter` its fenced writer.
 """
 
-import asyncio
 import contextlib
 from collections.abc import (
     AsyncGenerator,
@@ -18,185 +17,47 @@ from collections.abc import (
     Sequence,
 )
 from dataclasses import replace
-from itertools import accumulate, groupby
-from typing import Final
+from itertools import accumulate
 
 from connectors.log import (
     Append,
-    FetchedBatches,
+    Checkpoint,
+    EpochOffset,
+    GroupCommit,
     GroupOffsets,
     LogRecord,
     NewRecord,
+    PartitionOffsets,
     RecordRange,
+    RefusedSettings,
     TopicAcl,
+    TopicDescription,
     TopicInfo,
+    TopicPartition,
     TopicSpec,
-    check_topic,
+    Written,
 )
-from connectors.record_batch import read_header, read_records, rebuilt
+from connectors.memory_cluster import RECORD_BYTES_MAX, MemoryCluster
+from connectors.memory_reader import MemoryBatchReader
+from connectors.record_batch import read_header, read_records, split_at
+from schemas.access_errors import KafkaAccessError
 from schemas.errors import (
+    DwcpError,
     LogError,
     LogUnavailableError,
-    OffsetOutOfRangeError,
     RecordTooLargeError,
-    UnknownPartitionError,
-    WriterFencedError,
 )
 
-RECORD_BYTES_MAX: Final = 1_048_576
-_DEFAULTS: Final = {"cleanup.policy": "delete", "message.timestamp.type": "CreateTime"}
-
-
-class _Partition:
-    """Records by offset; `start` is the first still held, `end` the next to be given."""
-
-    def __init__(self) -> None:
-        self.records: list[LogRecord] = []
-        self.start = 0
-        self.end = 0
-
-
-class MemoryCluster:
-    """Topics of one cluster.
-
-    Args:
-        wall_ms: Gives the append time, Unix milliseconds.
-    """
-
-    def __init__(self, wall_ms: Callable[[], int]) -> None:
-        self._wall_ms = wall_ms
-        self._specs: dict[str, TopicSpec] = {}
-        self._topics: dict[str, list[_Partition]] = {}
-        self._epochs: dict[str, int] = {}
-        self._ids: dict[str, int] = {}
-        self._last_id = 0
-        self.appended = asyncio.Event()
-        self.group_offsets: dict[str, GroupOffsets] = {}
-        self.groups_with_members: set[str] = set()
-        self.acls: set[TopicAcl] = set()
-
-    def create(self, spec: TopicSpec) -> list[str]:
-        """Create a topic, or check the one that is there and return warnings."""
-        old = self._specs.setdefault(spec.name, spec)
-        if spec.name not in self._topics:
-            self._make(spec.name, old.partition_count)
-        settings = _DEFAULTS | dict(old.settings)
-        return check_topic(spec, old.partition_count, old.replication_factor, settings)
-
-    def recreate(self, topic: str) -> None:
-        """Delete a topic and make it again, as an operator may."""
-        self._make(topic, len(self._topics[topic]))
-
-    def delete(self, topic: str) -> None:
-        """Delete a topic."""
-        del self._topics[topic], self._specs[topic]
-
-    def _make(self, topic: str, partition_count: int) -> None:
-        self._topics[topic] = [_Partition() for _ in range(partition_count)]
-        self._last_id += 1
-        self._ids[topic] = self._last_id
-
-    def cut_end(self, topic: str, partition: int, end_offset: int) -> None:
-        """Lose the end of a partition, as a leader without its followers' records does."""
-        part = self._partition(topic, partition)
-        part.end = min(part.end, end_offset)
-        part.records = [r for r in part.records if r.offset < part.end]
-
-    def topic_id(self, topic: str) -> str:
-        """Return what tells a topic from others of its name."""
-        self.offsets(topic)
-        return f"{self._ids[topic]:032x}"
-
-    def topics(self) -> list[str]:
-        """Return the names of all topics."""
-        return sorted(self._topics)
-
-    def describe(self, topic: str) -> TopicInfo:
-        """Say what a topic is."""
-        settings = self._specs[topic].settings
-        return TopicInfo(topic, self.topic_id(topic), len(self._topics[topic]), settings)
-
-    def set_settings(self, topic: str, settings: Mapping[str, str]) -> None:
-        """Let a topic have other settings."""
-        self._specs[topic] = replace(self._specs[topic], settings=dict(settings))
-
-    def grow(self, topic: str, partition_count: int) -> None:
-        """Give a topic more partitions."""
-        parts = self._topics[topic]
-        parts += [_Partition() for _ in range(partition_count - len(parts))]
-
-    def fence(self, writer: str) -> int:
-        """Let a new writer of this name in, and all older ones out; returns its epoch."""
-        self._epochs[writer] = self._epochs.get(writer, 0) + 1
-        return self._epochs[writer]
-
-    def check_epoch(self, writer: str, epoch: int) -> None:
-        """Raise WriterFencedError when a newer writer of this name was let in."""
-        if epoch != self._epochs[writer]:
-            raise WriterFencedError(f"append by {writer}: another node took over")
-
-    def size_limit(self, topic: str) -> int:
-        """Return a topic's `max.message.bytes`."""
-        settings = self._specs[topic].settings if topic in self._specs else {}
-        return int(settings.get("max.message.bytes", RECORD_BYTES_MAX))
-
-    def check_size(self, topic: str, record: NewRecord) -> None:
-        """Raise RecordTooLargeError when the topic does not take a record of this size."""
-        limit = self.size_limit(topic)
-        if record.size_bytes > limit:
-            raise RecordTooLargeError(
-                f"{topic}: a record of {record.size_bytes:,} bytes, {limit:,} are allowed"
-            )
-
-    def append(
-        self, topic: str, partition: int, record: NewRecord, *, is_aborted: bool = False
-    ) -> int:
-        """Append one record; an aborted one takes its offset and is never read."""
-        self.check_size(topic, record)
-        part = self._partition(topic, partition)
-        settings = self._specs[topic].settings
-        is_stamped = settings.get("message.timestamp.type") == "LogAppendTime"
-        time_ms = record.record_time_ms
-        if is_stamped or time_ms is None:
-            time_ms = self._wall_ms()
-        if not is_aborted:
-            part.records.append(
-                LogRecord(part.end, time_ms, record.key, record.value, record.headers)
-            )
-        part.end += 1
-        return part.end - 1
-
-    def read(self, topic: str, partition: int, from_offset: int, to_offset: int) -> RecordRange:
-        """Read what stands in [from_offset, to_offset)."""
-        part = self._partition(topic, partition)
-        if not part.start <= from_offset <= to_offset <= part.end:
-            raise OffsetOutOfRangeError(
-                f"{topic}/{partition}: [{from_offset}, {to_offset}) is not within "
-                f"[{part.start}, {part.end})"
-            )
-        records = [r for r in part.records if from_offset <= r.offset < to_offset]
-        return RecordRange(partition, from_offset, to_offset, records)
-
-    def truncate(self, topic: str, partition: int, before_offset: int) -> None:
-        """Drop what retention would drop."""
-        part = self._partition(topic, partition)
-        part.start = max(part.start, min(before_offset, part.end))
-        part.records = [r for r in part.records if r.offset >= part.start]
-
-    def offsets(self, topic: str) -> list[tuple[int, int]]:
-        """Return (start, end) of each partition."""
-        if topic not in self._topics:
-            raise LogUnavailableError(f"there is no topic {topic}")
-        return [(part.start, part.end) for part in self._topics[topic]]
-
-    def has(self, topic: str, partition: int) -> bool:
-        """Tell whether a partition is there."""
-        return 0 <= partition < len(self._topics.get(topic, ()))
-
-    def _partition(self, topic: str, partition: int) -> _Partition:
-        if not self.has(topic, partition):
-            raise LogUnavailableError(f"there is no {topic}/{partition}")
-        return self._topics[topic][partition]
+__all__ = [
+    "RECORD_BYTES_MAX",
+    "MemoryBatchReader",
+    "MemoryCluster",
+    "MemoryGroups",
+    "MemoryLog",
+    "MemoryWriter",
+    "cut_range",
+    "group_ranges",
+]
 
 
 class MemoryLog:
@@ -259,7 +120,11 @@ class MemoryLog:
         self, topic: str, partitions: Collection[int] | None = None
     ) -> dict[int, int]:
         """See `Log`."""
-        return {p: end for p, (_, end) in self._offsets(topic, partitions).items()}
+        stable = self._cluster.open_transactions
+        return {
+            p: stable.get((topic, p), end)
+            for p, (_, end) in self._offsets(topic, partitions).items()
+        }
 
     async def offsets_at(self, topic: str, times_ms: Mapping[int, int]) -> dict[int, int]:
         """See `Log`."""
@@ -291,6 +156,78 @@ class MemoryLog:
         return [
             self._cluster.describe(topic) for topic in topics if topic in self._cluster.topics()
         ]
+
+    async def inspect_topics(self, topics: Sequence[str]) -> dict[str, TopicDescription | LogError]:
+        """See `Log`."""
+        return {
+            topic: self._denial("DESCRIBE_CONFIGS", topic) or self._cluster.inspect(topic)
+            for topic in topics
+            if self._cluster.has(topic, 0)
+        }
+
+    async def create_each(
+        self, specs: Sequence[TopicSpec]
+    ) -> dict[str, RefusedSettings | DwcpError]:
+        """See `Log`."""
+        results: dict[str, RefusedSettings | DwcpError] = {}
+        for spec in specs:
+            if self._cluster.has(spec.name, 0):
+                results[spec.name] = {}
+            elif denial := self._denial("CREATE", spec.name):
+                results[spec.name] = denial
+            else:
+                results[spec.name] = refused = self._refused(spec.settings)
+                accepted = {k: v for k, v in spec.settings.items() if k not in refused}
+                self._cluster.create(replace(spec, settings=accepted))
+        return results
+
+    async def alter_topic_settings(
+        self, topic: str, changes: Mapping[str, str | None]
+    ) -> RefusedSettings:
+        """See `Log`."""
+        self._cluster.offsets(topic)  # raises if it is missing
+        if denial := self._denial("ALTER_CONFIGS", topic):
+            raise denial
+        refused = self._refused(changes)
+        accepted = {k: v for k, v in changes.items() if k not in refused}
+        settings = {**self._cluster.describe(topic).settings, **accepted}
+        self._cluster.set_settings(topic, {k: v for k, v in settings.items() if v is not None})
+        return refused
+
+    def _denial(self, operation: str, topic: str) -> KafkaAccessError | None:
+        if topic in self._cluster.denied_topics:
+            return KafkaAccessError(f"Kafka does not allow us {operation} on topic {topic}")
+        return None
+
+    def _refused(self, names: Iterable[str]) -> RefusedSettings:
+        refused = self._cluster.refused_settings
+        return {
+            name: f"INVALID_CONFIG: {name} is not accepted" for name in names if name in refused
+        }
+
+    async def partition_offsets(
+        self, partitions: Collection[TopicPartition]
+    ) -> dict[TopicPartition, PartitionOffsets | LogError]:
+        """See `Log`."""
+        results: dict[TopicPartition, PartitionOffsets | LogError] = {}
+        for tp in partitions:
+            try:
+                results[tp] = self._cluster.bounds(tp)
+            except LogError as error:
+                results[tp] = error
+        return results
+
+    async def check_positions(
+        self, positions: Mapping[TopicPartition, EpochOffset]
+    ) -> dict[TopicPartition, LogError]:
+        """See `Log`."""
+        failures = {}
+        for tp, position in positions.items():
+            try:
+                self._cluster.check_position(tp, position)
+            except LogError as error:
+                failures[tp] = error
+        return failures
 
     async def set_topic_settings(self, topic: str, settings: Mapping[str, str]) -> None:
         """See `Log`."""
@@ -335,12 +272,34 @@ class MemoryGroups:
         """See `ConsumerGroups`."""
         return dict(self._cluster.group_offsets.get(group, {}))
 
-    async def commit(self, group: str, offsets: GroupOffsets) -> bool:
+    async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
+        """See `ConsumerGroups`."""
+        metadata = self._cluster.group_metadata
+        offsets = await self.offsets(group)
+        return {tp: GroupCommit(at, metadata.get((group, tp), "")) for tp, at in offsets.items()}
+
+    async def commit(
+        self,
+        group: str,
+        offsets: GroupOffsets,
+        metadata: Mapping[TopicPartition, str] | None = None,
+    ) -> bool:
         """See `ConsumerGroups`."""
         if group in self._cluster.groups_with_members:
             return False
         self._cluster.group_offsets.setdefault(group, {}).update(offsets)
+        self._cluster.group_metadata |= {
+            (group, tp): (metadata or {}).get(tp, "") for tp in offsets
+        }
         return True
+
+
+class _Deferred(list[NewRecord]):
+    """The records of a checkpoint, made once the offsets of the appends before it are known."""
+
+    def __init__(self, make: Callable[[list[list[int]]], Sequence[NewRecord]]) -> None:
+        super().__init__()
+        self.make = make
 
 
 class MemoryWriter:
@@ -358,6 +317,7 @@ class MemoryWriter:
         self._name = name
         self._epochs = {name: cluster.fence(name)}  # and of what it claims
         self._failure: LogError | None = None
+        self._ends: dict[tuple[str, int], EpochOffset] = {}  # by topic id and partition
 
     async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
         """See `FencedWriter`."""
@@ -384,22 +344,71 @@ class MemoryWriter:
         ]
         for one, records in zip(appends, contents, strict=True):
             await self.check_partition(one.topic, one.partition)
+            self._check_log(one)
             for record in records:
                 self._cluster.check_size(one.topic, record)
-        found = []
+        found: list[list[int]] = []
         for one, records in zip(appends, contents, strict=True):
+            if isinstance(one.records, _Deferred):
+                records.extend(one.records.make(found))
             offsets = [self._cluster.append(one.topic, one.partition, r) for r in records]
             self._cluster.append(one.topic, one.partition, NewRecord(None, None), is_aborted=True)
+            if offsets:
+                epoch = self._cluster.epoch_at(one[:2], offsets[-1])
+                self._ends[self._log_id(one)] = EpochOffset(offsets[-1] + 1, epoch)
             starts = accumulate((read_header(b).record_count for b in one.batches), initial=0)
             found.append(offsets if one.records else [offsets[at] for at in [*starts][:-1]])
         self._cluster.appended.set()
         return found
 
+    async def append_some(
+        self, appends: Sequence[Append], checkpoint_tp: TopicPartition, checkpoint: Checkpoint
+    ) -> list[Written]:
+        """See `AtomicWriter`; it goes through `append_all`, where tests inject their faults."""
+        for append in appends:
+            await self.check_partition(append.topic, append.partition)
+        results = [self._accepted(append) for append in appends]
+        filled = [index for index, result in enumerate(results) if result.batches]
+
+        def make_checkpoint(offsets: list[list[int]]) -> Sequence[NewRecord]:
+            for index, firsts in zip(filled, offsets, strict=True):
+                end = self._ends[self._log_id(appends[index])]
+                results[index] = results[index]._replace(offsets=firsts, end=end)
+            return checkpoint(results)
+
+        accepted = [appends[index]._replace(batches=results[index].batches) for index in filled]
+        await self.append_all([*accepted, Append(*checkpoint_tp, _Deferred(make_checkpoint))])
+        return results
+
+    def _accepted(self, append: Append) -> Written:
+        """Divide the batches of an append into those that will be written, and the rest."""
+        batches = [*append.batches]
+        count = self._cluster.batches_per_transaction or len(batches)
+        for number, batch in enumerate(batches[:count]):
+            for index, record in enumerate(read_records(batch)):
+                if refused := self._cluster.refusal(append[:2], record):
+                    *head, tail = split_at(batch, index) if index else (batch,)
+                    rest = [tail, *batches[number + 1 :]]
+                    return Written([*batches[:number], *head], [], rest, refused=refused)
+        return Written(batches[:count], [], batches[count:])
+
+    def _log_id(self, append: Append) -> tuple[str, int]:
+        return self._cluster.topic_id(append.topic), append.partition
+
+    def _check_log(self, append: Append) -> None:
+        """Fail for good if a partition is no longer the one that was written to."""
+        try:
+            self._cluster.check_topic_id(append.topic, append.topic_id)
+            if end := self._ends.get(self._log_id(append)):
+                self._cluster.check_position(append[:2], end)
+        except LogError as error:
+            self._failure = error
+            raise
+
     async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
         """See `AtomicWriter`."""
         del wanted_bytes  # the limit is always the present one
-        if not self._cluster.has(topic, partition):
-            raise UnknownPartitionError(f"there is no {topic}/{partition}")
+        self._cluster.bounds((topic, partition))
         return self._cluster.size_limit(topic)
 
     async def claim(self, topic: str, partition: int, key: bytes) -> int:
@@ -423,73 +432,7 @@ class MemoryWriter:
 
     def _raise_failure(self) -> None:
         if self._failure is not None:
-            raise type(self._failure)(f"{self._name} failed before: {self._failure}")
-
-
-class MemoryBatchReader:
-    """See `BatchReader`; a result holds all that is new in a partition."""
-
-    def __init__(self, cluster: MemoryCluster) -> None:
-        self._cluster = cluster
-        self._positions: dict[tuple[str, int], int] = {}
-        self._paused: set[tuple[str, int]] = set()
-        self._changed = asyncio.Event()
-
-    def follow(self, topic: str, partition: int, offset: int) -> None:
-        """See `BatchReader`."""
-        self._paused.discard((topic, partition))
-        self._positions[topic, partition] = offset
-        self._changed.set()
-
-    def unfollow(self, topic: str, partition: int) -> None:
-        """See `BatchReader`."""
-        self._positions.pop((topic, partition), None)
-
-    def pause(self, topic: str, partition: int) -> None:
-        """See `BatchReader`."""
-        self._paused.add((topic, partition))
-
-    def resume(self, topic: str, partition: int) -> None:
-        """See `BatchReader`."""
-        self._paused.discard((topic, partition))
-        self._changed.set()
-
-    async def read(self) -> list[FetchedBatches]:
-        """See `BatchReader`."""
-        while True:
-            self._cluster.appended.clear()
-            self._changed.clear()
-            found = [one for one in map(self._read, list(self._positions)) if one is not None]
-            if found:
-                return found
-            events = (self._cluster.appended, self._changed)
-            waiting = [asyncio.ensure_future(event.wait()) for event in events]
-            try:
-                await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for one in waiting:
-                    one.cancel()
-
-    def _read(self, place: tuple[str, int]) -> FetchedBatches | None:
-        at = self._positions[place]
-        if place in self._paused:
-            return None
-        try:
-            end = self._cluster.offsets(place[0])[place[1]][1]
-            records = self._cluster.read(*place, at, max(at, end)).records
-        except LogError as error:
-            del self._positions[place]
-            return FetchedBatches(*place, at, at, at, [], error)
-        self._positions[place] = end
-        runs = groupby(enumerate(records), lambda item: item[1].offset - item[0])  # no gaps within
-        batches = [
-            rebuilt(found, found[-1].offset + 1)
-            for found in ([record for _, record in run] for _, run in runs)
-        ]
-        return FetchedBatches(*place, at, end, end, batches) if at < end else None
-
-    async def close(self) -> None:
-        """See `BatchReader`."""
+            raise self._failure.with_traceback(None)
 
 
 def _new(record: LogRecord) -> NewRecord:

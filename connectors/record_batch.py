@@ -6,20 +6,22 @@ and the cost does not grow with the batch.
 
 Some batches cannot be produced as they are, and are rebuilt record by record: those with gaps that
 compaction left, those that begin before the wanted offset, and those that carry the broker's append
-time, which a topic with `CreateTime` refuses.
+time, which a topic with `CreateTime` refuses. A rebuilt batch gets a new checksum, so the old one
+is always verified first.
 """
 
 import struct
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache
 from typing import Final, NamedTuple
 
 import zstandard
 from aiokafka import codec
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
-from aiokafka.record.util import calc_crc32c, decode_varint
+from aiokafka.record.util import calc_crc32c, decode_varint, encode_varint
 
+from connectors.crc import crc_of_difference
+from connectors.errors import CorruptBatchError
 from connectors.log import LogRecord, NewRecord
 from schemas.errors import LogError
 
@@ -31,10 +33,8 @@ _LENGTH: Final = struct.Struct(">i")
 _CRC: Final = struct.Struct(">I")
 _CRC_AT: Final = 17
 _CHECKED_AT: Final = 21  # the checksum covers all from here on
-_BASE_OFFSET: Final = struct.Struct(">q")
-_DELTA: Final = struct.Struct(">i")  # of the last record's offset
-_DELTA_AT: Final = 23
 _MAGIC: Final = 2
+_NO_TIMESTAMP: Final = -1
 
 CODEC_MASK: Final = 0x07
 ZSTD: Final = 4
@@ -98,6 +98,28 @@ class BatchHeader(NamedTuple):
         return self.base_offset + self.last_offset_delta + 1
 
 
+class RawRecord(NamedTuple):
+    """A record whose key, value and headers stay encoded, so that rebuilding cannot alter them."""
+
+    offset: int
+    time_ms: int
+    body: bytes
+
+
+class Scan(NamedTuple):
+    """The committed batches of a fetch, up to the first one that cannot be read.
+
+    Attributes:
+        leader_epoch: Of the entry before `next_offset`; None if the fetch held no whole batch.
+        error: Why the batch at `next_offset` cannot be read.
+    """
+
+    batches: list[bytes]
+    next_offset: int
+    leader_epoch: int | None
+    error: LogError | None = None
+
+
 def read_header(batch: bytes | bytearray | memoryview) -> BatchHeader:
     """Read a batch's header.
 
@@ -118,7 +140,7 @@ def split_batches(data: bytes) -> Iterator[tuple[BatchHeader, bytes]]:
     at = 0
     while at + HEADER_BYTES <= len(data):
         header = read_header(memoryview(data)[at : at + HEADER_BYTES])
-        end = at + _LENGTH_END + header.length
+        end = at + max(_LENGTH_END + header.length, HEADER_BYTES)  # the length may be damaged
         if end > len(data):
             return
         yield header, data[at:end]
@@ -143,22 +165,62 @@ def committed_batches(
         data: What the broker returned.
         from_offset: First offset wanted.
         aborted: (producer id, first offset) of the aborted transactions in `data`.
+
+    Raises:
+        LogError: A batch is corrupt, or of an old format.
     """
+    scan = scan_fetch(data, from_offset, aborted)
+    if scan.error is not None:
+        raise scan.error
+    return scan.batches, scan.next_offset
+
+
+def scan_fetch(
+    data: bytes, from_offset: int, aborted: Iterable[tuple[int, int]], end_offset: int = 1 << 63
+) -> Scan:
+    """As `committed_batches`, but keep what precedes an error; the log ends at `end_offset`."""
     waiting = sorted(aborted, key=lambda one: one[1])
     is_aborted: set[int] = set()
-    found: list[bytes] = []
-    next_offset = from_offset
-    for header, batch in split_batches(data):
-        while waiting and waiting[0][1] < header.next_offset:
-            is_aborted.add(waiting.pop(0)[0])
-        next_offset = max(next_offset, header.next_offset)
-        if header.attributes & _CONTROL:
-            is_aborted.discard(header.producer_id)
-        elif header.next_offset > from_offset and header.record_count:
+    batches: list[bytes] = []
+    next_offset, leader_epoch = from_offset, None
+    try:
+        for header, batch in _intact_batches(data, from_offset, end_offset):
+            while waiting and waiting[0][1] < header.next_offset:
+                is_aborted.add(waiting.pop(0)[0])
             is_dropped = header.attributes & _TRANSACTIONAL and header.producer_id in is_aborted
-            if not is_dropped:
-                found += _portable(header, batch, from_offset)
-    return found, next_offset
+            if header.attributes & _CONTROL:
+                is_aborted.discard(header.producer_id)
+            elif header.next_offset > from_offset and header.record_count and not is_dropped:
+                batches += _portable(header, batch, from_offset)
+            next_offset = max(next_offset, header.next_offset)
+            leader_epoch = header.leader_epoch if header.leader_epoch >= 0 else None
+    except LogError as error:
+        return Scan(batches, next_offset, leader_epoch, error)
+    return Scan(batches, next_offset, leader_epoch)
+
+
+def _intact_batches(
+    data: bytes, from_offset: int, end_offset: int
+) -> Iterator[tuple[BatchHeader, bytes]]:
+    """As `split_batches`, but raise `CorruptBatchError` at the first damaged one."""
+    previous_end = 0
+    for header, batch in split_batches(data):
+        # The checksum does not cover the base offset.
+        is_in_order = previous_end <= header.base_offset and header.next_offset <= end_offset
+        is_intact = _has_valid_crc(header, batch)
+        if not (is_in_order and is_intact):
+            first = header.base_offset if is_in_order else previous_end
+            # Either count may be the damaged field. Skipping by the smaller one loses no more.
+            count = min(header.record_count, header.last_offset_delta + 1)
+            offset = max(first, from_offset)
+            cause = "its offset is out of order" if is_intact else "its CRC is wrong"
+            raise CorruptBatchError(offset, max(offset + 1, first + count), cause)
+        previous_end = header.next_offset
+        yield header, batch
+
+
+def _has_valid_crc(header: BatchHeader, batch: bytes) -> bool:
+    return bool(header.crc == calc_crc32c(memoryview(batch)[_CHECKED_AT:]))
 
 
 def _portable(header: BatchHeader, batch: bytes, from_offset: int) -> list[bytes]:
@@ -170,10 +232,8 @@ def _portable(header: BatchHeader, batch: bytes, from_offset: int) -> list[bytes
         header.has_gaps or header.base_offset < from_offset or header.attributes & _APPEND_TIME
     ):
         return [batch]
-    records = [record for record in read_records(batch) if record.offset >= from_offset]
-    if not records:
-        return []
-    return [rebuilt(records, header.next_offset, header.attributes & CODEC_MASK)]
+    records = [record for record in raw_records(batch) if record.offset >= from_offset]
+    return [_assemble(records, header, header.next_offset)] if records else []
 
 
 def pieces(batch: bytes, bytes_max: int) -> Iterator[bytes]:
@@ -182,27 +242,93 @@ def pieces(batch: bytes, bytes_max: int) -> Iterator[bytes]:
     if len(batch) <= bytes_max or header.record_count == 1:
         yield batch
         return
-    records, half = read_records(batch), header.record_count // 2
-    for some in (records[:half], records[half:]):
-        piece = rebuilt(some, some[-1].offset + 1, header.attributes & CODEC_MASK)
-        yield from pieces(piece, bytes_max)
+    for half in split_at(batch, header.record_count // 2):
+        yield from pieces(half, bytes_max)
 
 
-def rebuilt(records: Sequence[LogRecord], next_offset: int, codec_id: int = 0) -> bytes:
+def split_at(batch: bytes, index: int) -> tuple[bytes, bytes]:
+    """Split a batch before one of its records, which must not be the first."""
+    header, records = read_header(batch), raw_records(batch)
+    return _assemble(records[:index], header), _assemble(records[index:], header)
+
+
+def rebuilt(
+    records: Sequence[LogRecord], next_offset: int, codec_id: int = 0, leader_epoch: int = -1
+) -> bytes:
     """Make one batch of records that keep their offsets; it covers [first, next_offset)."""
-    deltas = [record.offset - records[0].offset for record in records]
-    batch = bytearray(build_batch(records, codec_id, deltas))
-    _BASE_OFFSET.pack_into(batch, 0, records[0].offset)
-    _DELTA.pack_into(batch, _DELTA_AT, next_offset - 1 - records[0].offset)
-    _CRC.pack_into(batch, _CRC_AT, calc_crc32c(memoryview(batch)[_CHECKED_AT:]))
-    return bytes(batch)
+    plain = build_batch(records)
+    header = read_header(plain)._replace(attributes=codec_id, leader_epoch=leader_epoch)
+    pairs = zip(records, raw_records(plain), strict=True)
+    return _assemble(
+        [raw._replace(offset=record.offset) for record, raw in pairs], header, next_offset
+    )
+
+
+def renumbered(records: Sequence[RawRecord], like: BatchHeader) -> bytes:
+    """Make one batch of records with offsets from 0 on, in the codec of another batch."""
+    numbered = [RawRecord(n, time_ms, body) for n, (_, time_ms, body) in enumerate(records)]
+    return _assemble(numbered, like)
+
+
+def raw_records(batch: bytes) -> list[RawRecord]:
+    """Return the records of a batch, with the times that a consumer sees.
+
+    Raises:
+        CorruptBatchError: Its checksum is wrong.
+    """
+    header = read_header(batch)
+    if not _has_valid_crc(header, batch):
+        raise CorruptBatchError(header.base_offset, header.next_offset)
+    plain, end, records = expanded(batch), HEADER_BYTES, []
+    has_append_time = header.attributes & _APPEND_TIME
+    for _ in range(header.record_count):
+        length, start = decode_varint(plain, end)
+        end = start + length
+        time_delta, at = decode_varint(plain, start + 1)  # the first byte is unused
+        offset_delta, at = decode_varint(plain, at)
+        time_ms = header.last_time_ms if has_append_time else header.first_time_ms + time_delta
+        records.append(RawRecord(header.base_offset + offset_delta, time_ms, plain[at:end]))
+    return records
+
+
+def _assemble(
+    records: Sequence[RawRecord], like: BatchHeader, next_offset: int | None = None
+) -> bytes:
+    """Make a batch with the codec and leader epoch of another one."""
+    base_offset, first_time_ms, _ = records[0]
+    header = like._replace(
+        base_offset=base_offset,
+        attributes=like.attributes & CODEC_MASK,
+        last_offset_delta=(next_offset or records[-1].offset + 1) - 1 - base_offset,
+        first_time_ms=first_time_ms,
+        last_time_ms=max(record.time_ms for record in records),
+        producer_id=-1,
+        producer_epoch=-1,
+        base_sequence=-1,
+        record_count=len(records),
+    )
+    plain = bytearray(_HEADER.pack(*header))
+    for offset, time_ms, body in records:
+        prefix = bytearray(1)
+        encode_varint(time_ms - first_time_ms, prefix.append)
+        encode_varint(offset - base_offset, prefix.append)
+        encode_varint(len(prefix) + len(body), plain.append)
+        plain += prefix
+        plain += body
+    return compressed(bytes(plain)) if header.attributes else sealed(bytes(plain))
 
 
 def read_records(batch: bytes) -> list[LogRecord]:
     """Return records with their offsets and the times a reader sees; null headers stay null."""
     return [
-        LogRecord(one.offset, one.timestamp, one.key, one.value, tuple(one.headers))
-        for one in DefaultRecordBatch(batch)
+        LogRecord(
+            record.offset,
+            _NO_TIMESTAMP if record.timestamp is None else record.timestamp,
+            record.key,
+            record.value,
+            tuple(record.headers),
+        )
+        for record in DefaultRecordBatch(batch)
     ]
 
 
@@ -222,7 +348,15 @@ def build_batch(
     for number, record in zip(offsets or range(len(records)), records, strict=True):
         time_ms, headers = record.record_time_ms, list(record.headers)
         builder.append(number, time_ms, record.key, record.value, headers)
-    return bytes(builder.build())
+    batch = bytes(builder.build())
+    if records and records[0].record_time_ms == _NO_TIMESTAMP:
+        # aiokafka takes a leading -1 for "no record yet", and gives it a later record's time.
+        corrected = [
+            raw._replace(time_ms=_NO_TIMESTAMP) if record.record_time_ms == _NO_TIMESTAMP else raw
+            for record, raw in zip(records, raw_records(batch), strict=True)
+        ]
+        return _assemble(corrected, read_header(batch))
+    return batch
 
 
 def expanded(batch: bytes) -> bytes:
@@ -276,7 +410,7 @@ def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> by
     """Return a batch as this transactional producer sends it."""
     header = read_header(batch)
     if header.has_gaps:  # Kafka takes none; until here its records keep the source's offsets
-        batch = build_batch(read_records(batch), header.attributes & CODEC_MASK)
+        batch = renumbered(raw_records(batch), header)
         header = read_header(batch)
     attributes = (header.attributes | _TRANSACTIONAL) & ~_DELETE_HORIZON
     new = header._replace(
@@ -290,54 +424,6 @@ def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> by
     head = bytearray(_HEADER.pack(*new))
     changed = int.from_bytes(head[_CHECKED_AT:]) ^ int.from_bytes(batch[_CHECKED_AT:HEADER_BYTES])
     difference = changed.to_bytes(HEADER_BYTES - _CHECKED_AT)
-    crc = header.crc ^ _crc_of_difference(difference, len(batch) - HEADER_BYTES)
+    crc = header.crc ^ crc_of_difference(difference, len(batch) - HEADER_BYTES)
     _CRC.pack_into(head, _CRC_AT, crc)
     return b"".join((head, memoryview(batch)[HEADER_BYTES:]))
-
-
-def _crc_of_difference(difference: bytes, zeros: int) -> int:
-    """Return how a checksum changes when these bytes, `zeros` before the end, are flipped.
-
-    CRC-32C is linear: crc(a ^ b) = crc(a) ^ crc(b) ^ crc(0) for equal lengths.
-    """
-    crc: int = calc_crc32c(difference) ^ _crc_of_zeros(len(difference))
-    power = 0
-    while zeros:
-        if zeros & 1:
-            crc = _look_up(_shift_tables(power), crc)
-        zeros >>= 1
-        power += 1
-    return crc
-
-
-@cache
-def _crc_of_zeros(length: int) -> int:
-    return int(calc_crc32c(bytes(length)))
-
-
-@cache
-def _shift_tables(power: int) -> tuple[list[int], ...]:
-    """Return, by byte of a checksum, what becomes of it behind 2**power zero bytes."""
-    if power == 0:
-        shifted = [_shift_by_a_byte(1 << bit) for bit in range(32)]
-    else:
-        before = _shift_tables(power - 1)
-        shifted = [_look_up(before, _look_up(before, 1 << bit)) for bit in range(32)]
-    tables = []
-    for byte in range(4):
-        table = [0]
-        for bit in range(8):
-            table += [value ^ shifted[8 * byte + bit] for value in table]
-        tables.append(table)
-    return tuple(tables)
-
-
-def _look_up(tables: tuple[list[int], ...], crc: int) -> int:
-    first, second, third, fourth = tables
-    return first[crc & 0xFF] ^ second[crc >> 8 & 0xFF] ^ third[crc >> 16 & 0xFF] ^ fourth[crc >> 24]
-
-
-def _shift_by_a_byte(crc: int) -> int:
-    for _ in range(8):
-        crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
-    return crc

@@ -5,7 +5,7 @@ from the protocol guide of Apache Kafka.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from aiokafka import errors
@@ -15,7 +15,7 @@ from aiokafka.protocol.commit import OffsetCommitRequest, OffsetFetchRequest
 from aiokafka.protocol.types import CompactArray, CompactString, Int16, Int32, Schema, TaggedFields
 
 from connectors.kafka.errors import mapped
-from connectors.log import GroupOffsets
+from connectors.log import GroupCommit, GroupOffsets, TopicPartition
 
 _WITHOUT_MEMBERS: Final = frozenset({"Empty", "Dead"})
 # Illegal generation, unknown member, rebalance in progress, stale member epoch: somebody reads.
@@ -81,6 +81,10 @@ class KafkaGroups:
 
     async def offsets(self, group: str) -> GroupOffsets:
         """See `ConsumerGroups`."""
+        return {tp: commit.offset for tp, commit in (await self.commits(group)).items()}
+
+    async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
+        """See `ConsumerGroups`."""
         doing = f"read offsets of {group}"
         with mapped(doing):
             node = await self._admin.find_coordinator(group)
@@ -88,13 +92,23 @@ class KafkaGroups:
             answer = await self._admin._client.send(node, request)  # noqa: SLF001 - its own hides errors
             rows = [(topic, *one) for topic, partitions in answer.topics for one in partitions]
             _check([answer.error_code, *(code for *_, code in rows)], doing)
-        return {(topic, partition): offset for topic, partition, offset, *_ in rows}
+        return {
+            (topic, partition): GroupCommit(offset, text or "")
+            for topic, partition, offset, text, _ in rows
+            if offset >= 0
+        }
 
-    async def commit(self, group: str, offsets: GroupOffsets) -> bool:
+    async def commit(
+        self,
+        group: str,
+        offsets: GroupOffsets,
+        metadata: Mapping[TopicPartition, str] | None = None,
+    ) -> bool:
         """See `ConsumerGroups`."""
         topics: dict[str, list[tuple[int, int, str]]] = {}
         for (topic, partition), offset in offsets.items():
-            topics.setdefault(topic, []).append((partition, offset, ""))
+            text = (metadata or {}).get((topic, partition), "")
+            topics.setdefault(topic, []).append((partition, offset, text))
         request = OffsetCommitRequest(group, -1, "", -1, [*topics.items()])
         doing = f"commit offsets of {group}"
         with mapped(doing):

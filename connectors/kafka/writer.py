@@ -124,7 +124,7 @@ class KafkaWriter:
             await self._producer.close()
 
     async def _part(self, append: Append) -> _Part:
-        topic, partition, records, batches = append
+        topic, partition, records, batches, _ = append
         place = TopicPartition(topic, partition)
         largest = max((*map(batch_bytes, records), *map(len, batches)))
         limit = await self._batch_limit(place, largest)

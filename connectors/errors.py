@@ -1,0 +1,78 @@
+"""Errors that concern one partition and carry what a caller needs to go on."""
+
+from schemas.errors import LogError, OffsetOutOfRangeError
+
+
+class LogDivergedError(OffsetOutOfRangeError):
+    """A new leader lacks records that were already read or written (KIP-320).
+
+    Attributes:
+        diverged_at: From this offset on, the log no longer holds the records that were seen.
+    """
+
+    def __init__(self, topic: str, partition: int, position: int, diverged_at: int) -> None:
+        super().__init__(
+            f"{topic}/{partition} had reached offset {position}, but its new leader lost the "
+            f"records from offset {diverged_at} on (unclean leader election)"
+        )
+        self.topic = topic
+        self.partition = partition
+        self.position = position
+        self.diverged_at = diverged_at
+
+    @property
+    def reason(self) -> str:
+        """The name that status reports use, and that stops a partition in every release."""
+        return "LogTruncated"
+
+
+class TopicIdChangedError(LogError):
+    """A topic was deleted and created again, so its offsets mean other records."""
+
+    is_retryable = False
+
+    def __init__(self, topic: str, expected_id: str, actual_id: str) -> None:
+        super().__init__(
+            f"{topic} was deleted and created again: its id was {expected_id} and is {actual_id}"
+        )
+        self.topic = topic
+        self.expected_id = expected_id
+        self.actual_id = actual_id
+
+    @property
+    def reason(self) -> str:
+        """The name that status reports use, and that stops a partition in every release."""
+        return "TopicRecreated"
+
+
+class CorruptBatchError(LogError):
+    """The record batch at [offset, next_offset) is damaged."""
+
+    is_retryable = False
+
+    def __init__(self, offset: int, next_offset: int, cause: str = "its CRC is wrong") -> None:
+        super().__init__(
+            f"the record batch at offsets {offset} to {next_offset - 1} is corrupt: {cause}"
+        )
+        self.offset = offset
+        self.next_offset = next_offset
+
+
+class RecordRefusedError(LogError):
+    """A partition refuses one record, and will do so until its topic's settings change.
+
+    Attributes:
+        offset: The record's offset in the batch given to the writer, that is, at the source.
+    """
+
+    is_retryable = False
+
+    def __init__(
+        self, topic: str, partition: int, offset: int, cause: str, *, is_too_large: bool = False
+    ) -> None:
+        super().__init__(f"{topic}/{partition} refuses the record at offset {offset}: {cause}")
+        self.topic = topic
+        self.partition = partition
+        self.offset = offset
+        self.cause = cause
+        self.is_too_large = is_too_large
