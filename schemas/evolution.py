@@ -21,7 +21,7 @@ from fastavro.schema import load_schema, parse_schema, to_parsing_canonical_form
 
 from schemas.registry import FOLDER
 
-# Only what stands in topics: messages of the link live as long as a connection.
+# Only what stands in topics: link messages grow by `schemas.capabilities`.
 EVENTS: Final = (
     "StateChange",
     "StateBatch",

@@ -26,6 +26,7 @@ from typing import Any, Final
 import fastavro
 from fastavro.schema import fingerprint, load_schema, parse_schema, to_parsing_canonical_form
 
+from schemas.capabilities import capabilities_in, restrict
 from schemas.errors import MalformedEventError, UnknownSchemaError
 
 Record = dict[str, Any]
@@ -110,18 +111,35 @@ def encode_with(parsed: Any, datum: Any) -> bytes:
     return out.getvalue()
 
 
-def encode_bare(name: str, record: Record) -> bytes:
-    """Encode a record without header, for messages whose type is named elsewhere."""
-    return encode_with(schema(name), record)
+@functools.cache
+def field_capabilities() -> frozenset[str]:
+    """Return all capabilities that fields name; see `schemas.capabilities`."""
+    schemas = [json.loads(path.read_bytes()) for path in FOLDER.glob("*.avsc")]
+    return frozenset(capabilities_in(schemas))
 
 
-def decode_bare(name: str, data: bytes) -> Record:
-    """Decode what `encode_bare` made.
+@functools.lru_cache(maxsize=1_024)
+def wire_schema(name: str, capabilities: frozenset[str]) -> Any:
+    """Return the schema of a message in a session with these capabilities."""
+    current = schema(name)
+    if capabilities.issuperset(capabilities_in(current)):
+        return current
+    return restrict(current, capabilities)
+
+
+def encode_bare(name: str, record: Record, capabilities: frozenset[str] = frozenset()) -> bytes:
+    """Encode a record without header, leaving out the fields of other capabilities."""
+    return encode_with(wire_schema(name, capabilities), record)
+
+
+def decode_bare(name: str, data: bytes, capabilities: frozenset[str] = frozenset()) -> Record:
+    """Decode what `encode_bare` made; fields that were left out get their defaults.
 
     Raises:
         MalformedEventError: The bytes are not exactly one such record.
     """
-    return _decode(name, data, 0, schema(name), None)
+    writer, reader = wire_schema(name, capabilities), schema(name)
+    return _decode(name, data, 0, writer, None if writer is reader else reader)
 
 
 def encode_event(name: str, record: Record) -> bytes:

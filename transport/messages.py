@@ -4,12 +4,25 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from schemas.errors import EventError, MalformedMessageError
-from schemas.registry import Record, decode_bare, encode_bare
+from schemas.registry import Record, decode_bare, encode_bare, field_capabilities
 from transport.frame import Frame, FrameType
 
 PROTOCOL_MIN: Final = 1
-PROTOCOL_MAX: Final = 1
+PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
 
+# Capabilities that add no field to a message; the others are named in the schemas.
+BEHAVIOURS: Final[tuple[str, ...]] = ()
+
+_NEGOTIATING: Final = frozenset({"capabilities"})
+_PROTOCOL_1: Final = b"\x02"  # the Avro int with which its WELCOME begins
+
+# Messages that may take several frames: the schema that the listener sends, and the dialler's.
+# Send a type added after RELAY only with its capability: older peers end the session on it.
+LONG_SCHEMAS: Final = {
+    FrameType.MIRROR: ("MirrorRequest", "MirrorAnswer"),
+    FrameType.VERIFY: ("VerifyRequest", "VerifyAnswer"),
+    FrameType.RELAY: ("RelayRequest", "RelayAnswer"),
+}
 _SCHEMA_OF: Final = {
     FrameType.HELLO: "Hello",
     FrameType.WELCOME: "Welcome",
@@ -26,19 +39,30 @@ _SCHEMA_OF: Final = {
 }
 
 
-def message_frame(kind: FrameType, record: Record) -> Frame:
-    """Wrap a control message."""
-    return Frame(kind, encode_bare(_SCHEMA_OF[kind], record))
+def supported_capabilities() -> frozenset[str]:
+    """Return what this release announces in a handshake."""
+    return field_capabilities().union(BEHAVIOURS)
 
 
-def read_message(frame: Frame) -> Record:
+def message_frame(
+    kind: FrameType, record: Record, capabilities: frozenset[str] = frozenset()
+) -> Frame:
+    """Wrap a control message for a session with these capabilities."""
+    if kind is FrameType.WELCOME:  # it is read before the capabilities are known
+        capabilities = frozenset() if record["protocol"] == 1 else _NEGOTIATING
+    return Frame(kind, encode_bare(_SCHEMA_OF[kind], record, capabilities))
+
+
+def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Record:
     """Unwrap a control message.
 
     Raises:
         MalformedMessageError: The payload does not decode.
     """
+    if frame.type is FrameType.WELCOME:
+        capabilities = frozenset() if frame.payload.startswith(_PROTOCOL_1) else _NEGOTIATING
     try:
-        return decode_bare(_SCHEMA_OF[frame.type], frame.payload)
+        return decode_bare(_SCHEMA_OF[frame.type], frame.payload, capabilities)
     except EventError as error:
         raise MalformedMessageError(f"{frame.type.name}: {error}") from error
 

@@ -20,6 +20,8 @@ PRIORITIES: Final[Mapping[str, Traffic]] = {
     "catch-up": Traffic.CATCH_UP,
     "bulk": Traffic.BULK,
 }
+RULES: Final = "mirror"  # begins the keys in dwcp.settings that `Rules.load` reads
+_OPTIONS: Final = "-options"
 SAME_NAMED: Final = "same-name/"  # of keys in dwcp.settings: `Rules.same_named`
 CONSENSUS_LOG: Final = "dwcp.log"
 _COPIED_OWN: Final = (CONSENSUS_LOG, f"{CONSENSUS_LOG}.snapshots", KEYS_TOPIC)  # only these
@@ -35,6 +37,20 @@ _FIELDS: Final[Mapping[str, type | tuple[type, ...]]] = {
     "schema_ids": bool,
     "paused": bool,
 }
+# Release 0.1.0 ignores a stored rule that has any other field.
+_BASE_FIELDS: Final = (
+    "source",
+    "topic",
+    "same_name",
+    "priority",
+    "limit_mib_s",
+    "follow_settings",
+    "follow_acls",
+    "schema_ids",
+    "paused",
+    "resume_at",
+    "resumed_ms",
+)
 _NAME: Final = re.compile(r"[A-Za-z0-9._*?-]{1,249}")
 _OWN: Final = ("__*", "dwcp.*")  # Kafka's own topics and ours
 # Settings of the source that a copy must not have: they change times, refuse records, or speak of
@@ -95,6 +111,18 @@ class Rule:
     def to_fields(self) -> dict[str, Any]:
         """Return what `make_rule` takes, by the names that commands use."""
         return {"from" if name == "source" else name: getattr(self, name) for name in _FIELDS}
+
+
+def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
+    """Return the settings that store or remove a rule, in the order in which to write them.
+
+    Fields added after release 0.1.0 have a key of their own, which that release does not read.
+    """
+    if rule is None:
+        return {f"{RULES}/{key}": None, f"{RULES}{_OPTIONS}/{key}": None}
+    options = rule.to_json()
+    base = {name: options.pop(name) for name in _BASE_FIELDS}
+    return ({f"{RULES}{_OPTIONS}/{key}": options} if options else {}) | {f"{RULES}/{key}": base}
 
 
 def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
@@ -249,7 +277,20 @@ class Rules:
         self._always = tuple(always)
         self._configured = {rule.key: rule for rule in configured}
         self._changed: dict[str, Rule | None] = {}
+        self._options: dict[str, dict[str, Any]] = {}
         self.same_named: set[str] = set()
+
+    def load(self, name: str, value: Any) -> None:
+        """Apply a setting of `stored_rule`, named without `RULES`; unknown fields are skipped."""
+        kind, _, key = name.partition("/")
+        if kind == _OPTIONS:
+            self._options[key] = dict(value or {})
+        elif not kind and value:
+            stored = self._options.get(key, {}) | value
+            known = stored.keys() & Rule.__dataclass_fields__.keys()
+            self.change(key, Rule(**{field: stored[field] for field in known}))
+        elif not kind:
+            self.change(key, None)
 
     def change(self, key: str, rule: Rule | None) -> None:
         """Take what a command said of a rule; None: removed."""

@@ -5,11 +5,22 @@ and tells every member who owns what. So all members of one generation know the 
 
 A partition is dear to move (its state has to be restored elsewhere), so what is held stays where it
 is, as far as no member has to hold two more than another.
+
+Mirror work is shared apart from that: each node that runs the mirror gets one `Share`. Nodes of
+release 0.1.0 know no shares, so while one is a member, mirror work follows the state partitions.
 """
 
+import hashlib
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
+
+STATE: Final = "state"
+MIRROR: Final = "mirror"
+ROLES: Final = frozenset({STATE, MIRROR})
+
+MIRROR_SHARES: Final = "mirror-shares"
+CAPABILITIES: Final = frozenset({MIRROR_SHARES})  # what nodes of this release announce
 
 
 class Member(NamedTuple):
@@ -19,16 +30,19 @@ class Member(NamedTuple):
         node: Its name.
         url: Where other nodes reach its HTTP API.
         holds: Partitions that it holds.
+        capabilities: What it understands; release 0.1.0 announces nothing.
+        roles: The work that it takes.
     """
 
     node: str
     url: str
     holds: frozenset[int]
+    capabilities: frozenset[str] = frozenset()
+    roles: frozenset[str] = ROLES
 
     def encode(self) -> bytes:
         """Write it for the group."""
-        text = {"node": self.node, "url": self.url, "holds": sorted(self.holds)}
-        return json.dumps(text).encode()
+        return json.dumps(self._asdict(), default=sorted).encode()
 
     @classmethod
     def decode(cls, data: bytes, fallback_name: str) -> "Member":
@@ -39,6 +53,8 @@ class Member(NamedTuple):
             str(found.get("node", fallback_name)),
             str(found.get("url", "")),
             frozenset(p for p in holds if isinstance(p, int)) if isinstance(holds, list) else _NONE,
+            _names(found.get("capabilities"), frozenset()),
+            _names(found.get("roles"), ROLES),
         )
 
 
@@ -47,6 +63,32 @@ class Owner(NamedTuple):
 
     node: str
     url: str
+
+
+class Share(NamedTuple):
+    """Part `number` of `total` equal parts of the mirror's work.
+
+    Attributes:
+        generation: Names the group's membership. Shares of one generation never overlap.
+    """
+
+    number: int
+    total: int
+    generation: str
+
+
+class Assignment(NamedTuple):
+    """What the group gave one node.
+
+    Attributes:
+        partitions: Its state partitions.
+        share: Its part of the mirror's work; None if that follows `partitions`.
+        capabilities: What all members announced.
+    """
+
+    partitions: frozenset[int]
+    share: Share | None = None
+    capabilities: frozenset[str] = frozenset()
 
 
 _NONE: frozenset[int] = frozenset()
@@ -82,19 +124,71 @@ def share(members: Mapping[str, Iterable[int]], partition_count: int) -> dict[st
     return kept
 
 
-def encode_owners(members: Mapping[str, Member], shares: Mapping[str, Iterable[int]]) -> bytes:
-    """Write who gets what, for every member."""
+def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Assignment]:
+    """Return the assignment of each member, by member id."""
+    capabilities = CAPABILITIES.intersection(*(m.capabilities for m in members.values()))
+    # Partitions need an owner even where no node keeps state: other duties go with them.
+    holders = [id_ for id_, member in members.items() if STATE in member.roles] or [*members]
+    partitions = share({id_: members[id_].holds for id_ in holders}, partition_count)
+    shares = _mirror_shares(members) if MIRROR_SHARES in capabilities else {}
+    return {
+        id_: Assignment(frozenset(partitions.get(id_, ())), shares.get(id_), capabilities)
+        for id_ in members
+    }
+
+
+def _mirror_shares(members: Mapping[str, Member]) -> dict[str, Share]:
+    workers = sorted((m.node, id_) for id_, m in members.items() if MIRROR in m.roles)
+    # Kafka never reuses a member id, so an expelled node's generation does not come back.
+    generation = hashlib.sha256(json.dumps(workers).encode()).hexdigest()[:16]
+    return {id_: Share(n, len(workers), generation) for n, (_, id_) in enumerate(workers)}
+
+
+def encode_owners(
+    members: Mapping[str, Member],
+    shares: Mapping[str, Iterable[int]],
+    assignment: Assignment | None = None,
+) -> bytes:
+    """Write who gets which partitions, and the assignment of the member that will read it."""
     rows = [
-        {"node": members[one].node, "url": members[one].url, "partitions": list(partitions)}
-        for one, partitions in sorted(shares.items())
+        {
+            "node": members[id_].node,
+            "url": members[id_].url,
+            "partitions": sorted(partitions),
+            "roles": sorted(members[id_].roles),
+        }
+        for id_, partitions in sorted(shares.items())
     ]
-    return json.dumps({"owners": rows}).encode()
+    document: dict[str, Any] = {"owners": rows}
+    if assignment is not None:
+        document |= {"share": assignment.share, "capabilities": sorted(assignment.capabilities)}
+    return json.dumps(document).encode()
+
+
+def decode_assignment(data: bytes, partitions: Iterable[int]) -> Assignment:
+    """Read a member's own part of what `encode_owners` wrote."""
+    document = _json_object(data)
+    return Assignment(
+        frozenset(partitions),
+        Share(*document["share"]) if document.get("share") else None,
+        _names(document.get("capabilities"), frozenset()),
+    )
+
+
+def decode_nodes(data: bytes, role: str) -> list[Owner]:
+    """Return all members that have a role, also those without a partition."""
+    rows = _json_object(data).get("owners", [])
+    return [Owner(row["node"], row["url"]) for row in rows if role in row.get("roles", ROLES)]
 
 
 def decode_owners(data: bytes) -> dict[int, Owner]:
     """Read what `encode_owners` wrote: who owns each partition."""
     rows = _json_object(data).get("owners", [])
     return {p: Owner(row["node"], row["url"]) for row in rows for p in row["partitions"]}
+
+
+def _names(value: object, default: frozenset[str]) -> frozenset[str]:
+    return frozenset(map(str, value)) if isinstance(value, list) else default
 
 
 def _json_object(data: bytes) -> dict[str, Any]:

@@ -24,6 +24,7 @@ stand in the topic yet, and the old ones are deleted when the new ones are durab
 
 import itertools
 import json
+import re
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
@@ -37,6 +38,7 @@ MANIFEST_KEY: Final = b"manifest"
 LOGS_KEY: Final = b"logs"
 TROUBLE_KEY: Final = b"trouble"
 _ORIGIN_PREFIX: Final = b"origin/"
+_BUCKET_KEY: Final = re.compile(rb"bucket/(\d+)/(\d+)")
 
 
 def origin_key(region: str) -> bytes:
@@ -135,7 +137,10 @@ class SnapshotReader:
             else:
                 self.trouble = found
             return
-        bucket, chunk = (int(part) for part in key.split(b"/")[1:])
+        numbers = _BUCKET_KEY.fullmatch(key)
+        if numbers is None:  # written by a later release
+            return
+        bucket, chunk = map(int, numbers.groups())
         standing = self.standing.setdefault(bucket, set())
         if value is None:
             standing.discard(chunk)

@@ -5,9 +5,9 @@ import pytest
 from schemas.errors import MalformedMessageError
 from schemas.registry import Record
 from transport.frame import Frame, FrameType
-from transport.messages import message_frame, positions, read_message, read_positions
+from transport.messages import LONG_SCHEMAS, message_frame, positions, read_message, read_positions
 
-NOT_AVRO = FrameType.UNIT, FrameType.MIRROR, FrameType.VERIFY, FrameType.RELAY
+NOT_AVRO = FrameType.UNIT, *LONG_SCHEMAS
 MESSAGES = [kind for kind in FrameType if kind not in NOT_AVRO]
 RECORDS: dict[FrameType, Record] = {
     FrameType.HELLO: {
@@ -25,7 +25,7 @@ RECORDS: dict[FrameType, Record] = {
         "log_id": "1f",
     },
     FrameType.WELCOME: {
-        "protocol": 1,
+        "protocol": 2,
         "region": "iad",
         "node": "n",
         "config_hash": "h",
@@ -33,6 +33,7 @@ RECORDS: dict[FrameType, Record] = {
         "cursors": [{"partition": 0, "offset": 1 << 40}],
         "credit_bytes": 5,
         "log_id": "2e",
+        "capabilities": ["a"],
     },
     FrameType.REFUSAL: {"code": "protocol", "text": "upgrade"},
     FrameType.ATTACH: {"session_token": b"t", "stream": 1},

@@ -92,7 +92,7 @@ def test_a_peer_that_breaks_a_rule_is_refused_and_both_sides_know_which(
     assert not there.value.is_retryable
 
 
-@pytest.mark.parametrize(("low", "high"), [(2, 3), (0, 0)])
+@pytest.mark.parametrize(("low", "high"), [(3, 4), (0, 0)])
 def test_a_peer_that_speaks_no_version_of_ours_is_refused(low: int, high: int) -> None:
     (hello,) = frames(outbound().control_to_send())
     record = read_message(hello) | {"protocol_min": low, "protocol_max": high}
@@ -122,9 +122,9 @@ def test_a_version_that_we_did_not_offer_is_an_error() -> None:
     out, into = outbound(), inbound()
     into.welcome({})
     (welcome,) = frames(into.control_to_send())
-    record = read_message(welcome) | {"protocol": 2}
+    record = read_message(welcome) | {"protocol": 3}
 
-    with pytest.raises(UnexpectedMessageError, match="protocol 2"):
+    with pytest.raises(UnexpectedMessageError, match="protocol 3"):
         out.receive_control(encode_frame(message_frame(FrameType.WELCOME, record)), 0, 0)
 
 

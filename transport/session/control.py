@@ -22,13 +22,14 @@ from transport.frame import (
     FrameType,
     encode_frame,
 )
-from transport.messages import message_frame, read_message
+from transport.messages import PROTOCOL_MIN, message_frame, read_message
 from transport.session.events import (
     Event,
     HeartbeatDue,
     HeartbeatReceived,
     Identity,
     LinkSettings,
+    LongMessage,
     MirrorMessage,
     PeerLeft,
     RelayMessage,
@@ -48,8 +49,7 @@ BASELINE_FLOW: Final = 2
 BASELINE_WINDOW_BYTES: Final = 8 << 20
 BASELINE_UNIT_BYTES_MAX: Final = 2 << 20
 _MS: Final = 1_000_000
-_LongMessage = MirrorMessage | VerifyMessage | RelayMessage
-_LONG: Final[Mapping[FrameType, type[_LongMessage]]] = {
+_LONG: Final[Mapping[FrameType, type[LongMessage]]] = {
     FrameType.MIRROR: MirrorMessage,
     FrameType.VERIFY: VerifyMessage,
     FrameType.RELAY: RelayMessage,
@@ -62,6 +62,8 @@ class ControlConnection:
     Attributes:
         long_schemas: Of messages that may take several frames: the one we send, the one we get.
         long_bytes: What these took so far, both ways.
+        protocol: The highest version that both ends speak; known after the handshake.
+        capabilities: What both ends announced; empty before the handshake.
     """
 
     long_schemas: Mapping[FrameType, tuple[str, str]] = MappingProxyType({})
@@ -70,10 +72,12 @@ class ControlConnection:
         self.identity = identity
         self.settings = settings
         self.is_established = False
+        self.protocol = PROTOCOL_MIN
+        self.capabilities: frozenset[str] = frozenset()
         self._decoder = FrameDecoder()
         self._out: list[bytes] = []
         self.long_bytes: Counter[FrameType] = Counter()
-        self._long_parts = dict.fromkeys(_LONG, b"")
+        self._long_parts = dict.fromkeys(self.long_schemas, b"")
         self._heard_ns = now_ns
         self._beat_ns = now_ns
         self._peer_sent_ms = -1
@@ -127,7 +131,7 @@ class ControlConnection:
 
     def send_long(self, kind: FrameType, record: Record) -> None:
         """Queue a message that takes several frames if it has to."""
-        payload = encode_bare(self.long_schemas[kind][0], record)
+        payload = encode_bare(self.long_schemas[kind][0], record, self.capabilities)
         for start in range(0, len(payload), PAYLOAD_BYTES_MAX):
             end = start + PAYLOAD_BYTES_MAX
             flags = FLAG_LAST if end >= len(payload) else 0
@@ -135,7 +139,7 @@ class ControlConnection:
             self._out.append(encode_frame(frame))
             self.long_bytes[kind] += HEADER_BYTES + len(frame.payload)
 
-    def _on_long(self, frame: Frame) -> _LongMessage:
+    def _on_long(self, frame: Frame) -> LongMessage:
         """Put a message together; an empty one is returned until it is whole."""
         kind, payload = frame.type, self._long_parts[frame.type] + frame.payload
         if len(payload) > LONG_MESSAGE_BYTES_MAX:
@@ -143,14 +147,18 @@ class ControlConnection:
         self.long_bytes[kind] += HEADER_BYTES + len(frame.payload)
         is_whole = frame.flags & FLAG_LAST
         self._long_parts[kind] = b"" if is_whole else payload
+        name = self.long_schemas[kind][1]
         try:
-            record = decode_bare(self.long_schemas[kind][1], payload) if is_whole else None
+            record = decode_bare(name, payload, self.capabilities) if is_whole else None
         except EventError as error:
             raise MalformedMessageError(f"{kind.name}: {error}") from error
-        return _LONG[kind](record)
+        return _LONG.get(kind, LongMessage)(record, kind)
 
     def _send(self, kind: FrameType, record: Record) -> None:
-        self._out.append(encode_frame(message_frame(kind, record)))
+        self._out.append(encode_frame(message_frame(kind, record, self.capabilities)))
+
+    def _read(self, frame: Frame) -> Record:
+        return read_message(frame, self.capabilities)
 
     def _control_frames(self, data: bytes, now_ns: int) -> list[Frame]:
         frames = self._decoder.feed(data)
@@ -168,9 +176,9 @@ class ControlConnection:
 
     def _common(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
         if frame.type is FrameType.HEARTBEAT and self.is_established:
-            return self._on_heartbeat(read_message(frame), now_ns, wall_ms)
-        if frame.type in _LONG and self.is_established:
+            return self._on_heartbeat(self._read(frame), now_ns, wall_ms)
+        if frame.type in self.long_schemas and self.is_established:
             return self._on_long(frame)
         if frame.type is FrameType.GOODBYE:
-            return PeerLeft(read_message(frame)["text"])
+            return PeerLeft(self._read(frame)["text"])
         raise UnexpectedMessageError(f"{frame.type.name} is not allowed here")

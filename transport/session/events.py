@@ -6,8 +6,9 @@ from typing import NamedTuple
 
 from schemas.registry import Record
 from transport.amst.reassembly import FlowReport
-from transport.frame import Header
+from transport.frame import FrameType, Header
 from transport.hde.flow import FlowSettings
+from transport.messages import supported_capabilities
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,6 +19,7 @@ class Identity:
         partitions: Partitions that this node holds, ascending; None for all.
         left: Regions that left the federation and may not come in.
         log_id: Tells our log from an earlier one of the same region; empty while not known.
+        capabilities: What this node announces; by default all that the release supports.
     """
 
     cluster_id: str
@@ -29,6 +31,7 @@ class Identity:
     partitions: tuple[int, ...] | None = None
     left: frozenset[str] = frozenset()
     log_id: str = ""
+    capabilities: frozenset[str] = field(default_factory=supported_capabilities)
 
     @property
     def held(self) -> frozenset[int]:
@@ -144,10 +147,18 @@ class Urgent:
 
 
 @dataclass(frozen=True, slots=True)
-class MirrorMessage:
-    """The peer said something about copied topics; None: the rest of it is still to come."""
+class LongMessage:
+    """A message of `LONG_SCHEMAS`; `record` is None while frames of it are still to come."""
 
     record: Record | None
+    kind: FrameType
+
+
+@dataclass(frozen=True, slots=True)
+class MirrorMessage(LongMessage):
+    """The peer said something about copied topics."""
+
+    kind: FrameType = FrameType.MIRROR
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,17 +169,17 @@ class MoveAnswered:
 
 
 @dataclass(frozen=True, slots=True)
-class VerifyMessage:
-    """The peer compares what both hold, or answers; None: the rest of it is still to come."""
+class VerifyMessage(LongMessage):
+    """The peer compares what both hold, or answers."""
 
-    record: Record | None
+    kind: FrameType = FrameType.VERIFY
 
 
 @dataclass(frozen=True, slots=True)
-class RelayMessage:
-    """The peer wants, or has, records of a third region; None: the rest of it is still to come."""
+class RelayMessage(LongMessage):
+    """The peer wants, or has, records of a third region."""
 
-    record: Record | None
+    kind: FrameType = FrameType.RELAY
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,10 +200,8 @@ Event = (
     | PeerLeft
     | Reported
     | Urgent
-    | MirrorMessage
+    | LongMessage
     | MoveAnswered
-    | VerifyMessage
-    | RelayMessage
     | BucketWanted
 )
 

@@ -2,13 +2,35 @@
 
 from typing import Final
 
-from schemas.errors import PeerRefusedError, UnexpectedMessageError
+from schemas.errors import MalformedMessageError, PeerRefusedError, UnexpectedMessageError
 from schemas.registry import Record
 from transport.frame import Frame, FrameDecoder, FrameType, encode_frame
 from transport.messages import PROTOCOL_MAX, PROTOCOL_MIN, message_frame, read_message
 from transport.session.events import CertifiedPeer, Identity
 
 UNKNOWN_SESSION: Final = "unknown_session"
+PROTOCOL: Final = "protocol"  # refusal of a peer with which we share no version
+
+
+def read_hello(frame: Frame) -> Record:
+    """Read a HELLO of any release.
+
+    The first release (635789f) says protocol 1 but speaks another: its HELLO lacks the last field.
+    It is reported as protocol 0, so that it can be refused by name.
+
+    Raises:
+        MalformedMessageError: The payload does not decode.
+    """
+    try:
+        return read_message(frame)
+    except MalformedMessageError as error:
+        try:
+            hello = read_message(frame._replace(payload=frame.payload + b"\0"))
+        except MalformedMessageError:
+            raise error from None
+        if hello["log_id"] or hello["protocol_max"] != 1:
+            raise
+        return hello | {"protocol_min": 0, "protocol_max": 0}
 
 
 def broken_rule(
@@ -22,11 +44,8 @@ def broken_rule(
         certified: Whom its certificate names, on an encrypted link.
     """
     said = CertifiedPeer(hello["cluster_id"], hello["region"], hello["node"])
+    age = "old" if hello["protocol_max"] < PROTOCOL_MIN else "new"
     rules = {
-        "protocol": (
-            hello["protocol_max"] >= PROTOCOL_MIN and hello["protocol_min"] <= PROTOCOL_MAX,
-            f"we speak protocol {PROTOCOL_MIN} to {PROTOCOL_MAX}: upgrade the older side",
-        ),
         "cluster_id": (
             hello["cluster_id"] == ours.cluster_id,
             f"this is federation {ours.cluster_id!r}, you are of {hello['cluster_id']!r}",
@@ -34,6 +53,13 @@ def broken_rule(
         "certificate": (
             certified is None or _covers(certified, said),
             f"your certificate is of {certified}, you say you are {said}: issue the right one",
+        ),
+        PROTOCOL: (  # after the certificate, because status repeats the peer's name
+            hello["protocol_max"] >= PROTOCOL_MIN and hello["protocol_min"] <= PROTOCOL_MAX,
+            (
+                f"node {said.node} of {said.region} is too {age} to link with {ours.region}, which "
+                f"speaks protocol {PROTOCOL_MIN} to {PROTOCOL_MAX}: upgrade the older side"
+            ),
         ),
         "region_equal": (
             hello["region"] != ours.region,

@@ -11,7 +11,7 @@ from transport.amst.reassembly import FlowLimits, FlowReport
 from transport.frame import Frame, FrameType, Header
 from transport.hde.flow import Find, FlowDecoder
 from transport.hde.unit import FLAG_KEY, read_unit_header, unit_bytes_max
-from transport.messages import PROTOCOL_MAX, positions, ranges, read_message
+from transport.messages import LONG_SCHEMAS, PROTOCOL_MAX, positions, ranges
 from transport.session.control import (
     BASELINE_FLOW,
     BASELINE_UNIT_BYTES_MAX,
@@ -35,7 +35,7 @@ from transport.session.events import (
     Unit,
     Urgent,
 )
-from transport.session.handshake import broken_rule
+from transport.session.handshake import broken_rule, read_hello
 
 
 class InboundSession(ControlConnection):
@@ -50,15 +50,10 @@ class InboundSession(ControlConnection):
 
     Attributes:
         partitions: What both nodes hold; known after HELLO, as are `peer_region` and `peer_node`.
+        peer_partitions: All state partitions that the peer holds.
     """
 
-    long_schemas = MappingProxyType(
-        {
-            FrameType.MIRROR: ("MirrorRequest", "MirrorAnswer"),
-            FrameType.VERIFY: ("VerifyRequest", "VerifyAnswer"),
-            FrameType.RELAY: ("RelayRequest", "RelayAnswer"),
-        }
-    )
+    long_schemas = MappingProxyType(LONG_SCHEMAS)
 
     def __init__(
         self,
@@ -73,6 +68,7 @@ class InboundSession(ControlConnection):
         self.peer_region = ""
         self.peer_node = ""
         self.partitions: frozenset[int] = frozenset()
+        self.peer_partitions: frozenset[int] = frozenset()
         self.token = token
         self.encoded_bytes = 0
         self._has_hello = False
@@ -93,7 +89,7 @@ class InboundSession(ControlConnection):
         for frame in self._control_frames(data, now_ns):
             if frame.type is FrameType.HELLO and not self._has_hello:
                 self._has_hello = True
-                events.append(self._on_hello(read_message(frame)))
+                events.append(self._on_hello(read_hello(frame)))
             else:
                 events.append(self._step(frame, now_ns, wall_ms))
         return events
@@ -107,7 +103,7 @@ class InboundSession(ControlConnection):
         assert cursors.keys() <= self.partitions, "cursors of partitions that are not shared"
         self.is_established = True
         record = {
-            "protocol": PROTOCOL_MAX,
+            "protocol": self.protocol,
             "region": self.identity.region,
             "node": self.identity.node,
             "config_hash": self.identity.config_hash,
@@ -115,6 +111,7 @@ class InboundSession(ControlConnection):
             "cursors": positions(cursors),
             "credit_bytes": self._credit_bytes,
             "log_id": self.identity.log_id,
+            "capabilities": sorted(self.capabilities),
         }
         self._send(FrameType.WELCOME, record)
 
@@ -201,11 +198,15 @@ class InboundSession(ControlConnection):
         self._send(FrameType.NACK, record)
 
     def _on_hello(self, record: Record) -> HelloReceived:
+        self.peer_region, self.peer_node = record["region"], record["node"]
         broken = broken_rule(self.identity, record, self._certified)
         if broken is not None:
             self.refuse(*broken)
-        self.peer_region, self.peer_node = record["region"], record["node"]
-        self.partitions = self.identity.held & frozenset(record["partitions"])
+        self.protocol = min(PROTOCOL_MAX, record["protocol_max"])
+        if self.protocol > 1:
+            self.capabilities = self.identity.capabilities.intersection(record["capabilities"])
+        self.peer_partitions = frozenset(record["partitions"])
+        self.partitions = self.identity.held & self.peer_partitions
         differs = record["config_hash"] != self.identity.config_hash
         return HelloReceived(
             self.peer_region, self.peer_node, self.partitions, differs, record["log_id"]

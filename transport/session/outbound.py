@@ -9,10 +9,10 @@ from transport.amst.reassembly import FlowReport
 from transport.frame import Frame, FrameType, encode_frame
 from transport.hde.flow import FlowEncoder
 from transport.messages import (
+    LONG_SCHEMAS,
     PROTOCOL_MAX,
     PROTOCOL_MIN,
     message_frame,
-    read_message,
     read_positions,
     read_ranges,
 )
@@ -47,13 +47,7 @@ class OutboundSession(ControlConnection):
         encoded_bytes: The same after encoding.
     """
 
-    long_schemas = MappingProxyType(
-        {
-            FrameType.MIRROR: ("MirrorAnswer", "MirrorRequest"),
-            FrameType.VERIFY: ("VerifyAnswer", "VerifyRequest"),
-            FrameType.RELAY: ("RelayAnswer", "RelayRequest"),
-        }
-    )
+    long_schemas = MappingProxyType({kind: names[::-1] for kind, names in LONG_SCHEMAS.items()})
 
     def __init__(
         self, identity: Identity, target_region: str, settings: LinkSettings, now_ns: int
@@ -75,7 +69,7 @@ class OutboundSession(ControlConnection):
                 "target_region": target_region,
                 "node": identity.node,
                 "config_hash": identity.config_hash,
-                "capabilities": [],
+                "capabilities": sorted(identity.capabilities),
                 "key_spaces": sorted(identity.key_spaces),
                 "partition_count": identity.partition_count,
                 "partitions": sorted(identity.held),
@@ -130,22 +124,22 @@ class OutboundSession(ControlConnection):
 
     def _step(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
         if frame.type is FrameType.WELCOME and not self.is_established:
-            return self._on_welcome(read_message(frame))
+            return self._on_welcome(self._read(frame))
         if frame.type is FrameType.REFUSAL:
-            record = read_message(frame)
+            record = self._read(frame)
             raise PeerRefusedError(record["code"], record["text"])
         if frame.type is FrameType.ACK and self.is_established:
-            record = read_message(frame)
+            record = self._read(frame)
             self._credit_bytes = max(self._credit_bytes, record["credit_bytes"])
             return Acked(record["sequence"], read_positions(record["cursors"]))
         if frame.type is FrameType.NACK and self.is_established:
-            record = read_message(frame)
+            record = self._read(frame)
             self._credit_bytes = max(self._credit_bytes, record["credit_bytes"])
             return Rewound(record["reason"], read_positions(record["cursors"]))
         if frame.type is FrameType.MOVE and self.is_established:
-            return MoveAnswered(read_message(frame))
+            return MoveAnswered(self._read(frame))
         if frame.type in _DATA_PLANE and self.is_established:
-            return _read_data_plane(frame.type, read_message(frame))
+            return _read_data_plane(frame.type, self._read(frame))
         return self._common(frame, now_ns, wall_ms)
 
     def _on_welcome(self, record: Record) -> Established:
@@ -155,6 +149,8 @@ class OutboundSession(ControlConnection):
             )
         if not PROTOCOL_MIN <= record["protocol"] <= PROTOCOL_MAX:
             raise UnexpectedMessageError(f"the peer chose protocol {record['protocol']}")
+        self.protocol = record["protocol"]
+        self.capabilities = self.identity.capabilities.intersection(record["capabilities"])
         self.is_established = True
         self.token = record["session_token"]
         self._credit_bytes = record["credit_bytes"]

@@ -1,0 +1,107 @@
+"""The records of `dwcp.mirror`: how far each partition has been copied. Pure.
+
+=======================================  ==================================================
+key (JSON)                               value (JSON)
+=======================================  ==================================================
+``[source]``                             empty: a writer's claim
+``[source, topic, partition]``           ``{offset, topic_id, target_id}``
+``[source, topic, partition, offsets]``  ``[[topic_id, target_id], spans]``: the offset map
+=======================================  ==================================================
+
+Release 0.1.0 fails on any other field in a position, but ignores record headers. Newer fields
+therefore go into a header, which also makes them vanish when an older node moves the position.
+"""
+
+import json
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from connectors.log import Headers, LogRecord, NewRecord
+from streams.mirror.offsets import OffsetMap
+
+_OFFSETS: Final = "offsets"
+_VALUE_FIELDS: Final = ("offset", "topic_id", "target_id")
+_HEADER: Final = "dwcp.position"
+
+Place = tuple[str, int]  # topic at the source, and partition
+
+
+class Position(NamedTuple):
+    """How far a partition has been copied.
+
+    Attributes:
+        offset: Next offset wanted of the source.
+        topic_id: Of the source's topic.
+        target_id: Of the copy.
+        leader_epoch: Of the last batch copied; -1 if unknown, as in Kafka's protocol.
+        caught_up_ms: When the copy last had no lag; 0 if unknown.
+        warnings: What status keeps reporting about the copy.
+    """
+
+    offset: int
+    topic_id: str
+    target_id: str
+    leader_epoch: int = -1
+    caught_up_ms: int = 0
+    warnings: tuple[str, ...] = ()
+
+    @property
+    def ids(self) -> tuple[str, str]:
+        """The ids of both topics."""
+        return self.topic_id, self.target_id
+
+
+def claim_key(source: str) -> bytes:
+    """Return the key by which the writers of a source region's copies fence each other."""
+    return _encode([source])
+
+
+def position_record(source: str, place: Place, position: Position) -> NewRecord:
+    """Encode a position."""
+    fields = position._asdict()
+    value = {name: fields.pop(name) for name in _VALUE_FIELDS}
+    headers = () if fields == Position._field_defaults else ((_HEADER, _encode(fields)),)
+    return NewRecord(_encode([source, *place]), _encode(value), headers)
+
+
+def map_record(source: str, place: Place, position: Position, offset_map: OffsetMap) -> NewRecord:
+    """Encode an offset map."""
+    return NewRecord(_encode([source, *place, _OFFSETS]), _encode([position.ids, offset_map.spans]))
+
+
+def read_positions(
+    source: str, records: Iterable[LogRecord]
+) -> tuple[dict[Place, Position], dict[Place, OffsetMap]]:
+    """Return a source region's positions and offset maps; unknown keys and fields are skipped."""
+    positions, stored_maps = {}, {}
+    for record in records:
+        if not record.key or not record.value:
+            continue
+        match _decode_key(record.key):
+            case [region, str(topic), int(partition)] if region == source:
+                positions[topic, partition] = _decode_position(record.value, record.headers)
+            case [region, str(topic), int(partition), kind] if (region, kind) == (source, _OFFSETS):
+                stored_maps[topic, partition] = json.loads(record.value)
+    maps = {
+        place: OffsetMap(spans)
+        for place, (ids, spans, *_) in stored_maps.items()
+        if place in positions and tuple(ids) == positions[place].ids
+    }
+    return positions, maps
+
+
+def _decode_position(value: bytes, headers: Headers) -> Position:
+    fields = json.loads(dict(headers).get(_HEADER, b"{}")) | json.loads(value)
+    fields["warnings"] = tuple(fields.get("warnings", ()))
+    return Position(**{name: fields[name] for name in Position._fields if name in fields})
+
+
+def _decode_key(key: bytes) -> object:
+    try:
+        return json.loads(key)
+    except ValueError:
+        return None
+
+
+def _encode(value: object) -> bytes:
+    return json.dumps(value).encode()
