@@ -25,6 +25,7 @@ EVERYWHERE: Final = python_files(*PACKAGES, "tests", "benchmarks", "examples")
 TESTS: Final = python_files("tests")
 
 SLEEPERS: Final = {
+    "tests/mirror_faults/oracle.py": "polls real clusters once a second",
     "tests/support/waiting.py": "the one place that waits, up to a deadline",
     "tests/broker/test_kafka_consumers.py": "a reader that is slow",
     "tests/simulation/federation.py": "in virtual time",
