@@ -12,7 +12,7 @@ agent                reads                      does
 
 Beside them `streams.links.io.listener` listens for peers and takes their logs into
 `dwcp.replica.state`; it lives before and after the app, so that no peer is refused. Which
-partitions are folded and linked here, the consumer group says: `streams.ownership.io.ownership`.
+partitions are folded and linked here, the consumer group says: `streams.state.io.ownership`.
 
 All topics exist before the app starts: Faust ignores a topic that is missing when it subscribes,
 and does not look again for minutes.
@@ -20,7 +20,7 @@ and does not look again for minutes.
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -33,11 +33,11 @@ from streams import topics
 from streams.faust_driver import PromptTransport
 from streams.federation.io.senders import PeerSenders
 from streams.kafka_access import group_of
-from streams.ownership.assignment import Member, Owner
+from streams.ownership.assignment import CAPABILITIES, ROLES, Assignment, Member, Owner
 from streams.ownership.io.assignor import SharingAssignor
-from streams.ownership.io.ownership import PartitionOwnership
 from streams.state.io.folding import MARK_MS
 from streams.state.io.owned_partition import FOLDED
+from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica
 
 log = structlog.get_logger(__name__)
@@ -60,6 +60,7 @@ class AppSettings:
         session_timeout_s: After how long without a heartbeat the group expels a node.
         heartbeat_s: Time between heartbeats; a move begins within it.
         rebalance_timeout_s: How long the group waits for a node in a move.
+        roles: The work that the node takes from the group.
     """
 
     node: str
@@ -73,6 +74,7 @@ class AppSettings:
     session_timeout_s: float
     heartbeat_s: float
     rebalance_timeout_s: float
+    roles: frozenset[str] = ROLES
 
 
 def build_app(
@@ -107,7 +109,9 @@ def build_app(
     )
     app.transport = PromptTransport(app.conf.broker_consumer, app)
     app.transport.assignor = SharingAssignor(
-        lambda: Member(settings.node, settings.web_url, steward.holds),
+        lambda: Member(
+            settings.node, settings.web_url, steward.holds, CAPABILITIES, settings.roles
+        ),
         replica.store.partition_count,
     )
     _follow_group(app, replica, steward, fail)
@@ -120,6 +124,29 @@ def owners(app: faust.App) -> Mapping[int, Owner]:
     """Return who owns each partition, as of the group's last generation."""
     found: Mapping[int, Owner] = app.transport.assignor.owners
     return found
+
+
+def nodes(app: faust.App) -> Mapping[str, Sequence[Owner]]:
+    """Return the members of the group's last generation, by role; empty before the first."""
+    by_role: Mapping[str, Sequence[Owner]] = app.transport.assignor.nodes
+    return by_role
+
+
+def follow_assignment(app: faust.App, listener: Callable[[Assignment], None]) -> None:
+    """Call `listener` with an empty assignment now, and after each rebalance that changes it.
+
+    The previous owner of some work may still be running then: writers have to fence it.
+    """
+    current = Assignment(frozenset())
+    listener(current)
+
+    async def on_assigned(*_: Any, **__: Any) -> None:
+        nonlocal current
+        previous, current = current, app.transport.assignor.assignment
+        if current != previous:
+            listener(current)
+
+    app.on_partitions_assigned.connect(on_assigned)
 
 
 def watch_for_crash(app: faust.App, fail: Callable[[BaseException], None]) -> asyncio.Future[Any]:

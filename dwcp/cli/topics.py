@@ -57,7 +57,7 @@ async def _accept(
     client: dict[str, Any], region: str, partition: int, skip: dict[str, int], *, has_peers: bool
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
-    from streams.ownership.io import offset_reset  # noqa: PLC0415
+    from streams.state.io import offset_reset  # noqa: PLC0415
 
     async with KafkaLog(client) as log:
         return await offset_reset.accept(log, region, partition, skip, has_peers=has_peers)

@@ -120,6 +120,7 @@ class StateConfig(Section):
     snapshot_interval_s: float = Field(
         30.0, ge=1, allow_inf_nan=False, description="seconds between snapshots"
     )
+    enabled: bool = Field(default=True, description="false: this node takes no state partitions")
     replicated: bool = Field(
         default=True, description="false: other regions do not get this region's state"
     )

@@ -1,7 +1,7 @@
 """Who gets in where: builds what a configuration says about links, HTTP and Kafka."""
 
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Literal
 
 import structlog
@@ -128,7 +128,10 @@ def _web_context(web: WebConfig) -> ssl.SSLContext:
 
 
 def neighbours_of(
-    config: RegionConfig, owners: Callable[[], Mapping[int, Owner]], moves: RebalanceSignal
+    config: RegionConfig,
+    owners: Callable[[], Mapping[int, Owner]],
+    moves: RebalanceSignal,
+    nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict,
 ) -> Neighbours:
     """Return how to reach the region's other nodes; see `Neighbours`."""
     web = config.web
@@ -142,6 +145,7 @@ def neighbours_of(
         web.regions,
         config.region,
         config.residency.rules(),
+        nodes,
     )
 
 

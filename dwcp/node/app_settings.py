@@ -2,11 +2,13 @@
 
 from dwcp.config.region import RegionConfig
 from streams.app import AppSettings
+from streams.ownership.assignment import MIRROR, STATE
 from streams.web.console import ConsoleSettings
 
 
 def app_settings(config: RegionConfig, bootstrap: str) -> AppSettings:
     """Return the settings of the node's Faust application."""
+    roles = {STATE: config.state.enabled, MIRROR: config.mirror.enabled}
     return AppSettings(
         node=config.node_name,
         region=config.region,
@@ -19,6 +21,7 @@ def app_settings(config: RegionConfig, bootstrap: str) -> AppSettings:
         session_timeout_s=config.group.session_timeout_s,
         heartbeat_s=config.group.heartbeat_s,
         rebalance_timeout_s=config.group.rebalance_timeout_s,
+        roles=frozenset(role for role, is_enabled in roles.items() if is_enabled),
     )
 
 

@@ -26,7 +26,7 @@ from dwcp.node.preparation import make_data_dir, prepare_topics, record_start
 from dwcp.node.status import modules_on, ownership_json, summed
 from schemas.errors import ConfigError
 from schemas.registry import Record
-from streams.app import build_app, owners, watch_for_crash
+from streams.app import build_app, nodes, owners, watch_for_crash
 from streams.faust_credentials import use_credentials
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import Peers
@@ -42,9 +42,9 @@ from streams.links.status import SenderStatus
 from streams.move.io.mover import Mover
 from streams.node import Gossip, digest_json, staleness_s
 from streams.ownership.assignment import Owner
-from streams.ownership.io.ownership import PartitionOwnership
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.placement.agent import Placing, add_placement
+from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica
 from streams.verify.io.verifier import Verifier
 from streams.web.consensus import KeyRoutes
@@ -358,7 +358,7 @@ class RegionNode:
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
         ProcessCollector(registry=registry)
-        neighbours = neighbours_of(config, self._owners, self._moves)
+        neighbours = neighbours_of(config, self._owners, self._moves, lambda: nodes(app))
         routes = Routes(self._replica, producer, self.status, self.links, registry, neighbours)
         routes.add_to(app.web.web_app)
         self._parts["groups"] = keys.to_json

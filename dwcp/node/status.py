@@ -5,7 +5,7 @@ from typing import Any
 
 from dwcp.config.region import RegionConfig
 from streams.ownership.assignment import Owner
-from streams.ownership.io.ownership import PartitionOwnership
+from streams.state.io.ownership import PartitionOwnership
 
 
 def ownership_json(steward: PartitionOwnership, owners: Mapping[int, Owner]) -> dict[str, Any]:
@@ -26,6 +26,7 @@ def modules_on(config: RegionConfig) -> dict[str, bool]:
     return {
         "links": config.link.enabled,
         "encoding": config.hde.enabled and config.hde.compression_level > 0,
+        "state": config.state.enabled,
         "mirror": config.mirror.enabled,
         "consensus": config.consensus.enabled,
         "forecast": config.forecast.enabled,

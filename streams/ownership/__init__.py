@@ -1,1 +1,1 @@
-"""Which node works on which partition, and what it does to take one over."""
+"""The consumer group of a region: its members, and the work assigned to each."""

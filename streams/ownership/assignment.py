@@ -78,10 +78,11 @@ class Share(NamedTuple):
 
 
 class Assignment(NamedTuple):
-    """What the group gave one node.
+    """What the group gave one node, apart from state partitions.
 
     Attributes:
-        partitions: Its state partitions.
+        partitions: Its partitions of `dwcp.mirror`: the same numbers as its state partitions,
+            unless some of those are on no node that runs the mirror.
         share: Its part of the mirror's work; None if that follows `partitions`.
         capabilities: What all members announced.
     """
@@ -124,13 +125,20 @@ def share(members: Mapping[str, Iterable[int]], partition_count: int) -> dict[st
     return kept
 
 
+def assign_state(members: Mapping[str, Member], partition_count: int) -> dict[str, list[int]]:
+    """Return the state partitions of each member, by member id."""
+    holders = {id_: member.holds for id_, member in members.items() if STATE in member.roles}
+    partitions = share(holders, partition_count)
+    return {id_: partitions.get(id_, []) for id_ in members}
+
+
 def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Assignment]:
     """Return the assignment of each member, by member id."""
     capabilities = CAPABILITIES.intersection(*(m.capabilities for m in members.values()))
-    # Partitions need an owner even where no node keeps state: other duties go with them.
-    holders = [id_ for id_, member in members.items() if STATE in member.roles] or [*members]
-    partitions = share({id_: members[id_].holds for id_ in holders}, partition_count)
+    partitions = assign_state(members, partition_count)
     shares = _mirror_shares(members) if MIRROR_SHARES in capabilities else {}
+    if shares and sum(len(partitions[id_]) for id_ in shares) < partition_count:
+        partitions = share({id_: partitions[id_] for id_ in shares}, partition_count)
     return {
         id_: Assignment(frozenset(partitions.get(id_, ())), shares.get(id_), capabilities)
         for id_ in members
@@ -161,15 +169,15 @@ def encode_owners(
     ]
     document: dict[str, Any] = {"owners": rows}
     if assignment is not None:
-        document |= {"share": assignment.share, "capabilities": sorted(assignment.capabilities)}
-    return json.dumps(document).encode()
+        document |= assignment._asdict()
+    return json.dumps(document, default=sorted).encode()
 
 
-def decode_assignment(data: bytes, partitions: Iterable[int]) -> Assignment:
-    """Read a member's own part of what `encode_owners` wrote."""
+def decode_assignment(data: bytes, state_partitions: Iterable[int]) -> Assignment:
+    """Read a member's own part of what `encode_owners` wrote; a leader of 0.1.0 writes none."""
     document = _json_object(data)
     return Assignment(
-        frozenset(partitions),
+        frozenset(document.get("partitions", state_partitions)),
         Share(*document["share"]) if document.get("share") else None,
         _names(document.get("capabilities"), frozenset()),
     )

@@ -18,7 +18,7 @@ from connectors.producer import StateProducer
 from dwcp.client.http import get_json
 from dwcp.demo.node import NodeProcess
 from schemas.errors import NodeError
-from streams.ownership.io.offset_reset import accept
+from streams.state.io.offset_reset import accept
 from streams.topics import STATE, TopicSettings, topic_specs
 from tests.support.waiting import until
 

@@ -28,9 +28,12 @@ async def test_a_neighbour_that_is_frozen_is_left_out() -> None:
     urls = [str(server.make_url("")) for server in servers]
     owners = {number: Owner(f"node-{number}", url) for number, url in enumerate(urls)}
     forwarder = Forwarder(Neighbours("ours", lambda: owners))
+    stateless = Forwarder(Neighbours("ours", nodes=lambda: {"mirror": [*owners.values()]}))
     try:
         assert await forwarder.ask_others("/mirror", within_s=0.2) == [{"topics": []}]
+        assert await stateless.ask_mirrors("/mirror", within_s=1) == ([{"topics": []}], ["node-1"])
     finally:
+        await stateless.close()
         is_over.set()
         await forwarder.close()
         for server in servers:

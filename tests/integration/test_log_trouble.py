@@ -12,10 +12,10 @@ from schemas.errors import ConfigError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, RetentionOverrunError
 from streams import topics
 from streams.links.io.outbound import OutboundLink
-from streams.ownership.io import ownership as ownerships
-from streams.ownership.io.offset_reset import accept
-from streams.ownership.io.ownership import PartitionOwnership
 from streams.replication import Origin, origin_headers
+from streams.state.io import ownership as ownerships
+from streams.state.io.offset_reset import accept
+from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica
 from tests.support.events import event, put
 from tests.support.links import Region, has_all, shipping

@@ -6,7 +6,7 @@ import pytest
 
 from connectors.regions import claim_region
 from streams import topics
-from streams.ownership.io.offset_reset import accept
+from streams.state.io.offset_reset import accept
 from tests.integration.test_kafka_fallback import refusal
 from tests.integration.test_state_transfer import forget, restarted, shown, write
 from tests.support.events import put

@@ -10,8 +10,8 @@ from connectors.log import NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.errors import LogUnavailableError, PartitionNotHeldError
 from streams import topics
-from streams.ownership.io import ownership as ownerships
-from streams.ownership.io.ownership import PartitionOwnership
+from streams.state.io import ownership as ownerships
+from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica, writer_name
 from tests.support.events import APPENDED_MS, event, put
 from tests.support.waiting import until

@@ -22,8 +22,8 @@ from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
 from streams.node import Gossip
-from streams.ownership.io.ownership import PartitionOwnership
 from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica
 from streams.state.snapshot import MANIFEST_KEY
 from streams.topics import TopicSettings, topic_specs

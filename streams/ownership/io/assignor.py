@@ -1,10 +1,10 @@
-"""The consumer group's assignor: both folded topics of a partition go to the same node.
+"""The consumer group's assignor: equal partitions of all state topics go to the same node.
 
 Faust would take aiokafka's round robin, which shares each topic out for itself, and moves most
 partitions whenever a node comes or goes.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from aiokafka.coordinator.assignors.abstract import AbstractPartitionAssignor
@@ -13,8 +13,19 @@ from aiokafka.coordinator.protocol import (
     ConsumerProtocolMemberMetadata,
 )
 
-from streams.ownership.assignment import Member, Owner, decode_owners, encode_owners, share
-from streams.state.io.owned_partition import FOLDED
+from streams.ownership.assignment import (
+    ROLES,
+    Assignment,
+    Member,
+    Owner,
+    assign,
+    assign_state,
+    decode_assignment,
+    decode_nodes,
+    decode_owners,
+    encode_owners,
+)
+from streams.topics import REPLICA, STATE
 
 _VERSION: Final = 0
 
@@ -31,6 +42,8 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
 
     Attributes:
         owners: Who owns each partition, as of the group's last generation.
+        nodes: The members of that generation, by role.
+        assignment: Ours in that generation.
     """
 
     name = "dwcp-sharing"
@@ -39,6 +52,8 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         self._member = member
         self._partition_count = partition_count
         self.owners: Mapping[int, Owner] = {}
+        self.nodes: Mapping[str, Sequence[Owner]] = {}
+        self.assignment = Assignment(frozenset())
 
     def metadata(self, topics: Iterable[str]) -> Any:
         """Return what we say when we join."""
@@ -48,15 +63,19 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         """Share out, as the group's leader."""
         del cluster  # a topic that is deleted, and perhaps made again, is for its holders to notice
         known = {one: Member.decode(said.user_data, one) for one, said in members.items()}
-        shares = share({one: member.holds for one, member in known.items()}, self._partition_count)
-        owners = encode_owners(known, shares)
+        state = assign_state(known, self._partition_count)
         return {
-            one: ConsumerProtocolMemberAssignment(
-                _VERSION, [(topic, partitions) for topic in FOLDED], owners
+            id_: ConsumerProtocolMemberAssignment(
+                _VERSION,
+                [(topic, state[id_]) for topic in (STATE, REPLICA)],
+                encode_owners(known, state, assignment),
             )
-            for one, partitions in shares.items()
+            for id_, assignment in assign(known, self._partition_count).items()
         }
 
     def on_assignment(self, assignment: Any) -> None:
         """Learn who owns what."""
-        self.owners = decode_owners(assignment.user_data)
+        data = assignment.user_data
+        self.owners = decode_owners(data)
+        self.nodes = {role: decode_nodes(data, role) for role in ROLES}
+        self.assignment = decode_assignment(data, (tp.partition for tp in assignment.partitions()))

@@ -8,7 +8,7 @@ nodes is `PartitionNotHeld`, 503, for a moment.
 import asyncio
 import json
 import ssl
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, Final
@@ -28,7 +28,7 @@ from schemas.errors import (
     PartitionNotHeldError,
     RecordTooLargeError,
 )
-from streams.ownership.assignment import Owner
+from streams.ownership.assignment import MIRROR, STATE, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.residency import Residency
 
@@ -64,6 +64,7 @@ class Neighbours:
         regions: HTTP address of each other region.
         region: Our own.
         residency: What the others must not have.
+        nodes: The region's nodes by role, also those without a partition.
     """
 
     node: str = ""
@@ -75,6 +76,7 @@ class Neighbours:
     regions: Mapping[str, str] = field(default_factory=dict)
     region: str = ""
     residency: Residency = field(default_factory=Residency)
+    nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
 
 
 class Forwarder:
@@ -100,6 +102,8 @@ class Forwarder:
         owners = self._neighbours.owners()
         for partition in sorted(partitions):
             owner = owners.get(partition)
+            if owner is None and self._neighbours.nodes().get(STATE) == []:
+                raise PartitionNotHeldError("no running node of this region has state.enabled")
             is_other = owner is not None and owner.url and owner.node != self._neighbours.node
             if owner is None or not is_other or FORWARDED in request.headers:
                 raise PartitionNotHeldError(
@@ -195,6 +199,21 @@ class Forwarder:
             *(self._answer(f"{url}{path}", method, within_s) for url in sorted(urls))
         )
         return [answer for answer in answers if answer is not None]
+
+    async def ask_mirrors(
+        self, path: str, method: str = "GET", *, within_s: float = SILENCE_S
+    ) -> tuple[list[dict[str, Any]], list[str]]:
+        """Ask the other nodes that run the mirror; return the answers and who gave none."""
+        ours = self._neighbours
+        nodes = ours.nodes().get(MIRROR, ours.owners().values())
+        others = sorted({owner for owner in nodes if owner.url and owner.node != ours.node})
+        answers = await asyncio.gather(
+            *(self._answer(f"{owner.url}{path}", method, within_s) for owner in others)
+        )
+        silent = [
+            owner.node for owner, answer in zip(others, answers, strict=True) if answer is None
+        ]
+        return [answer for answer in answers if answer is not None], silent
 
     async def _answer(self, url: str, method: str, within_s: float) -> dict[str, Any] | None:
         try:

@@ -9,8 +9,8 @@ from connectors.records import records_until
 from schemas.errors import ConfigError
 from schemas.registry import Record, decode_event
 from streams import topics
-from streams.ownership.accepted_offsets import Bounds, accepted_manifest, accepted_records
 from streams.replication import read_origin
+from streams.state.accepted_offsets import Bounds, accepted_manifest, accepted_records
 from streams.state.io.owned_partition import FOLDED
 from streams.state.io.replica import writer_name
 from streams.state.snapshot import LOGS_KEY, MANIFEST_KEY, TROUBLE_KEY
