@@ -4,31 +4,28 @@ One line is one change of one entity::
 
     {"time_ms": 1767225600000, "entity": "vm-17", "type": "vm", "document": {...}}
 
-`document` is null for a delete. `time_ms` may be left out. `region` (optional, also null) names the
+`document` is null for a delete. `time_ms` and `type` are optional. `region` (optional) names the
 region that writes the change; without it `spread` chooses. Other keys are ignored, blank lines are
 skipped, order is kept whatever `time_ms` says.
 """
 
-import gzip
-import json
-import math
 import os
-import re
-import sys
-import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any, BinaryIO, NoReturn, cast
+from typing import Any, NoReturn
 
 import xxhash
 
+from dwcp.inputs.files import open_unpacked
 from schemas.errors import ConfigError, InvalidChangeError
+from schemas.text.decoding import TextError, decode_lines
+from schemas.text.strict_json import NumberError, parse_json
 
 ENTITY_BYTES_MAX = 1024
 AWAY_EVERY = 10  # each tenth change of an entity is written in the region after its home
+BLANK_CHARS_MAX = 1 << 20
 
-_SURROGATE = re.compile(r"\\u[dD][89a-fA-F]")
+_TYPE_KEYS = ("type", "entity_type", "entitytype")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,11 +50,11 @@ class EntityDocument:
     """JSON pointer (RFC 6901) to new value; only the generator makes patches."""
 
 
-def read_jsonl(source: str | os.PathLike[str] | Iterable[str]) -> Iterator[EntityDocument]:
+def read_jsonl(source: str | os.PathLike[str] | Iterable[str | bytes]) -> Iterator[EntityDocument]:
     """Read changes line by line, in the order of the source, holding one line at a time.
 
     Args:
-        source: A path (decompressed when it ends in `.gz`), `-` for standard input, or lines.
+        source: A path (plain or gzip), `-` for standard input, or lines.
 
     Yields:
         One change a line.
@@ -66,9 +63,16 @@ def read_jsonl(source: str | os.PathLike[str] | Iterable[str]) -> Iterator[Entit
         ConfigError: The path cannot be read.
         InvalidChangeError: A line is no change; says which line, which field and the remedy.
     """
-    for line_number, line in enumerate(_lines_of(source), 1):
+    lines = _file_lines(os.fspath(source)) if isinstance(source, str | os.PathLike) else source
+    blank_chars = 0
+    for line_number, given in enumerate(lines, 1):
+        line = given.decode("utf-8-sig", "surrogateescape") if isinstance(given, bytes) else given
         if line and not line.isspace():
-            yield _change_of(_text(line, line_number), line_number)
+            blank_chars = 0
+            yield _change_of(line, line_number)
+        elif (blank_chars := blank_chars + len(line)) > BLANK_CHARS_MAX:
+            remedy = f"the limit is {BLANK_CHARS_MAX:,} blank characters between documents"
+            _refuse("line", "", line_number, remedy)
 
 
 def spread(
@@ -111,51 +115,25 @@ def spread(
             raise InvalidChangeError("region", item.region, remedy)
 
 
-def _lines_of(source: str | os.PathLike[str] | Iterable[str]) -> Iterator[str | bytes]:
-    if isinstance(source, str | os.PathLike):
-        yield from _file_lines(os.fspath(source))
-    else:
-        yield from source
-
-
-def _file_lines(path: str) -> Iterator[bytes]:
-    if path == "-":
-        yield from sys.stdin.buffer
-        return
-    line_number = 0
+def _file_lines(path: str) -> Iterator[str]:
     try:
-        with _open(path) as stream:
-            for line_number, line in enumerate(stream, 1):  # noqa: B007 - read in the handlers
-                yield line
-    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-        remedy = f"line {line_number + 1}: the gzip stream breaks off here ({error}); copy it again"
-        raise InvalidChangeError("input", path, remedy) from error
+        with open_unpacked(path) as stream:
+            yield from decode_lines(stream)
+    except TextError as error:
+        raise InvalidChangeError("input", path, str(error)) from error
     except OSError as error:
         remedy = f"give a file that can be read ({error.strerror or error})"
         raise ConfigError("input", path, remedy) from error
 
 
-def _open(path: str) -> BinaryIO:
-    # Bytes, not text: lines end at \n only, and a wrong encoding is found with its line number.
-    return cast("BinaryIO", gzip.open(path) if path.endswith(".gz") else Path(path).open("rb"))
-
-
-def _text(line: str | bytes, line_number: int) -> str:
-    try:
-        if isinstance(line, bytes):
-            return line.decode("utf-8-sig" if line_number == 1 else "utf-8")
-        if not line.isascii():
-            line.encode()  # half a surrogate pair is no character: it has no UTF-8
-    except UnicodeError as error:
-        _refuse("line", line, line_number, f"not UTF-8 ({error}); convert it")
-    return line
-
-
 def _change_of(line: str, line_number: int) -> EntityDocument:
     fields = _object_of(line, line_number)
+    # `type` is optional, but another spelling of it must not be ignored.
+    if "type" not in fields and not any(key.strip().lower() in _TYPE_KEYS for key in fields):
+        fields["type"] = ""
     for name in ("entity", "type", "document"):
         if name not in fields:
-            _refuse(name, None, line_number, "the field is missing; add it")
+            _refuse(name, None, line_number, "the field is missing; add it, spelt exactly so")
     time_ms, region = fields.get("time_ms", 0), fields.get("region")
     if type(time_ms) is not int:  # a bool is an int too, and no time
         _refuse("time_ms", time_ms, line_number, "give milliseconds since 1970, or leave it out")
@@ -175,39 +153,17 @@ def _change_of(line: str, line_number: int) -> EntityDocument:
 
 def _object_of(line: str, line_number: int) -> dict[str, Any]:
     try:
-        fields = _DECODER.decode(line)
-        if _SURROGATE.search(line):
-            json.dumps(fields, ensure_ascii=False).encode()
-    except json.JSONDecodeError as error:
-        remedy = f"not JSON at character {error.pos + 1} ({error.msg}); one object a line"
-        _refuse("line", line, line_number, remedy)
-    except UnicodeEncodeError:
-        _refuse("line", line, line_number, "half a surrogate pair (\\ud800 to \\udfff); mend it")
-    except _NumberError as error:
-        _refuse("number", error.args[0], line_number, "JSON has finite numbers only; use null")
-    except (ValueError, RecursionError) as error:  # 5,000 digits, 1,000 levels
-        _refuse("line", line, line_number, f"more than we parse ({error}); make it smaller")
+        line.encode()  # lines that a caller gives may hold half a surrogate pair
+        fields = parse_json(line.rstrip())
+    except UnicodeEncodeError as error:
+        _refuse("line", line, line_number, f"not UTF-8 ({error}); convert it")
+    except NumberError as error:
+        _refuse("number", error.written, line_number, error.cause)
+    except TextError as error:
+        _refuse("line", line, line_number, f"{error.cause}; give one JSON object a line")
     if not isinstance(fields, dict):
         _refuse("line", line, line_number, "give one JSON object a line")
     return fields
-
-
-class _NumberError(ValueError):
-    """A number that is none; its argument is the text."""
-
-
-def _finite(text: str) -> float:
-    value = float(text)
-    if math.isinf(value):
-        raise _NumberError(text)
-    return value
-
-
-def _no_constant(name: str) -> NoReturn:
-    raise _NumberError(name)
-
-
-_DECODER = json.JSONDecoder(parse_float=_finite, parse_constant=_no_constant)
 
 
 def _refuse(field: str, value: object, line_number: int, remedy: str) -> NoReturn:

@@ -1,21 +1,17 @@
 """What `dwcp place` and `dwcp balance` read: task graphs, regions, links, nodes."""
 
-import gzip
-import io
-import json
-import sys
-import zlib
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from dwcp.inputs.files import DATA_BYTES_MAX, read_bytes, read_json
 from schemas.errors import ConfigError
-from streams.placement.graph import REGIONS_MAX, Links, Region, TaskGraph
+from streams.placement.graph import BYTES_MAX, REGIONS_MAX, Links, Region, TaskGraph
 from streams.placement.nodes import Node
 from streams.placement.readers import read_graph
 
-INPUT_BYTES_MAX: Final = 1 << 30
+INPUT_BYTES_MAX: Final = DATA_BYTES_MAX
 MBIT: Final = 125_000  # bytes
 
 
@@ -27,20 +23,7 @@ def load_graph(path: str) -> TaskGraph:
         TaskGraphError: It holds no graph that can be placed.
     """
     name = path.removesuffix(".gz")
-    return read_graph(_bytes_of(path), Path(name).name)
-
-
-def _bytes_of(path: str) -> bytes:
-    """Read a file whole; what it unpacks to is bounded, too."""
-    try:
-        data = sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes()
-        if data.startswith(b"\x1f\x8b"):
-            data = gzip.GzipFile(fileobj=io.BytesIO(data)).read(INPUT_BYTES_MAX + 1)
-    except (OSError, EOFError, zlib.error) as error:
-        raise ConfigError("--input", path, f"this file cannot be read: {error}") from error
-    if len(data) > INPUT_BYTES_MAX:
-        raise ConfigError("--input", path, f"give a graph of at most {INPUT_BYTES_MAX >> 20:,} MiB")
-    return data
+    return read_graph(read_bytes("--input", path, INPUT_BYTES_MAX), Path(name).name)
 
 
 def parse_regions(text: str) -> list[Region]:
@@ -97,12 +80,13 @@ def load_links(path: Path | None, mbit_s: float) -> Links:
     Raises:
         ConfigError: The file cannot be read, or a rate is not above 0.
     """
-    rates = {}
+    rates: dict[tuple[str, str], float] = {}
     for row in [] if path is None else _rows(path, "--links", "links"):
         try:
             rate = float(row["mbit_s"])
-            rates[str(row["from"]), str(row["to"])] = rate * MBIT
-        except (KeyError, TypeError, ValueError):
+            if rates.setdefault((str(row["from"]), str(row["to"])), rate * MBIT) != rate * MBIT:
+                raise ConfigError("--links", row, "this link is listed with two rates; keep one")
+        except (KeyError, TypeError, ValueError, OverflowError):
             rate = 0.0
         if not 0 < rate < float("inf"):
             raise ConfigError("--links", row, 'write {"from": ..., "to": ..., "mbit_s": above 0}')
@@ -119,7 +103,8 @@ def load_nodes(path: Path) -> list[Node]:
     for row in _rows(path, "--nodes", "nodes"):
         try:
             node = Node(**row)
-            is_good = node.cpus > 0 and node.memory_bytes > 0
+            is_good = 0 < node.cpus <= BYTES_MAX and 0 < node.memory_bytes <= BYTES_MAX
+            is_good &= not any(isinstance(value, list | dict) for value in node)
         except TypeError:
             is_good = False
         if not is_good:
@@ -130,9 +115,8 @@ def load_nodes(path: Path) -> list[Node]:
 
 
 def _rows(path: Path, option: str, key: str) -> list[Any]:
-    try:
-        rows = json.loads(path.read_text())[key]
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        remedy = f'give JSON with a list "{key}" ({type(error).__name__}: {error})'
-        raise ConfigError(option, str(path), remedy) from error
-    return list(rows)
+    content = read_json(option, path, INPUT_BYTES_MAX)
+    rows = content.get(key) if isinstance(content, dict) else None
+    if not isinstance(rows, list):
+        raise ConfigError(option, str(path), f'give JSON with a list "{key}"')
+    return rows

@@ -8,21 +8,29 @@ column      meaning
 `trace_id`  optional: which trace; `a__b__00`, `a__b__01` ... are sessions of one link `a__b`
 `omitted`   optional: 1 leaves the row out, for example while TCP starts
 ==========  ========================================================================
+
+`read_observations` also reads the optional columns `rtt_ms`, `retransmits` and `cwnd_bytes`.
 """
 
-import csv
-import gzip
-import io
 import math
 import re
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from schemas.errors import ConfigError
+from dwcp.inputs.files import DATA_BYTES_MAX, read_bytes, reading
+from schemas.text.decoding import TextError
+from schemas.text.tables import Row, Table, find_header
 from streams.forecast.backtest import Samples
 
 BETWEEN_SESSIONS_S: Final = 3_600.0
-_GZIP: Final = b"\x1f\x8b"
+
+_REQUIRED: Final = ("t_s", "bw_mbps")
+_TCP_COLUMNS: Final = ("rtt_ms", "retransmits", "cwnd_bytes")
+_NO_VALUE: Final = ("", "-", "na", "n/a", "nan", "null", "none")
+_FLAGS: Final = {
+    **dict.fromkeys(("1", "true", "yes", "y", "x"), True),
+    **dict.fromkeys(("0", "false", "no", "n", *_NO_VALUE), False),
+}
 
 
 def read_traces(path: Path) -> dict[str, Samples]:
@@ -34,45 +42,65 @@ def read_traces(path: Path) -> dict[str, Samples]:
     Raises:
         ConfigError: It cannot be read, or holds something else.
     """
+    return dict(_read(path, _REQUIRED))
+
+
+def read_observations(path: Path) -> dict[str, list[tuple[float, float, float, float, float]]]:
+    """Like `read_traces`, with round trip, retransmits and congestion window; 0 where absent."""
+    return _read(path, _REQUIRED + _TCP_COLUMNS)
+
+
+def _read(path: Path, columns: tuple[str, ...]) -> dict[str, list[Any]]:
     file = path / "traces.csv.gz" if path.is_dir() else path
-    try:
-        data = file.read_bytes()
-        text = (gzip.decompress(data) if data.startswith(_GZIP) else data).decode()
-    except (OSError, EOFError, ValueError) as error:
-        raise ConfigError(
-            "--input", str(file), f"give a CSV file, plain or gzip ({error})"
-        ) from error
-    rows = csv.DictReader(io.StringIO(text))
-    missing = {"t_s", "bw_mbps"}.difference(rows.fieldnames or ())
-    if missing:
-        needed = " and ".join(sorted(missing))
-        raise ConfigError("--input", str(file), f"its first line has to name the columns {needed}")
-    traces: dict[str, list[tuple[float, float]]] = {}
-    for row in rows:
-        if row.get("omitted") != "1":
-            sample = _sample(row, f"{file}, line {rows.line_num}")
-            traces.setdefault(row.get("trace_id") or file.name, []).append(sample)
-    return _links(traces)
+    with reading("--input", file):
+        data = read_bytes("--input", file, DATA_BYTES_MAX)
+        table = find_header(data, dict.fromkeys((*columns, "trace_id", "omitted"), ()), _REQUIRED)
+        if table is None:
+            raise TextError(1, "begin with a header that names the columns bw_mbps and t_s")
+        traces = _traces(table, columns)
+    return _links({name or file.name: samples for name, samples in traces.items()})
 
 
-def _sample(row: dict[str, str], place: str) -> tuple[float, float]:
-    try:
-        at_s, rate = float(row["t_s"]), float(row["bw_mbps"])
-    except (TypeError, ValueError) as error:
-        raise ConfigError(
-            "--input", place, f"t_s and bw_mbps have to be numbers ({error})"
-        ) from error
-    if not math.isfinite(at_s) or not 0 <= rate < math.inf:
-        raise ConfigError("--input", place, "t_s has to be finite, bw_mbps 0 or more")
-    return at_s, rate
+def _traces(table: Table, columns: tuple[str, ...]) -> dict[str, list[Any]]:
+    traces: dict[str, list[Any]] = {}
+    for row in table.rows():
+        if _is_omitted(row):
+            continue
+        sample = tuple(_number(table, row, column) for column in columns)
+        name = row.cells.get("trace_id", "")
+        samples = traces.setdefault(name, [])
+        if "" in traces and len(traces) > 1:
+            raise TextError(row.line, "only some rows have a trace_id; give it in every row")
+        if not name and samples and samples[0][0] == sample[0] < samples[-1][0]:
+            raise TextError(row.line, "t_s starts again; name each trace in a column trace_id")
+        samples.append(sample)
+    return traces
 
 
-def _links(traces: dict[str, list[tuple[float, float]]]) -> dict[str, Samples]:
+def _is_omitted(row: Row) -> bool:
+    cell = row.cells.get("omitted", "")
+    flag = _FLAGS.get(re.sub(r"[.,]0*$", "", cell.lower()))
+    if flag is None:
+        raise TextError(row.line, f"omitted is {cell[:40]!r}; write 1 or 0")
+    return flag
+
+
+def _number(table: Table, row: Row, column: str) -> float:
+    if column not in _REQUIRED and row.cells.get(column, "").lower() in _NO_VALUE:
+        return 0.0
+    is_plain_csv = table.separator != ";" and "," not in row.cells[column]
+    value = table.number(row, column, usual_mark="." if is_plain_csv else "")
+    if not math.isfinite(value) or (value < 0 and column == "bw_mbps"):
+        raise TextError(row.line, f"{column} is {value}; numbers are finite, bw_mbps 0 or more")
+    return value
+
+
+def _links(traces: dict[str, list[Any]]) -> dict[str, list[Any]]:
     """Put the sessions of each link one behind the other."""
-    links: dict[str, list[tuple[float, float]]] = {}
+    links: dict[str, list[Any]] = {}
     for name in sorted(traces):
         session = sorted(traces[name], key=lambda sample: sample[0])
         link = links.setdefault(re.sub(r"__\d+$", "", name), [])
         shift_s = link[-1][0] + BETWEEN_SESSIONS_S - session[0][0] if link else 0.0
-        link += [(at_s + shift_s, rate) for at_s, rate in session]
-    return dict(links)
+        link += [(at_s + shift_s, *measured) for at_s, *measured in session]
+    return links

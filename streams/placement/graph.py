@@ -12,6 +12,7 @@ from schemas.errors import TaskGraphError
 DEFAULT_BYTES_PER_S: Final = 125_000_000.0  # 1 Gbit/s
 TASKS_MAX: Final = 1_000_000
 REGIONS_MAX: Final = 64
+BYTES_MAX: Final = (1 << 63) - 1  # an Avro long
 
 
 class Task(NamedTuple):
@@ -76,9 +77,7 @@ class TaskGraph:
     regions: Sequence[Region] = ()
 
     def __post_init__(self) -> None:
-        if not 0 < len(self.tasks) <= TASKS_MAX:
-            remedy = f"a graph has 1 to {TASKS_MAX:,} tasks"
-            raise TaskGraphError("tasks", len(self.tasks), remedy)
+        check_task_count(len(self.tasks))
         names = set()
         for task in self.tasks:
             if task.name in names:
@@ -88,6 +87,8 @@ class TaskGraph:
                 _check_number(f"task {task.name!r}, {what}", getattr(task, what))
         for file in self.files:
             _check_number(f"file {file.name!r}, size_bytes", file.size_bytes)
+        for region in self.regions:
+            _check_number(f"region {region.name!r}, capacity", region.capacity)
 
     @functools.cached_property
     def cycles(self) -> list[list[int]]:
@@ -136,6 +137,12 @@ class Links:
         ]
 
 
+def check_task_count(count: int) -> None:
+    """Raise `TaskGraphError` for no tasks or too many; readers ask before they allocate."""
+    if not 0 < count <= TASKS_MAX:
+        raise TaskGraphError("tasks", count, f"a graph has 1 to {TASKS_MAX:,} tasks")
+
+
 def check_regions(graph: TaskGraph, regions: Sequence[Region]) -> None:
     """Refuse regions that cannot be, and pins to a region that is not there.
 
@@ -159,5 +166,5 @@ def check_regions(graph: TaskGraph, regions: Sequence[Region]) -> None:
 
 
 def _check_number(field: str, value: object) -> None:
-    if not (isinstance(value, int | float) and 0 <= value < float("inf")):
-        raise TaskGraphError(field, value, "give a number from 0 up")
+    if not (isinstance(value, int | float) and 0 <= value <= BYTES_MAX):
+        raise TaskGraphError(field, value, "give a number from 0 up, below 2^63")

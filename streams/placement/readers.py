@@ -1,20 +1,23 @@
 """Task graphs from files: Avro or JSON `TaskGraph`, WfCommons, METIS, edge lists.
 
-The content says which it is. Sources: WfFormat 1.5 (WfCommons), the METIS 5 manual, section 4.1.
+The content says which it is. WfCommons files follow WfFormat 1.5.
 """
 
-import io
-import json
+import difflib
+import re
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-import fastavro
+from schemas.errors import TaskGraphError
+from schemas.text.decoding import TextError, decode
+from schemas.text.strict_json import parse_json
+from streams.placement.avro_graphs import AVRO_MAGIC, avro_record
+from streams.placement.edge_lists import from_edges
+from streams.placement.graph import DataFile, Region, Task, TaskGraph, check_task_count
+from streams.placement.metis import from_metis, is_metis
 
-from schemas import registry
-from schemas.errors import EventError, TaskGraphError
-from streams.placement.graph import DataFile, Region, Task, TaskGraph
-
-_CONTAINER: Final = b"Obj\x01"
+# In any encoding: byte-order marks and the zero bytes of wide characters are passed over.
+_JSON_START: Final = re.compile(rb'[\s\0\xef\xbb\xbf\xfe\xff]*+(\{|\[[\s\0]*+[\[{"])')
 
 
 def read_graph(data: bytes, name: str = "") -> TaskGraph:
@@ -27,34 +30,21 @@ def read_graph(data: bytes, name: str = "") -> TaskGraph:
     Raises:
         TaskGraphError: Names the task, file or line that is wrong.
     """
-    if data.startswith((registry.MAGIC, _CONTAINER)):
-        return from_record(_record(data))
+    if data.startswith(AVRO_MAGIC):
+        return from_record(avro_record(data))
     try:
-        text = data.decode()
-    except UnicodeDecodeError as error:
-        raise TaskGraphError(name or "graph", data[:8], "give Avro, JSON or text") from error
-    if text.lstrip().startswith("{"):
-        return _from_json(text, name)
-    rows = _rows(text)
-    is_metis = name.endswith(".graph") or _is_metis(rows)
-    return (_from_metis if is_metis else _from_edges)(rows, name)
+        if is_json(data):
+            return _from_json(parse_json(decode(data)), name)
+        if name.lower().endswith(".graph") or is_metis(data):
+            return from_metis(data, name)
+        return from_edges(data, name)
+    except TextError as error:
+        raise TaskGraphError("graph", name, str(error)) from error
 
 
-def _record(data: bytes) -> registry.Record:
-    """Take the one TaskGraph of an event or of an Avro container file."""
-    try:
-        if data.startswith(registry.MAGIC):
-            kind, record = registry.decode_event(data)
-        else:
-            reader = fastavro.reader(io.BytesIO(data), registry.schema("TaskGraph"))
-            kind, record = "TaskGraph", next(iter(reader))
-    except (EventError, *registry.DECODE_ERRORS) as error:
-        remedy = f"write one dwcp.TaskGraph ({type(error).__name__}: {error})"
-        raise TaskGraphError("Avro file", f"{len(data):,} bytes", remedy) from error
-    if kind != "TaskGraph":
-        raise TaskGraphError("Avro event", kind, "write a TaskGraph")
-    assert isinstance(record, dict)
-    return record
+def is_json(data: bytes) -> bool:
+    """Tell whether a file or record begins like JSON."""
+    return _JSON_START.match(data) is not None
 
 
 def from_record(record: Mapping[str, Any]) -> TaskGraph:
@@ -63,6 +53,7 @@ def from_record(record: Mapping[str, Any]) -> TaskGraph:
     Raises:
         TaskGraphError: Names the task or file that is wrong.
     """
+    check_task_count(len(record["tasks"]))
     tasks = [_built(Task, one, "task") for one in record["tasks"]]
     index = {task.name: number for number, task in enumerate(tasks)}
 
@@ -83,22 +74,31 @@ def from_record(record: Mapping[str, Any]) -> TaskGraph:
 
 def _built(kind: Any, fields: Mapping[str, Any], what: str) -> Any:
     try:
-        return kind(**fields)
+        built = kind(**fields)
     except TypeError as error:  # a field too many or too few
-        known = ", ".join(kind._fields)
-        raise TaskGraphError(what, dict(fields), f"its fields are {known}") from error
+        raise TaskGraphError(what, fields, f"its fields are {', '.join(kind._fields)}") from error
+    if not isinstance(built.name, str | int) or not isinstance(fields.get("region"), str | None):
+        raise TaskGraphError(what, fields, "give its name and region as text")
+    if not isinstance(fields.get("readers", ()), list | tuple):
+        raise TaskGraphError(what, fields, "give its readers as a list")
+    return built if isinstance(built.name, str) else built._replace(name=str(built.name))
 
 
-def _from_json(text: str, name: str) -> TaskGraph:
-    try:
-        document = json.loads(text)
-    except ValueError as error:
-        raise TaskGraphError(name or "JSON", text[:20], f"this is no JSON: {error}") from error
+def _from_json(document: Any, name: str) -> TaskGraph:
+    if not isinstance(document, dict):
+        raise TaskGraphError("graph", name, 'give one JSON object: {"tasks": [...]}')
+    # Other keys are ignored, but a misspelt one would drop all files or all regions.
+    absent = [key for key in ("files", "regions") if key not in document]
+    for key, value in document.items():
+        if isinstance(value, list) and (
+            meant := difflib.get_close_matches(key.lower(), absent, 1, 0.8)
+        ):
+            raise TaskGraphError("key", key, f"did you mean {meant[0]!r}?")
     try:
         if "workflow" in document:
             return _from_wfcommons(document, name)
         return from_record({"name": name} | document)
-    except (AttributeError, KeyError, TypeError) as error:
+    except (AttributeError, KeyError, TypeError, ValueError) as error:
         remedy = f"give a WfCommons workflow or a TaskGraph ({type(error).__name__}: {error})"
         raise TaskGraphError(name or "JSON", sorted(document), remedy) from error
 
@@ -112,6 +112,7 @@ def _from_wfcommons(document: Mapping[str, Any], name: str) -> TaskGraph:
     """
     workflow = document["workflow"]
     tasks = workflow["specification"]["tasks"]
+    check_task_count(len(tasks))
     executed = workflow.get("execution", {}).get("tasks", ())
     work_s = {task["id"]: task["runtimeInSeconds"] for task in executed}
     files = _workflow_files(workflow["specification"])
@@ -124,8 +125,8 @@ def _from_wfcommons(document: Mapping[str, Any], name: str) -> TaskGraph:
                 raise TaskGraphError(f"task {task['id']!r}, parent", parent, remedy)
             if (index[parent], number) not in joined:  # an order without data
                 files.append(DataFile(f"{parent} first", 0, index[parent], (number,)))
-    placed = [Task(task["id"], work_s.get(task["id"], 1.0)) for task in tasks]
-    return TaskGraph(placed, files, document.get("name", name))
+    placed = [Task(str(task["id"]), work_s.get(task["id"], 1.0)) for task in tasks]
+    return TaskGraph(placed, files, str(document.get("name", name)))
 
 
 def _workflow_files(specification: Mapping[str, Any]) -> list[DataFile]:
@@ -149,107 +150,3 @@ def _workflow_files(specification: Mapping[str, Any]) -> list[DataFile]:
         DataFile(file, size, writers.get(file), tuple(readers[file]))
         for file, size in sizes.items()
     ]
-
-
-def _rows(text: str) -> list[list[str]]:
-    """Return the words of each line; comments are gone, empty lines are not."""
-    lines = (line for line in text.splitlines() if not line.startswith(("%", "#")))
-    return [line.replace(",", " ").split() for line in lines]
-
-
-class _MetisHeader(NamedTuple):
-    """The first line of a METIS file: `vertices edges [fmt [ncon]]`.
-
-    Attributes:
-        own_count: Numbers of a vertex before its neighbours: its size and weights.
-        work_at: Which of them is its first weight, if it has one.
-        has_edge_weights: A weight follows each neighbour.
-    """
-
-    vertex_count: int
-    edge_count: int
-    own_count: int = 0
-    work_at: int | None = None
-    has_edge_weights: bool = False
-
-
-def _metis_header(row: list[str]) -> _MetisHeader | None:
-    """Read the first line, if it is one of METIS."""
-    if len(row) not in (2, 3, 4) or not all(word.isdecimal() for word in row):
-        return None
-    flags = (row[2] if row[2:] else "0").zfill(3)
-    if len(flags) > 3 or set(flags) - {"0", "1"}:  # noqa: PLR2004 - sizes, weights, edges
-        return None
-    has_sizes, has_work, has_edge_weights = (flag == "1" for flag in flags)
-    weight_count = int(row[3]) if row[3:] else int(has_work)
-    work_at = int(has_sizes) if weight_count else None
-    own_count = has_sizes + weight_count
-    return _MetisHeader(int(row[0]), int(row[1]), own_count, work_at, has_edge_weights)
-
-
-def _is_metis(rows: list[list[str]]) -> bool:
-    """Tell whether the first line counts the vertices and edges that follow."""
-    header = _metis_header(rows[0]) if rows else None
-    if header is None or len(rows) != header.vertex_count + 1:
-        return False
-    words = sum(len(row) - header.own_count for row in rows[1:])
-    return words == 2 * header.edge_count * (1 + header.has_edge_weights)
-
-
-def _from_metis(rows: list[list[str]], name: str) -> TaskGraph:
-    """Vertices are tasks named 1 to n, edges are data that two tasks exchange."""
-    header = _metis_header(rows[0]) if rows else None
-    if header is None:
-        first = " ".join(rows[0])[:80] if rows else ""
-        raise TaskGraphError("line 1", first, "begin with `vertices edges [fmt [ncon]]`")
-    count, own_count = header.vertex_count, header.own_count
-    rows = rows[1 : count + 1] + [[]] * (count + 1 - len(rows))
-    tasks: list[Task] = []
-    files: list[DataFile] = []
-    half_edges = 0
-    for vertex, row in enumerate(rows, start=1):
-        numbers = [_number(word, f"vertex {vertex}") for word in row]
-        if len(numbers) < own_count:
-            raise TaskGraphError(f"vertex {vertex}", " ".join(row), f"it has {own_count} weights")
-        work_s = 1.0 if header.work_at is None else float(numbers[header.work_at])
-        tasks.append(Task(str(vertex), work_s))
-        step = 1 + header.has_edge_weights
-        near = numbers[own_count::step]
-        weights = numbers[own_count + 1 :: step] if header.has_edge_weights else [1] * len(near)
-        half_edges += len(near)
-        for other, weight in zip(near, weights, strict=False):
-            if not 1 <= other <= count:
-                raise TaskGraphError(f"vertex {vertex}", other, f"neighbours are 1 to {count}")
-            if other > vertex:
-                files.append(DataFile(f"{vertex} {other}", weight, None, (vertex - 1, other - 1)))
-    if half_edges != 2 * header.edge_count:
-        remedy = f"line 1 says {header.edge_count:,}; each edge stands at both of its vertices"
-        raise TaskGraphError("edges", half_edges / 2, remedy)
-    return TaskGraph(tasks, files, name)
-
-
-def _from_edges(rows: list[list[str]], name: str) -> TaskGraph:
-    """Each line is `from to [bytes]`."""
-    index: dict[str, int] = {}
-    sizes: dict[tuple[int, int], int] = {}
-    for number, row in enumerate(rows, start=1):
-        if not row:
-            continue
-        if len(row) not in (2, 3):
-            remedy = "write `from to [bytes]`, or give a METIS, JSON or Avro file"
-            raise TaskGraphError(f"line {number}", " ".join(row)[:80], remedy)
-        pair = index.setdefault(row[0], len(index)), index.setdefault(row[1], len(index))
-        size = _number(row[2], f"line {number}, from {row[0]!r} to {row[1]!r}") if row[2:] else 1
-        sizes[pair] = sizes.get(pair, 0) + size
-    names = list(index)
-    files = [
-        DataFile(f"{names[writer]} to {names[reader]}", size, writer, (reader,))
-        for (writer, reader), size in sizes.items()
-    ]
-    return TaskGraph([Task(task) for task in names], files, name)
-
-
-def _number(word: str, place: str) -> int:
-    if not word.isdecimal():
-        raise TaskGraphError(place, word, "give a whole number from 0 up")
-    return int(word)

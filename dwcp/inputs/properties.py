@@ -1,0 +1,57 @@
+"""Reads Java properties files, the format of Kafka's and MirrorMaker's settings."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from dwcp.inputs.files import read_text, reading
+from schemas.text.decoding import TextError
+
+_ENTRY: Final = re.compile(r"((?:\\.|[^=: \t\f\\])*+)[ \t\f]*[=:]?[ \t\f]*(.*)")
+_ESCAPE: Final = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.))")
+_CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
+
+
+def read_properties(option: str, path: str | Path) -> dict[str, str]:
+    """Return a file's settings. Values are trimmed, as Kafka trims them.
+
+    Raises:
+        ConfigError: The file cannot be read, or gives a key two values. No value is quoted in
+            the message, since it may be a password.
+    """
+    settings: dict[str, str] = {}
+    first_lines: dict[str, int] = {}
+    with reading(option, path):
+        for number, line in _logical_lines(read_text(option, path)):
+            key, value = (_unescaped(part, number) for part in _ENTRY.findall(line)[0])
+            first_line = first_lines.setdefault(key, number)
+            if settings.setdefault(key, value.strip()) != value.strip():
+                raise TextError(number, f"{key[:80]!r} is also set on line {first_line}; keep one")
+    return settings
+
+
+def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Join lines that end in a backslash, and drop comments."""
+    parts: list[str] = []
+    for number, written in enumerate([*text.split("\n"), ""], 1):
+        line = written.lstrip(" \t\f")
+        if not parts and line[:1] in ("", "#", "!"):
+            continue
+        if (len(line) - len(line.rstrip("\\"))) % 2:
+            parts.append(line[:-1])
+        else:
+            yield number - len(parts), "".join([*parts, line])
+            parts = []
+
+
+def _unescaped(text: str, line: int) -> str:
+    def character(escape: re.Match[str]) -> str:
+        if escape[2] == "u":
+            raise TextError(line, r"\u needs four hexadecimal digits; write a backslash as \\")
+        return chr(int(escape[1], 16)) if escape[1] else _CONTROLS.get(escape[2], escape[2])
+
+    try:
+        return _ESCAPE.sub(character, text).encode("utf-16", "surrogatepass").decode("utf-16")
+    except UnicodeError as error:
+        raise TextError(line, r"half a surrogate pair (\ud800 to \udfff); remove it") from error
