@@ -82,7 +82,7 @@ def _copies(copies: Iterable[Json]) -> tuple[str, list[str]]:
     return DEGRADED, [
         f"{one['from']} {one['topic']}: {one['reason'] or one['state']}"
         for one in copies
-        if one["state"] in ("stopped", "down")
+        if one["state"] in ("stopped", "down", "waiting")
     ]
 
 

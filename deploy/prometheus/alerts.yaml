@@ -1,4 +1,5 @@
 # What to do at each: docs/operations.md#alarms
+# increase() misses the event that creates a series, so `X unless X offset 10m` counts a new series in full.
 groups:
   - name: dwcp
     rules:
@@ -23,7 +24,7 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} has no link to {{ $labels.peer }}"}
       - alert: DwcpContradiction
-        expr: increase(dwcp_contradictions_total[10m]) > 0
+        expr: ((dwcp_contradictions_total unless dwcp_contradictions_total offset 10m) or increase(dwcp_contradictions_total[10m])) > 0
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} and {{ $labels.peer }} saw the same writes and hold other state"}
       - alert: DwcpStale
@@ -41,6 +42,29 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The copy of {{ $labels.topic }} from {{ $labels.origin }} is {{ $value | humanizeDuration }} behind"}
+      - alert: DwcpMirrorStopped
+        expr: dwcp_mirror_state{state="stopped"} == 1
+        labels: {severity: critical}
+        annotations: {summary: "The mirror of {{ $labels.topic }} from {{ $labels.origin }} is stopped"}
+      - alert: DwcpMirrorStalled
+        expr: max without (state) (dwcp_mirror_state{state=~"down|waiting|starting"} or dwcp_mirror_source_state{state="down"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.topic }} is not being mirrored, says {{ $labels.instance }}"}
+      - alert: DwcpMirrorWarning
+        expr: dwcp_mirror_warning == 1
+        labels: {severity: warning}
+        annotations: {summary: "The mirror of {{ $labels.topic }} may differ from its source: {{ $labels.cause }}"}
+      - alert: DwcpMirrorRetentionRisk
+        expr: dwcp_mirror_retention_loss_seconds < 21600
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "In {{ $value | humanizeDuration }} retention may delete records of {{ $labels.topic }} that {{ $labels.peer }} lacks"}
+      - alert: DwcpGroupSyncFailing
+        expr: sum without (state) (dwcp_mirror_groups{state=~"failed|unknown"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Offsets of consumer groups from {{ $labels.home }} are not being synced"}
       - alert: DwcpLinkFull
         expr: dwcp_link_limited_ratio > 0.9
         for: 5m
@@ -57,11 +81,17 @@ groups:
         labels: {severity: critical}
         annotations: {summary: "{{ $value | humanizePercentage }} of the bytes to {{ $labels.peer }} are sent again"}
       - alert: DwcpDeadLetters
-        expr: increase(dwcp_deadletters_total[10m]) > 0
+        expr: ((dwcp_deadletters_total unless dwcp_deadletters_total offset 10m) or increase(dwcp_deadletters_total[10m])) > 0
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} could not handle records: {{ $labels.reason }}"}
       - alert: DwcpRefused
-        expr: sum by (instance) (increase(dwcp_refused_connections_total[10m])) + sum by (instance) (increase(dwcp_refused_requests_total[10m])) > 100
+        expr: |
+          sum by (instance) (
+            label_replace(
+              (dwcp_refused_connections_total unless dwcp_refused_connections_total offset 10m) or increase(dwcp_refused_connections_total[10m]),
+              "kind", "connection", "", "")
+            or (dwcp_refused_requests_total unless dwcp_refused_requests_total offset 10m) or increase(dwcp_refused_requests_total[10m])
+          ) > 100
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} turns away connections or requests"}
       - alert: DwcpCertificateExpires

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 import click
 from rich.table import Table
@@ -15,11 +15,10 @@ from dwcp.cli.client import (
 )
 from dwcp.cli.literal import styled
 from dwcp.cli.mirror_groups import GROUP_COMMANDS
+from dwcp.cli.mirror_status import join_ends, show_rows
 from dwcp.cli.mirror_verify import verify
 from dwcp.cli.output import console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_from_all, post_json
-
-_COLOURS: Final = {"up": "green", "catching up": "yellow", "paused": "yellow"}
 
 from_option = click.option("--from", "source", required=True, help="Region that the topic is of.")
 to_option = click.option("--to", "target", required=True, help="Region that the copy is in.")
@@ -89,6 +88,7 @@ def add(
     else:
         copied = f"{found['topic']} of {source} will be copied to {found['target']} in {target}"
         console.print(f"{copied}; `dwcp mirror status` shows how far it is")
+        _show_warnings(found)
 
 
 def _changing(name: str, text: str) -> Callable[..., None]:
@@ -128,7 +128,7 @@ _changing("pause", "Stop copying TOPIC for a while.")
     "--at",
     type=click.Choice(["earliest", "latest", "next"]),
     help="Where stopped partitions go on: earliest or latest if records are gone; next leaves out "
-    "one record that is too large.",
+    "one record that Kafka refuses.",
 )
 @region_url_option
 @access_options
@@ -153,7 +153,7 @@ Exit code 1: a node did not answer."""
 def status(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
     """Show every copied topic: its state, how far it is behind, and what must not be copied."""
     answers, silent = asyncio.run(get_from_all(urls, "/mirror", access))
-    rows = _joined(answers)
+    rows = join_ends(answers)
     residency = {region: one for answer in answers for region, one in answer["residency"].items()}
     if as_json:
         emit_json({"topics": rows, "residency": residency, "silent": silent})
@@ -195,7 +195,7 @@ def _show_status(
     rows: list[dict[str, Any]], residency: dict[str, Any], *, is_complete: bool
 ) -> None:
     if rows:
-        _show(rows)
+        show_rows(rows)
     elif is_complete:
         text = "no topic is copied: `dwcp mirror list` shows what was added"
         console.print(text)
@@ -206,25 +206,6 @@ def _show_status(
             console.print(f"{region}: {kind} {what} {where}")
 
 
-def _show(rows: list[dict[str, Any]]) -> None:
-    table = Table(box=None)
-    for name in ("state", "topic", "from", "to"):
-        table.add_column(name)
-    for name in ("behind", "since start"):
-        table.add_column(name, justify="right")
-    for row in sorted(rows, key=lambda one: (one["state"] == "up", one["topic"])):
-        behind = "-" if row["lag_records"] is None else f"{row['lag_records']:,}"
-        if row["lag_s"]:
-            behind += f" / {row['lag_s']:.1f} s"
-        state = styled(row["state"], _COLOURS.get(row["state"], "red"))
-        place = (row["topic"], row["from"], row["to"])
-        table.add_row(state, *place, behind, f"{row['records']:,}")
-    console.print(table)
-    for row in rows:
-        if row["reason"]:
-            console.print(f"{row['topic']}: {row['reason']}")
-
-
 def _change(
     action: str, fields: dict[str, Any], url: str, access: NodeAccess, *, as_json: bool
 ) -> None:
@@ -232,23 +213,11 @@ def _change(
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{fields['topic']} of {fields['from']}: {action}d")
+        partitions = ", ".join(found.get("resumed", ()))
+        console.print(f"{fields['topic']} of {fields['from']}: {action}d {partitions}".rstrip())
+        _show_warnings(found)
 
 
-def _joined(answers: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return every copy once, as the region that it is in says.
-
-    While that region does not hear from the source, only the source knows how far it is behind.
-    """
-    found: dict[tuple[str, ...], dict[str, dict[str, Any]]] = {}
-    for answer in answers:
-        (region,) = answer["residency"]
-        for row in answer["topics"]:
-            found.setdefault((row["from"], row["to"], row["topic"]), {})[region] = row
-    rows = []
-    for (source, target, _), said in found.items():
-        row = said.get(target) or said[source]
-        if row["state"] == "down" and source in said:
-            row = row | {name: said[source][name] for name in ("lag_records", "lag_s")}
-        rows.append(row)
-    return rows
+def _show_warnings(answer: dict[str, Any]) -> None:
+    for warning in answer.get("warnings", ()):
+        console.print(styled("warning:", "yellow"), warning)

@@ -6,7 +6,9 @@ from typing import Any
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from schemas.errors import DwcpError, EventError, ProtocolError
 from streams.health import STATES
+from streams.web.mirror_metrics import group_metrics, mirror_metrics
 
 _LINK_COUNTERS = {
     "units": "Units sent",
@@ -17,6 +19,10 @@ _LINK_COUNTERS = {
     "sessions": "Sessions opened",
     "rewinds": "Times that the peer could not decode and asked again",
     "cuts": "Sessions that broke",
+}
+_LINK_ESTIMATES = {
+    "capacity_bytes_s": ("capacity_bytes_per_second", "Estimated capacity"),
+    "utilisation": ("utilisation_ratio", "Share of the estimated capacity in use"),
 }
 _FLOW_COUNTERS = {
     "key_units": "Units that refer to nothing before them",
@@ -46,6 +52,7 @@ class StatusCollector(Collector):
         status = self._status()
         yield GaugeMetricFamily("dwcp_entities", "Entities readers see", status["entities"])
         yield GaugeMetricFamily("dwcp_uptime_seconds", "Since the start", status["uptime_s"])
+        zeros = _expected_labels(status)
         for name, help_text, label, values in (
             ("changes_folded", "Changes handled", "origin", status["changes_folded"]),
             ("duplicates", "Records met again and ignored", "origin", status["duplicates"]),
@@ -60,7 +67,7 @@ class StatusCollector(Collector):
             ("refused_connections", "Turned away", "reason", status["refused_connections"]),
         ):
             counter = CounterMetricFamily(f"dwcp_{name}", help_text, labels=[label])
-            for key, value in values.items():
+            for key, value in (dict.fromkeys(zeros.get(name, ()), 0) | values).items():
                 counter.add_metric([key], value)
             yield counter
         tls = status["encryption"]["tls"]
@@ -94,13 +101,30 @@ class StatusCollector(Collector):
         yield from _modules(status["modules"])
         yield from _links(status["links_out"])
         yield from _received(status["links_in"])
-        yield from _copies(status["region"], status["copies"])
+        yield from mirror_metrics(status["region"], status["copies"])
+        yield from group_metrics(status.get("group_sync", ()))
         yield from _flows(status)
         yield from _baselines(status["baselines"])
 
     def describe(self) -> Iterator[Metric]:
         """Yield nothing: names are known only from a live node."""
         return iter(())
+
+
+def _expected_labels(status: dict[str, Any]) -> dict[str, Iterable[str]]:
+    """Name the series that start at 0: `increase()` misses the event that creates a series."""
+    return {
+        "deadletters": _reasons(EventError),
+        "contradictions": [link["peer"] for link in status["links_out"]],
+        "refused_requests": ("Unauthorized", "Forbidden", "TooManyRequests", "Login"),
+        "refused_connections": _reasons(ProtocolError),
+    }
+
+
+def _reasons(base: type[DwcpError]) -> Iterator[str]:
+    for error in base.__subclasses__():
+        yield error.__name__.removesuffix("Error")
+        yield from _reasons(error)
 
 
 def _visible(visible: dict[str, Any]) -> Iterator[Metric]:
@@ -129,19 +153,6 @@ def _received(links: list[dict[str, Any]]) -> Iterator[Metric]:
     yield counter
 
 
-def _copies(region: str, copies: list[dict[str, Any]]) -> Iterator[Metric]:
-    """Count what is copied into our region."""
-    labels = ["origin", "topic"]
-    lag = GaugeMetricFamily("dwcp_mirror_lag_seconds", "Age of what a copy lacks", labels=labels)
-    records = CounterMetricFamily("dwcp_mirror_records", "Records copied", labels=labels)
-    for copy in copies:
-        if copy["to"] == region:
-            lag.add_metric([copy["from"], copy["topic"]], copy["lag_s"])
-            records.add_metric([copy["from"], copy["topic"]], copy["records"])
-    yield lag
-    yield records
-
-
 def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
     labels = ["peer", "address"]
     up = GaugeMetricFamily("dwcp_link_up", "1 when the session stands", labels=labels)
@@ -163,6 +174,12 @@ def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
     yield rate
     yield limited
     yield repeated
+    for key, (name, text) in _LINK_ESTIMATES.items():
+        gauge = GaugeMetricFamily(f"dwcp_link_{name}", text, labels=labels)
+        for link in links:
+            if link.get(key) is not None:
+                gauge.add_metric([link[label] for label in labels], link[key])
+        yield gauge
     for name, text in _LINK_COUNTERS.items():
         counter = CounterMetricFamily(f"dwcp_link_{name}", text, labels=labels)
         for link in links:

@@ -462,8 +462,22 @@ STATUS: Json = {
         "mirror": {"health": "off", "cause": ""},
     },
     "copies": [
-        {"from": "ap", "to": "eu-west", "topic": "orders", "lag_s": 0.5, "records": 9},
-        {"from": "eu-west", "to": "ap", "topic": "bills", "lag_s": 0.5, "records": 9},
+        {
+            "from": "ap",
+            "to": "eu-west",
+            "topic": "orders",
+            "state": "up",
+            "lag_s": 0.5,
+            "records": 9,
+        },
+        {
+            "from": "eu-west",
+            "to": "ap",
+            "topic": "bills",
+            "state": "up",
+            "lag_s": 0.5,
+            "records": 9,
+        },
     ],
     "baselines": {
         "made": 4,
@@ -505,6 +519,11 @@ async def test_the_metrics_are_what_prometheus_reads(node: Node) -> None:
         ("dwcp_module_health", "links"): 1,
         ("dwcp_baselines_made_total",): 4,
         ("dwcp_mirror_lag_seconds", "ap", "orders"): 0.5,
+        ("dwcp_mirror_state", "ap", "up", "orders"): 1,
+        ("dwcp_mirror_source_state", "ap", "up", "bills"): 1,
+        ("dwcp_mirror_source_lag_seconds", "ap", "bills"): 0.5,
+        ("dwcp_contradictions_total", "ap"): 0,
+        ("dwcp_refused_requests_total", "Forbidden"): 0,
         ("dwcp_mirror_records_total", "ap", "orders"): 9,
         ("dwcp_link_received_bytes_total", "ap"): 50,
         ("dwcp_link_limited_ratio", "h:1", LINK["peer"]): 0.5,
@@ -538,5 +557,7 @@ async def test_the_metrics_are_what_prometheus_reads(node: Node) -> None:
             for peer in (LINK["peer"], "ap")
         },
     }
-    assert samples == expected
+    counters = ("dwcp_deadletters", "dwcp_contradictions", "dwcp_refused")
+    zeros = {key: 0 for key in samples if key[0].startswith(counters)}
+    assert samples == zeros | expected
     assert all(family.documentation for family in families)

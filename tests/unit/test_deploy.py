@@ -58,3 +58,12 @@ def test_promtool_accepts_the_alerts() -> None:
         pytest.skip("there is no promtool: apt-get install prometheus")
     rules = DEPLOY / "prometheus" / "alerts.yaml"
     subprocess.run([program, "check", "rules", rules], check=True)
+    subprocess.run([program, "test", "rules", rules.with_suffix(".test.yaml")], check=True)
+
+
+def test_every_alert_has_a_firing_case_and_a_remedy():
+    alerts = set(re.findall(r"alert: (\w+)", (DEPLOY / "prometheus/alerts.yaml").read_text()))
+    cases = (DEPLOY / "prometheus/alerts.test.yaml").read_text()
+
+    assert set(re.findall(r'alertname="(\w+)".*value: 1', cases)) == alerts
+    assert set(re.findall(r"`(Dwcp\w+)`", (ROOT / "docs/operations.md").read_text())) >= alerts

@@ -79,7 +79,9 @@ class OutgoingLink:
         rtts_ms = [one["rtt_ms"] for one in links if one["rtt_ms"] is not None]
         counters = {
             "sent_bytes_s": float(sum(one["wire_bytes"] for one in links)),
-            "raw_bytes_s": float(sum(one["raw_bytes"] for one in links)),
+            "raw_bytes_s": float(
+                sum(one["raw_bytes"] + one.get("copied_bytes", 0) for one in links)
+            ),
         }
         row = self._counters.rates(counters, seconds)
         row |= {"behind_s": round(behind[1], 1), "behind_records": behind[0], "streams": 0}

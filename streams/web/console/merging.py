@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from streams.web.console.links import BEHIND_S
+from streams.web.console.mirrors import join_node_rows, summary
 
 Json = dict[str, Any]
 
@@ -40,6 +41,7 @@ def join_nodes(views: Sequence[Json]) -> Json:
             for (region, origin), records in lacking.items()
         ],
         "links": list(links.values()),
+        "mirrors": join_node_rows(views),
         "events": newest(event for view in views for event in view["events"])[:EVENTS_SHOWN],
     }
 
@@ -73,6 +75,7 @@ def join_regions(views: Sequence[Json]) -> Json:
         "now_ms": own["now_ms"],
         "regions": [_region(name, by_region.get(name)) for name in sorted(regions)],
         "links": sorted(links.values(), key=_badness),
+        "mirrors": summary(views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
         "equal_ms": own["equal_ms"],

@@ -6,6 +6,7 @@ from typing import Any, Final
 from streams.state.store import Digest
 from streams.web.console.happenings import Happening, Timeline
 from streams.web.console.links import Behind, IncomingLink, Json, OutgoingLink
+from streams.web.console.mirrors import brief_rows, state_changes
 from streams.web.console.series import Positions
 
 EVENTS_SHOWN: Final = 40
@@ -92,6 +93,7 @@ class Recorder:
                 *(link.to_json() for link in self._out.values()),
                 *(link.to_json(self._last_ms) for link in self._in.values()),
             ],
+            "mirrors": brief_rows(self._last.get("copies", ())),
             "events": self.timeline.to_json(EVENTS_SHOWN),
         }
 
@@ -123,6 +125,9 @@ class Recorder:
             self.timeline.note(
                 Happening(now_ms, "alarm", "Two regions contradict each other", text)
             )
+        incoming = [row for row in status.get("copies", ()) if row["to"] == self._region]
+        for event in state_changes(now_ms, last.get("copies", ()), incoming):
+            self.timeline.note(event)
         holds, troubles = status["ownership"]["holds"], status["ownership"]["troubles"]
         if last["ownership"]["holds"] != holds:
             text = f"{status['node']} now holds {', '.join(map(str, holds)) or 'none'}."

@@ -111,6 +111,9 @@ export function span(seconds) {
 
 export const share = (part, whole) => (whole ? `${Math.round((100 * part) / whole)} %` : "–");
 
+/** An idle link carries only its own headers: it saves nothing, rather than less than nothing. */
+export const savedShare = (raw, sent) => share(Math.max(0, raw - sent), raw);
+
 /** Time of day, UTC. */
 export const clock = (ms) => new Date(ms).toISOString().slice(11, 19);
 
@@ -139,6 +142,7 @@ export const tone = (state) =>
     alarm: "bad",
     stopped: "bad",
     "catching up": "warn",
+    starting: "warn",
     waiting: "warn",
     warning: "warn",
   })[state] ?? "calm";

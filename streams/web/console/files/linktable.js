@@ -7,6 +7,7 @@ import {
   LinkName,
   Mark,
   mbit,
+  savedShare,
   share,
   span,
   stateText,
@@ -55,7 +56,7 @@ const Row = ({ link, most, nowMs }) => html`<tr class=${link.state === "down" ? 
   <td class="number less">${mbit(link.sent_bytes_s)}</td>
   <td class="number wide">${bytes(link.sent_bytes)}</td>
   <td class="wide"><${Bar} link=${link} most=${most} /></td>
-  <td class="number less">${share(link.raw_bytes - link.sent_bytes, link.raw_bytes)}</td>
+  <td class="number less">${savedShare(link.raw_bytes, link.sent_bytes)}</td>
 </tr>`;
 
 export function LinkTable({ overview: { links, now_ms: nowMs } }) {
@@ -66,7 +67,7 @@ export function LinkTable({ overview: { links, now_ms: nowMs } }) {
     <table class="list">
       <thead><tr>
         <th>Link, worst first</th><th>State</th><th class="number">Behind</th>
-        <th class="number">Records behind</th><th class="wide">Last 15 min</th>
+        <th class="number">State records behind</th><th class="wide">Last 15 min</th>
         <th class="number">Mbit/s now</th><th class="number wide">Sent, 15 min</th>
         <th class="wide">Beside the records’ own size</th><th class="number">Saved</th>
       </tr></thead>
@@ -81,7 +82,7 @@ export function LinkTable({ overview: { links, now_ms: nowMs } }) {
         <td class="number">${count(sum(links, "behind_records"))}</td><td class="wide"></td>
         <td class="number">${mbit(sum(links, "sent_bytes_s"))}</td>
         <td class="number wide">${bytes(sent)}</td><td class="wide">${bytes(raw)}</td>
-        <td class="number">${share(raw - sent, raw)}</td>
+        <td class="number">${savedShare(raw, sent)}</td>
       </tr></tbody>
     </table>`;
 }

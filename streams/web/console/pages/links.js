@@ -13,7 +13,7 @@ import {
   mbit,
   plural,
   post,
-  share,
+  savedShare,
   span,
   stateText,
   Switch,
@@ -280,7 +280,7 @@ function One({ overview, from, to, momentMs }) {
           <${Facts} rows=${[
             ["Records", bytes(link.raw_bytes)],
             ["Sent", bytes(link.sent_bytes)],
-            ["Saved", share(link.raw_bytes - link.sent_bytes, link.raw_bytes)],
+            ["Saved", savedShare(link.raw_bytes, link.sent_bytes)],
             ["Round trip", link.rtt_ms == null ? "–" : milliseconds(link.rtt_ms)],
             ...(forecast ? [["Can carry, next 30 s", carries(forecast)]] : []),
           ]} />

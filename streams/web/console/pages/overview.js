@@ -21,8 +21,16 @@ export const order = 10;
 const EVENTS_SHOWN = 6;
 const EQUAL_MS = 3000; // regions that were equal a moment ago need no such note
 
-function verdict({ links, contradictions }) {
+/** A link that is down explains its topics' trouble, so it goes first. */
+const isMirrorWorst = (links, mirrors) => mirrors.worst && links[0]?.state !== "down";
+
+function verdict({ links, contradictions, mirrors }) {
   if (contradictions) return ["down", "Two regions contradict each other"];
+  if (isMirrorWorst(links, mirrors)) {
+    const some = `${mirrors.troubled} of ${plural(mirrors.topics, "mirror topic")}`;
+    const state = mirrors.worst.state === "up" ? "warning" : mirrors.worst.state;
+    return [state, `${some} ${mirrors.troubled === 1 ? "needs" : "need"} attention`];
+  }
   for (const state of ["down", "catching up"]) {
     const number = links.filter((link) => link.state === state).length;
     const words = `${number} of ${plural(links.length, "link")} ${number === 1 ? "is" : "are"}`;
@@ -31,15 +39,19 @@ function verdict({ links, contradictions }) {
   return ["up", links.length ? `All ${links.length} links are up` : "This region has no links yet"];
 }
 
-function Sentence({ overview: { links, contradictions, now_ms: nowMs } }) {
+function Sentence({ overview: { links, contradictions, mirrors, now_ms: nowMs } }) {
   const [worst] = links;
   if (contradictions)
     return html`They saw the same writes and hold different state. Keep the logs of both nodes, then
       restart one: it reads its state anew.`;
+  if (isMirrorWorst(links, mirrors)) {
+    const { topic, from, to, state, reason } = mirrors.worst;
+    return html`<a href="#/topics">${topic}</a> from ${from} to ${to} is ${state}. ${reason}`;
+  }
   if (!worst)
     return html`Name other regions under <code>peers</code> in the configuration, and they appear here.`;
   if (worst.state === "up")
-    return `Every region has what the others wrote until ${span(Math.max(...links.map(behind)))} ago.`;
+    return `Every region has what the others wrote until ${span(Math.max(mirrors.lag_s, ...links.map(behind)))} ago.`;
   const ends = html`<${LinkName} link=${worst} />`;
   const records = plural(worst.behind_records, "record");
   if (worst.state === "catching up" && worst.reason)
@@ -86,6 +98,18 @@ function SameState({ overview }) {
   </section>`;
 }
 
+function MirrorTopics({ mirrors: { topics, troubled, lag_records: records, lag_s: seconds } }) {
+  const age = seconds ? `, the oldest ${span(seconds)}` : "";
+  return html`<section>
+    <h2>Are mirror topics up to date?</h2>
+    <p class="verdict">
+      <b>${troubled ? "No." : "Yes."}</b>${" "}
+      <a href="#/topics">${topics - troubled} of ${plural(topics, "topic")}</a> up without a warning.
+    </p>
+    <p class="note">Lag: ${records == null ? "unknown" : plural(records, "record") + age}.</p>
+  </section>`;
+}
+
 export default function Overview({ overview }) {
   const { links, events } = overview;
   const [state, words] = verdict(overview);
@@ -117,6 +141,7 @@ export default function Overview({ overview }) {
         </p>
       </div>
       <aside>
+        ${overview.mirrors.topics > 0 && html`<${MirrorTopics} mirrors=${overview.mirrors} />`}
         <${SameState} overview=${overview} />
         <section>
           <h2>What happened</h2>

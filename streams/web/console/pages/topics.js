@@ -16,13 +16,16 @@ import {
 
 export const title = "Topics";
 export const order = 30;
+export const badge = (overview) => overview.mirrors.troubled;
 
-const isCalm = (topic) => topic.state === "up";
+const isCalm = (topic) => topic.state === "up" && !topic.reason;
+const orUnknown = (value, format) => (value == null ? "unknown" : format(value));
 const WORDS = {
   down: "Down",
   stopped: "Stopped",
   waiting: "Waiting",
   "catching up": "Catching up",
+  starting: "Starting",
   paused: "Paused",
   up: "Up to date",
 };
@@ -49,10 +52,10 @@ function Row({ topic, overview }) {
       <span class="state ${tone(topic.state)}">
         <${Mark} state=${topic.state} /> ${WORDS[topic.state] ?? topic.state}
       </span>${" "}
-      <span class="note">${topic.reason}</span>
+      <span class="note">${[...new Set([topic.reason, ...(topic.warnings ?? [])])].join(" ")}</span>
     </td>
-    <td class="number less">${count(topic.lag_records)}</td>
-    <td class="number">${span(topic.lag_s)}<span class="phone"> behind</span></td>
+    <td class="number less">${orUnknown(topic.lag_records, count)}</td>
+    <td class="number">${orUnknown(topic.lag_s, span)}<span class="phone"> behind</span></td>
     <td class="number less">${count(topic.records)}</td>
     <td class="number below">
       ${

@@ -1,0 +1,73 @@
+"""The table of `dwcp mirror status`."""
+
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any, Final
+
+from rich.table import Table
+
+from dwcp.cli.literal import styled
+from dwcp.cli.output import console
+
+RETENTION_RISK_S: Final = 6 * 3_600  # as the alert DwcpMirrorRetentionRisk
+_COLOURS: Final = {"up": "green", "catching up": "yellow", "starting": "yellow", "paused": "yellow"}
+
+Row = dict[str, Any]
+
+
+def join_ends(answers: list[dict[str, Any]]) -> list[Row]:
+    """Return one row per mirror topic: the target's, plus what only the source knows."""
+    by_topic: dict[tuple[str, ...], dict[str, Row]] = {}
+    for answer in answers:
+        (region,) = answer["residency"]
+        for row in answer["topics"]:
+            by_topic.setdefault((row["from"], row["to"], row["topic"]), {})[region] = row
+    rows = []
+    for (source, target, _), ends in by_topic.items():
+        row, at_source = ends.get(target) or ends[source], ends.get(source, {})
+        names = ["retention_loss_s", *(("lag_records", "lag_s") if row["state"] == "down" else ())]
+        rows.append(row | {name: at_source[name] for name in names if name in at_source})
+    return rows
+
+
+def show_rows(rows: list[Row]) -> None:
+    """Print the table, then every cause and warning."""
+    table = Table("state", "topic", "from", "to", box=None)
+    for name in ("lag", "catch-up", "records since restart"):
+        table.add_column(name, justify="right")
+    for row in sorted(rows, key=lambda row: (row["state"] == "up", row["topic"])):
+        state = styled(row["state"], _COLOURS.get(row["state"], "red"))
+        numbers = (_lag(row), _catch_up(row), f"{row['records']:,}")
+        table.add_row(state, row["topic"], row["from"], row["to"], *numbers)
+    console.print(table)
+    for row in rows:
+        for note in _notes(row):
+            console.print(f"{row['topic']}: {note}")
+
+
+def _lag(row: Row) -> str:
+    records = "unknown" if row["lag_records"] is None else f"{row['lag_records']:,}"
+    return f"{records} / {row['lag_s']:.1f} s" if row["lag_s"] else records
+
+
+def _catch_up(row: Row) -> str:
+    seconds = row.get("catch_up_s")
+    return _duration(seconds) if seconds else row.get("catch_up", "-")
+
+
+def _duration(seconds: float) -> str:
+    return str(timedelta(seconds=round(seconds)))
+
+
+def _notes(row: Row) -> Iterator[str]:
+    affected: dict[str, list[str]] = {t: [] for t in (row["reason"], *row.get("warnings", ()))}
+    for number, partition in row["partitions"].items():
+        for text in dict.fromkeys((partition["reason"], *partition.get("warnings", ()))):
+            affected.setdefault(text, []).append(number)
+    for text, numbers in affected.items():
+        if text:
+            is_some = 0 < len(numbers) < len(row["partitions"])
+            yield f"{text} (partition {', '.join(numbers)})" if is_some else text
+    loss_s = row.get("retention_loss_s")
+    if loss_s is not None and loss_s < RETENTION_RISK_S:
+        yield f"retention may delete records that are not mirrored yet in {_duration(loss_s)}"

@@ -1,0 +1,64 @@
+"""Mirror status rows as Prometheus metrics. An unknown value has no series; it is never 0."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+Row = Mapping[str, Any]
+
+_GAUGES: Final = {
+    "lag_s": ("lag_seconds", "Age of the oldest record that is not mirrored yet"),
+    "lag_records": ("lag_records", "Offsets up to the high watermark that are not mirrored yet"),
+    "catch_up_s": ("catch_up_seconds", "Forecast time until the mirror has caught up"),
+}
+
+
+def mirror_metrics(region: str, rows: Sequence[Row]) -> Iterator[Metric]:
+    """Yield the metrics of both ends, under different names so that sums count nothing twice."""
+    incoming = [row for row in rows if row["to"] == region]
+    outgoing = [row for row in rows if row["to"] != region]
+    yield from _state_and_lag("dwcp_mirror", "origin", "from", incoming)
+    yield from _state_and_lag("dwcp_mirror_source", "peer", "to", outgoing)
+
+    labels = ["origin", "topic"]
+    records = CounterMetricFamily("dwcp_mirror_records", "Records copied", labels=labels)
+    text = "1 for each reason why a running mirror may differ from its source"
+    warnings = GaugeMetricFamily("dwcp_mirror_warning", text, labels=[*labels, "cause"])
+    for row in incoming:
+        records.add_metric([row["from"], row["topic"]], row["records"])
+        for cause in sorted({warning.partition(":")[0] for warning in row.get("warnings", ())}):
+            warnings.add_metric([row["from"], row["topic"], cause], 1)
+    yield records
+    yield warnings
+
+    text = "Forecast time until retention deletes records that are not mirrored yet"
+    loss = GaugeMetricFamily("dwcp_mirror_retention_loss_seconds", text, labels=["peer", "topic"])
+    for row in outgoing:
+        if row.get("retention_loss_s") is not None:
+            loss.add_metric([row["to"], row["topic"]], row["retention_loss_s"])
+    yield loss
+
+
+def group_metrics(rows: Sequence[Row]) -> Iterator[Metric]:
+    """Count consumer groups by sync state. Their names are unbounded, so they are no labels."""
+    text = "Consumer groups by the state of their offset sync"
+    gauge = GaugeMetricFamily("dwcp_mirror_groups", text, labels=["home", "state"])
+    for row in rows:
+        gauge.add_metric([row["home"], row["state"]], row["groups"])
+    yield gauge
+
+
+def _state_and_lag(prefix: str, label: str, key: str, rows: Sequence[Row]) -> Iterator[Metric]:
+    labels = [label, "topic"]
+    text = "1 for the worst state among this node's partitions of a topic"
+    state = GaugeMetricFamily(f"{prefix}_state", text, labels=[*labels, "state"])
+    for row in rows:
+        state.add_metric([row[key], row["topic"], row["state"]], 1)
+    yield state
+    for field, (name, text) in _GAUGES.items():
+        gauge = GaugeMetricFamily(f"{prefix}_{name}", text, labels=labels)
+        for row in rows:
+            if row.get(field) is not None:
+                gauge.add_metric([row[key], row["topic"]], row[field])
+        yield gauge

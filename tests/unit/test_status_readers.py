@@ -1,0 +1,75 @@
+"""Health, metrics, the console and the CLI tell the same story from the same status rows."""
+
+import pytest
+
+from dwcp.cli.mirror_status import show_rows
+from dwcp.cli.output import console
+from streams.web.console.merging import join_nodes, join_regions
+from streams.web.console.recorder import Recorder
+from streams.web.mirror_metrics import mirror_metrics
+from tests.support.console import status
+from tests.unit.test_health import health
+
+UP = {
+    "from": "west",
+    "to": "east",
+    "topic": "orders",
+    "state": "up",
+    "reason": "",
+    "lag_records": 0,
+    "lag_s": 0.0,
+    "records": 7,
+    "partitions": {},
+}
+UNKNOWN = UP | {"state": "waiting", "reason": "NoLeader: wait", "lag_records": None, "lag_s": None}
+
+
+def samples(region, row):
+    metrics = mirror_metrics(region, [row])
+    return {(s.name, *s.labels.values()): s.value for metric in metrics for s in metric.samples}
+
+
+def view(*rows_by_second):
+    recorder = Recorder("east", 0, 3_600)
+    for second, rows in enumerate(rows_by_second, start=1):
+        node = status(second, second, other={"copies": rows})
+        node["links_out"][0]["copied_bytes"] = second * 5_000
+        recorder.observe(second * 1_000, node, {}, {}, {})
+    return recorder.view()
+
+
+@pytest.mark.parametrize(
+    ("region", "prefix", "other"),
+    [("east", "dwcp_mirror", "west"), ("west", "dwcp_mirror_source", "east")],
+)
+def test_both_ends_export_state_and_known_lag_only(region, prefix, other):
+    assert samples(region, UP)[f"{prefix}_lag_records", other, "orders"] == 0
+    unknown = samples(region, UNKNOWN)
+    assert unknown[f"{prefix}_state", other, "orders", "waiting"] == 1
+    assert not [name for name, *_ in unknown if "lag" in name]
+
+
+def test_a_waiting_topic_degrades_health():
+    assert health(copies=[UNKNOWN]) == {"mirror": ("degraded", "west orders: NoLeader: wait")}
+
+
+def test_the_overview_shows_the_worst_node_and_no_partial_lag():
+    overview = join_regions([join_nodes([view([UP]), view([UP], [UNKNOWN])])])
+
+    mirrors = overview["mirrors"]
+    assert (mirrors["topics"], mirrors["troubled"], mirrors["lag_records"]) == (1, 1, None)
+    assert mirrors["worst"]["reason"] == "NoLeader: wait"
+    assert [event["title"] for event in overview["events"]] == ["Mirror orders is waiting"]
+
+
+def test_link_savings_count_mirrored_bytes():
+    assert view([], [])["links"][0]["raw_bytes"] == 5_100
+
+
+def test_the_cli_names_each_partition_with_its_cause():
+    reasons = {"0": "", "1": "NoLeader: wait", "2": "CorruptBatch: at 5"}
+    with console.capture() as capture:
+        show_rows([UNKNOWN | {"partitions": {p: {"reason": r} for p, r in reasons.items()}}])
+
+    for text in ("unknown", "NoLeader: wait (partition 1)", "CorruptBatch: at 5 (partition 2)"):
+        assert text in capture.get()
