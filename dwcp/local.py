@@ -91,7 +91,7 @@ def start_local(folder: Path, regions: Sequence[str]) -> dict[str, Any]:
     log_path = folder / "up.log"
     with log_path.open("wb") as log:
         process = subprocess.Popen(  # noqa: S603 - our own module
-            [sys.executable, "-m", "dwcp.local", str(folder), *regions],
+            [sys.executable, "-P", "-m", "dwcp.local", str(folder), *regions],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,

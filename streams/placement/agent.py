@@ -205,7 +205,7 @@ async def write_placement(log_: Log, record: Record) -> None:
 async def _decide(request: Record) -> Record | None:
     """Run `streams.placement.decide` in a process of its own."""
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "streams.placement.decide"),
+        *(sys.executable, "-P", "-m", "streams.placement.decide"),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
     )
