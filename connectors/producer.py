@@ -80,12 +80,13 @@ class StateProducer:
         settings: Limits.
         encryption: Encrypts the entities of some key-spaces; None: nothing is encrypted.
         wall_ms: Wall clock, Unix milliseconds.
+        partition_count: Deprecated and ignored: the count is read from Kafka.
 
     Attributes:
         last_change: The newest change handed over, with its hybrid timestamp and id.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one is deprecated
         self,
         log: Log,
         *,
@@ -94,7 +95,9 @@ class StateProducer:
         settings: ProducerSettings | None = None,
         encryption: Encryption | None = None,
         wall_ms: Callable[[], int] = wall_clock_ms,
+        partition_count: int | None = None,
     ) -> None:
+        del partition_count
         self._log = log
         self._region = region
         self._name = name

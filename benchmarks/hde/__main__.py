@@ -1,24 +1,32 @@
 """`make bench-hde`: bytes and speed of the encodings, beside zstd of each batch."""
 
+import asyncio
+import hashlib
 import itertools
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import click
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.hde.bench import changes_of, run_bench
+from benchmarks.hde.bench import BY_SIZE, Batch, Event, changes_of, run_bench
 from benchmarks.hde.blob_bench import run_blob_bench
 from benchmarks.hde.blobs import files_pair, made_pairs
 from benchmarks.hde.patches import FIELDS_MAX, patches
+from benchmarks.hde.records import container_events, is_container, topic_events
 from benchmarks.hde.streams import DATA, ENTITY_COUNT, EVENT_COUNT, STREAM_NAMES, Plan, open_stream
 from dwcp.cli.output import console, emit_json, json_option
 from dwcp.inputs.documents import EntityDocument, read_jsonl
-from schemas.changes import StateChange, dump_document
+from schemas.changes import dump_document
 
 _TABLE_WIDTH = 116  # also where there is no terminal
+_TOPIC_EVENTS: Final = 100_000
+
+
+def _batch(text: str) -> Batch:
+    return text if text == BY_SIZE else int(click.IntRange(1).convert(text, None, None))
 
 
 @click.command(
@@ -30,7 +38,13 @@ Examples:
   make bench-hde ARGS="--stream vm --out vm.jsonl"
 """
 )
-@click.option("--input", "path", help="JSONL as `dwcp demo --input` takes it, or - for stdin.")
+@click.option(
+    "--input", "path", help="JSONL as for `dwcp demo`, an Avro container, or - for stdin."
+)
+@click.option("--key", help="Field of an Avro container's records to use as key: customer.id.")
+@click.option("--topic", help="Measure the records that a Kafka topic holds now.")
+@click.option("--bootstrap", default="127.0.0.1:9092", show_default=True, help="For --topic.")
+@click.option("--schema", multiple=True, hidden=True, deprecated="No encoding needs it.")
 @click.option("--stream", type=click.Choice(STREAM_NAMES), help="Made from --seed.")
 @click.option(
     "--out", type=click.Path(path_type=Path), help="Only write the input there, as JSONL."
@@ -39,7 +53,15 @@ Examples:
 @click.option("--blobs", is_flag=True, help="Whole objects against an old copy, made from --seed.")
 @click.option("--old", help="A file: the old copy of --new.")
 @click.option("--new", help="A file: an object to encode against --old.")
-@click.option("--batch", "batches", multiple=True, type=click.IntRange(1), default=(100,))
+@click.option(
+    "--batch",
+    "batches",
+    multiple=True,
+    type=_batch,
+    metavar="SIZE",
+    default=(100,),
+    help=f"Events in a unit, or '{BY_SIZE}'.",
+)
 @click.option("--repeats", type=click.IntRange(1), default=1, help="Speeds are the median.")
 @click.option("--events", type=click.IntRange(1), help="At most.")
 @click.option("--entities", type=click.IntRange(1), default=ENTITY_COUNT, help="Of a stream.")
@@ -51,19 +73,24 @@ Examples:
 def main(repeats: int, *, as_json: bool, **chosen: Any) -> None:
     """Encode an input with our encodings and their rivals, decode it, compare every byte."""
     old, new = chosen["old"], chosen["new"]
-    names = ("path", "stream", "fields", "old")
+    names = ("path", "stream", "topic", "fields", "old")
     kinds = [chosen["blobs"] or None, *map(chosen.get, names)]
     if len([one for one in kinds if one is not None]) != 1 or (old is None) != (new is None):
         raise click.UsageError(
-            "give one of --input, --stream, --patches, --blobs, and --old with --new"
+            "give one of --input, --stream, --topic, --patches, --blobs, and --old with --new"
         )
+    if chosen["key"] and not is_container(chosen["path"]):
+        raise click.UsageError("--key needs an Avro container as --input")
+    if chosen["out"] and not (chosen["path"] or chosen["stream"]):
+        raise click.UsageError("--out needs --input or --stream")
     if chosen["blobs"] or old is not None:
         pairs = made_pairs(chosen["seed"]) if old is None else iter([files_pair(old, new)])
         report = run_blob_bench(pairs, repeats=repeats, progress=console.print)
     elif chosen["out"] is not None:
-        report = {"events": _write(chosen["out"], _documents(chosen))}
+        report = {"events": _write(chosen["out"], _documents(chosen))[0]}
     else:
         report = run_bench(lambda: _changes(chosen), chosen["batches"], repeats)
+        report["input"] = chosen["path"] or chosen["stream"] or chosen["topic"]
     if "rows" in report:
         wide = Console(stderr=True, highlight=False, width=max(console.width, _TABLE_WIDTH))
         wide.print(_table(report["rows"]))
@@ -71,7 +98,28 @@ def main(repeats: int, *, as_json: bool, **chosen: Any) -> None:
         emit_json(report)
 
 
-def _changes(chosen: dict[str, Any]) -> Iterator[StateChange]:
+@click.command(
+    params=[param for param in main.params if param.name in ("events", "entities", "seed", "data")]
+)
+@click.argument("name", type=click.Choice(STREAM_NAMES))
+@click.option("--out", type=click.Path(path_type=Path), required=True, help="JSONL to write.")
+@json_option
+def stream(name: str, out: Path, *, as_json: bool, **chosen: Any) -> None:
+    """Write a named stream as JSONL."""
+    source = open_stream(name, _plan(chosen))
+    count, digest = _write(out, iter(source.items))
+    console.print(f"{count:,} events, sha256 {digest}")
+    if as_json:
+        floor = {} if source.dice is None else {"floor_bytes": round(source.dice.bits / 8)}
+        emit_json({"stream": name, "events": count, "sha256": digest, **floor})
+
+
+def _changes(chosen: dict[str, Any]) -> Iterator[Event]:
+    if chosen["topic"] is not None:
+        count_max = chosen["events"] or _TOPIC_EVENTS
+        return iter(asyncio.run(topic_events(chosen["bootstrap"], chosen["topic"], count_max)))
+    if is_container(chosen["path"]):
+        return itertools.islice(container_events(chosen["path"], chosen["key"]), chosen["events"])
     if chosen["fields"] is not None:
         return patches(chosen["fields"], _plan(chosen))
     return changes_of(_documents(chosen))
@@ -88,14 +136,17 @@ def _plan(chosen: dict[str, Any]) -> Plan:
     return Plan(chosen["entities"], count, chosen["seed"], chosen["data"])
 
 
-def _write(out: Path, items: Iterator[EntityDocument]) -> int:
-    count = 0
-    with out.open("w") as file:
+def _write(out: Path, items: Iterator[EntityDocument]) -> tuple[int, str]:
+    """Write JSONL; return the number of lines and their SHA-256."""
+    count, digest = 0, hashlib.sha256()
+    with out.open("wb") as file:
         for count, item in enumerate(items, 1):  # noqa: B007 - told when all are written
             names = {"time_ms": item.time_ms, "entity": item.entity, "type": item.entity_type}
             document = "null" if item.document is None else dump_document(item.document)
-            file.write(f'{dump_document(names)[:-1]},"document":{document}}}\n')
-    return count
+            line = f'{dump_document(names)[:-1]},"document":{document}}}\n'.encode()
+            digest.update(line)
+            file.write(line)
+    return count, digest.hexdigest()
 
 
 def _table(rows: list[dict[str, Any]]) -> Table:

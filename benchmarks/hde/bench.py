@@ -23,7 +23,11 @@ from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
 
 LIBRARIES: Final = ("zstandard", "numpy", "fastavro", "xxhash")  # their versions matter
 _UNIT_BYTES_MAX: Final = 1 << 30
+BY_SIZE: Final = "512 KiB"
+_BY_SIZE_BYTES: Final = 512 << 10
 
+Batch = int | str  # a number of events, or BY_SIZE
+Event = StateChange | LogRecord
 Turn = Callable[[bytes], bytes]
 
 
@@ -86,7 +90,7 @@ class Tally:
 
 
 def run_bench(
-    read: Callable[[], Iterable[StateChange]], batches: Sequence[int], repeats: int = 1
+    read: Callable[[], Iterable[Event]], batches: Sequence[Batch], repeats: int = 1
 ) -> dict[str, Any]:
     """Measure one input.
 
@@ -102,42 +106,61 @@ def run_bench(
     if not next(iter(passes[0].values())).events:
         raise ConfigError("input", "", "it holds no event: give at least one")
     rows = [_row(level, batch, [one[level, batch] for one in passes]) for level, batch in passes[0]]
-    return {"machine": machine(*LIBRARIES), "repeats": repeats, "rows": rows}
-
-
-def _pass(changes: Iterable[StateChange], batches: Sequence[int]) -> dict[tuple[str, int], Tally]:
-    tallies = {
-        (level, batch): Tally(*make()) for batch in batches for level, make in CODECS.items()
+    return {
+        "machine": machine(*LIBRARIES),
+        "repeats": repeats,
+        "events": rows[0]["events"],
+        "rows": rows,
     }
-    waiting: dict[int, list[StateChange]] = {batch: [] for batch in batches}
-    firsts = dict.fromkeys(batches, 0)
-    seen: set[str] = set()
-    for change in changes:
-        is_first = change["entity_id"] not in seen
-        seen.add(change["entity_id"])
-        for batch, found in waiting.items():
-            found.append(change)
-            firsts[batch] += is_first
-            if len(found) == batch:
-                _take(tallies, batch, found, firsts)
-    for batch, found in waiting.items():
-        if found:
-            _take(tallies, batch, found, firsts)
-    return tallies
 
 
-def _take(
-    tallies: dict[tuple[str, int], Tally],
-    batch: int,
-    found: list[StateChange],
-    firsts: dict[int, int],
-) -> None:
-    offset = next(iter(tallies.values())).events // batch
-    raw = unit_of(found, offset)
-    for level in CODECS:
-        tallies[level, batch].take(raw, len(found), firsts[batch])
-    found.clear()
-    firsts[batch] = 0
+@dataclass
+class _Batcher:
+    """Gathers events into units of one batch size, and gives each unit to every codec."""
+
+    batch: Batch
+    tallies: dict[str, Tally]
+    events: list[Event] = field(default_factory=list)
+    size_bytes: int = 0
+    firsts: int = 0
+    offset: int = 0
+
+    def add(self, event: Event, *, is_first: bool) -> None:
+        self.events.append(event)
+        self.firsts += is_first
+        if self.batch == BY_SIZE:
+            self.size_bytes += _records_of([event])[0].size_bytes
+        if len(self.events) == self.batch or self.size_bytes >= _BY_SIZE_BYTES:
+            self.flush()
+
+    def flush(self) -> None:
+        if not self.events:
+            return
+        raw = unit_of(self.events, self.offset)
+        for tally in self.tallies.values():
+            tally.take(raw, len(self.events), self.firsts)
+        self.offset += 1
+        self.events, self.size_bytes, self.firsts = [], 0, 0
+
+
+def _pass(events: Iterable[Event], batches: Sequence[Batch]) -> dict[tuple[str, Batch], Tally]:
+    batchers = [
+        _Batcher(batch, {level: Tally(*make()) for level, make in CODECS.items()})
+        for batch in dict.fromkeys(batches)
+    ]
+    seen: set[str | bytes | None] = set()
+    for event in events:
+        key = event.key if isinstance(event, LogRecord) else event["entity_id"]
+        for batcher in batchers:
+            batcher.add(event, is_first=key not in seen)
+        seen.add(key)
+    for batcher in batchers:
+        batcher.flush()
+    return {
+        (level, batcher.batch): tally
+        for batcher in batchers
+        for level, tally in batcher.tallies.items()
+    }
 
 
 def changes_of(items: Iterable[EntityDocument]) -> Iterator[StateChange]:
@@ -157,14 +180,25 @@ def changes_of(items: Iterable[EntityDocument]) -> Iterator[StateChange]:
         }
 
 
-def unit_of(changes: Sequence[StateChange], offset: int) -> bytes:
+def unit_of(changes: Sequence[Event], offset: int) -> bytes:
     """Return the raw bytes that a link would encode for one batch of a producer."""
-    value = encode_event("StateBatch", {"producer": "bench", "changes": changes})
-    record = LogRecord(offset, (changes[-1]["hybrid_timestamp"] or 0) >> 16, None, value, ())
-    return encode_batch([RecordRange(0, offset, offset + 1, [record])], _UNIT_BYTES_MAX)
+    records = [
+        record._replace(offset=position)
+        for position, record in enumerate(_records_of(changes), offset)
+    ]
+    return encode_batch([RecordRange(0, offset, offset + len(records), records)], _UNIT_BYTES_MAX)
 
 
-def _row(level: str, batch: int, runs: Sequence[Tally]) -> dict[str, Any]:
+def _records_of(events: Sequence[Event]) -> list[LogRecord]:
+    """Pack state changes into one record; other records stay as they are."""
+    records = [event for event in events if isinstance(event, LogRecord)]
+    if changes := [event for event in events if not isinstance(event, LogRecord)]:
+        value = encode_event("StateBatch", {"producer": "bench", "changes": changes})
+        records.append(LogRecord(0, (changes[-1]["hybrid_timestamp"] or 0) >> 16, None, value, ()))
+    return records
+
+
+def _row(level: str, batch: Batch, runs: Sequence[Tally]) -> dict[str, Any]:
     one = runs[0]
     row = {
         "level": level,

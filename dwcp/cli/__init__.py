@@ -10,6 +10,7 @@ from typing import Any, Final
 import click
 
 import dwcp
+from dwcp.deprecated.commands import GroupWithAliases
 from schemas.errors import DwcpError
 
 _COMMANDS: Final = {
@@ -45,7 +46,7 @@ _COMMANDS: Final = {
 }
 
 
-class _Lazy(click.Group):
+class _Lazy(GroupWithAliases):
     """Knows the commands by name and imports the one that is called."""
 
     def main(
@@ -91,9 +92,8 @@ class _Lazy(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import the command."""
-        del ctx
         if cmd_name not in _COMMANDS:
-            return None
+            return super().get_command(ctx, cmd_name)
         module = importlib.import_module(f"dwcp.cli.{cmd_name}")
         command: click.Command = getattr(module, cmd_name)
         _name_variables(command, f"DWCP_{cmd_name}")

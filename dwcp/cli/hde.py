@@ -9,14 +9,16 @@ from rich.table import Table
 from dwcp.cli.client import asks_node
 from dwcp.cli.output import console, emit_json
 from dwcp.client.http import get_json, post_json
+from dwcp.deprecated.commands import GroupWithAliases
 
 
 @click.group(
+    cls=GroupWithAliases,
     epilog="""\b
 Examples:
   dwcp hde baseline --url http://127.0.0.1:6066
   dwcp hde baseline --list
-"""
+""",
 )
 def hde() -> None:
     """Make baselines for links and list them."""

@@ -10,6 +10,7 @@ from rich.table import Table
 from dwcp.cli.client import access_options, asks_node, url_option
 from dwcp.cli.output import console, emit_json, json_option
 from dwcp.client.http import NodeAccess, get_json, post_json
+from dwcp.deprecated.commands import GroupWithAliases
 from dwcp.plots.link import draw_link
 from schemas.errors import ConfigError
 
@@ -17,12 +18,13 @@ _DECISIONS_SHOWN = 12
 
 
 @click.group(
+    cls=GroupWithAliases,
     epilog="""\b
 Examples:
   dwcp link status --url http://127.0.0.1:6066
   dwcp link plot --out links.svg
   dwcp link shape --peer iad --mbit-s 50
-"""
+""",
 )
 def link() -> None:
     """Show links and shape them."""

@@ -2,12 +2,11 @@
 
 import math
 from collections.abc import Callable
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import Field, TypeAdapter, ValidationError
 
-from dwcp.config.presets import PRESETS, Preset
-
+_INTERVALS_S: Final = {"default": 300.0, "production": 180.0, "multi-region": 120.0}
 _BASELINE_KIB_MAX: Final = 1_024
 _SESSION_S_MIN: Final = 6  # Kafka's default minimum; the first release accepted 1
 
@@ -42,7 +41,7 @@ OLD_KEYS: Final = {
         lambda size_kib: min(size_kib, _BASELINE_KIB_MAX),
     ),
     "baselines.preset": OldKey(
-        Preset, "baselines.interval_s", lambda name: PRESETS[name]["baselines"]["interval_s"]
+        Literal["default", "production", "multi-region"], "baselines.interval_s", _INTERVALS_S.get
     ),
 }
 

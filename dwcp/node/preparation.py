@@ -10,6 +10,7 @@ from connectors.regions import claim_region
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
 from dwcp.config.region import RegionConfig
+from dwcp.deprecated.topics import upgrade_topics
 from schemas.errors import ConfigError
 from streams.audit import write_act
 from streams.kafka_access import node_access
@@ -57,7 +58,8 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog) -> int:
             "state.replication_factor: 3",
         )
     settings = TopicSettings(state.partition_count, copies, state.retention_hours)
-    for warning in await log_.create_topics(topic_specs(settings)):
+    specs = await upgrade_topics(log_, topic_specs(settings))
+    for warning in await log_.create_topics(specs):
         log.warning("topic.weaker", text=warning)
     await log_.require_access(access)  # of new ones, too
     await claim_region(log_, config.region)

@@ -36,6 +36,7 @@ from schemas.errors import (
     NodeError,
 )
 from streams.state.io.replica import Replica
+from streams.web.deprecated import with_deprecated_fields
 from streams.web.server.access import json_error
 from streams.web.server.forwarding import PARTITIONS, Forwarder, Neighbours
 from streams.web.server.residency import add_residency
@@ -148,7 +149,7 @@ class Routes:
 
     async def get_status(self, _: web.Request) -> web.Response:
         """Answer with the node's status."""
-        return web.json_response(self._status())
+        return web.json_response(with_deprecated_fields(self._status()))
 
     async def get_ready(self, _: web.Request) -> web.Response:
         """Answer whether the node is ready, for load balancers and Kubernetes."""

@@ -33,8 +33,11 @@ def add_site(app: web.Application) -> None:
     pages = sorted(path.stem for path in (FOLDER / "pages").glob("*.js"))
     index = (FOLDER / "files" / "index.html").read_text().replace("PAGES", " ".join(pages))
 
-    async def show_index(_: web.Request) -> web.Response:
-        return web.Response(text=index, content_type="text/html", headers=_HEADERS)
+    async def show_index(request: web.Request) -> web.Response:
+        headers = _HEADERS | {"Vary": "Accept"}
+        if "text/html" not in request.headers.get("Accept", "").lower():
+            return web.json_response({"status": "OK"}, headers=headers)  # for old health checks
+        return web.Response(text=index, content_type="text/html", headers=headers)
 
     async def show_file(request: web.Request) -> web.StreamResponse:
         path = served.get(request.match_info["name"])

@@ -1,0 +1,42 @@
+"""Open a Kafka cluster whose topics the first release created."""
+
+from dataclasses import replace
+from typing import Final
+
+import structlog
+
+from connectors.log import Log, TopicSpec
+from schemas.errors import LogError
+from streams.topics import BASELINES
+
+log = structlog.get_logger(__name__)
+
+_POLICY: Final = "cleanup.policy"
+_RETENTION: Final = "retention.ms"
+
+
+async def upgrade_topics(log_: Log, specs: list[TopicSpec]) -> list[TopicSpec]:
+    """Add retention to a `dwcp.baselines` that is only compacted; return the specs left to check.
+
+    The topic works with either policy, so a node that may not alter it warns and starts.
+    """
+    if BASELINES not in await log_.list_topics():
+        return specs
+    existing = await log_.describe_topics([BASELINES])
+    if not existing or existing[0].settings.get(_POLICY) != "compact":
+        return specs
+    spec = next(spec for spec in specs if spec.name == BASELINES)
+    changes = {name: spec.settings[name] for name in (_POLICY, _RETENTION)}
+    try:
+        await log_.set_topic_settings(BASELINES, {**existing[0].settings, **changes})
+    except LogError as error:
+        remedy = (
+            f"old baselines are kept until you run: kafka-configs.sh --alter --topic {BASELINES} "
+            f"--add-config '{_POLICY}=[{changes[_POLICY]}],{_RETENTION}={changes[_RETENTION]}'"
+        )
+        log.warning("topic.not_upgraded", error=str(error), text=remedy)
+    else:
+        log.info("topic.upgraded", topic=BASELINES, settings=changes)
+    # Brokers learn of a change with a delay, so checking it at once could fail.
+    unchanged = {name: value for name, value in spec.settings.items() if name not in changes}
+    return [replace(spec, settings=unchanged) if other is spec else other for other in specs]
