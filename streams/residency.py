@@ -14,7 +14,7 @@ from schemas.changes import WITHHELD
 from schemas.errors import EventError
 from schemas.partitioning import key_space_of
 from schemas.registry import Record, encode_event
-from streams.state.outcomes import changes_of
+from schemas.state_records import changes_of
 
 Rules = Mapping[str, Collection[str]]
 """Regions by topic or key-space; none: it never leaves."""

@@ -89,7 +89,7 @@ _PLACES: Final = {
         "that appends share one transaction up to; others wait for the next",
     ),
     "append.group_bytes": (
-        "streams.links.io.replica_writer:GROUP_BYTES",
+        "streams.gossip.io.replica_writer:GROUP_BYTES",
         "raw, of a link's units that are appended together; others wait for the next",
     ),
     "frame.payload_bytes": (

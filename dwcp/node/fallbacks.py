@@ -3,12 +3,15 @@
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 from typing import Any
 
 from connectors.kafka.log import KafkaLog
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client
-from streams.links.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.mirror.io.fallback import copy_from_kafka
+from streams.mirror.io.mirror import Mirror
 
 
 class Fallbacks:
@@ -17,9 +20,11 @@ class Fallbacks:
     Args:
         config: The node's configuration.
         settings: What they share.
+        mirror: Copies topics from the same clusters, independently of state.
     """
 
-    def __init__(self, config: RegionConfig, settings: FallbackSettings) -> None:
+    def __init__(self, config: RegionConfig, settings: FallbackSettings, mirror: Mirror) -> None:
+        self._mirror = mirror if config.mirror.enabled else None
         self._settings = settings
         self._logs = {
             peer: KafkaLog(kafka_client(kafka))
@@ -34,11 +39,15 @@ class Fallbacks:
         found = {peer: one.status.to_json() for peer, one in self._fallbacks.items()}
         relayed = {
             peer: {"state": "relayed", "error": "", "relay": relay}
-            for peer, relay in self._settings.listener.relays().items()
+            for peer, relay in self._settings.exchange.relays().items()
         }
         replica = self._settings.replica
         linked = sorted(replica.regions - {replica.region})  # also those that joined meanwhile
         return {peer: (found | relayed).get(peer, absent) for peer in linked}
+
+    def _is_cut_off(self, peer: str) -> bool:
+        settings = self._settings
+        return peer in settings.replica.regions and not settings.exchange.has_session(peer)
 
     @contextlib.asynccontextmanager
     async def running(self, fail: Callable[[BaseException], None]) -> AsyncIterator[None]:
@@ -49,6 +58,10 @@ class Fallbacks:
                 fail(error)
 
         tasks = [asyncio.create_task(one.run()) for one in self._fallbacks.values()]
+        if self._mirror is not None:
+            for peer, log in self._logs.items():
+                when = (self._settings.after_s, partial(self._is_cut_off, peer))
+                tasks.append(asyncio.create_task(copy_from_kafka(self._mirror, peer, log, *when)))
         for task in tasks:
             task.add_done_callback(ended)
         try:

@@ -19,6 +19,7 @@ from dwcp.node.baselines import join_app
 from dwcp.node.consensus import consensus_groups
 from dwcp.node.fallbacks import Fallbacks
 from dwcp.node.link_settings import link_shape, session_settings, stream_limits, stream_settings
+from dwcp.node.links import exchange_settings, link_channels
 from dwcp.node.merges import load_merges
 from dwcp.node.mirror import join_mirror, make_mirror
 from dwcp.node.own_broker import own_broker
@@ -31,10 +32,11 @@ from streams.faust_credentials import use_credentials
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import Peers
 from streams.forecast.agent import add_forecasts
+from streams.gossip.io.exchange import Exchange
+from streams.gossip.io.kafka_fallback import FallbackSettings
 from streams.health import module_health
 from streams.links.io.baselines import Baselines
 from streams.links.io.inbound_settings import InboundSettings
-from streams.links.io.kafka_fallback import FallbackSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.io.stream_count import LinkSteering, Steered
@@ -122,27 +124,26 @@ class RegionNode:
             self._senders.senders,
             config.baselines.limits,
         )
+        self._exchange = Exchange(
+            exchange_settings(config), self._replica, self._log, self._gossip.digest, self._hear
+        )
+        self._exchange.left = lambda: self._peers.left
+        self._channels = link_channels(
+            config, self._exchange, self._verifier, self._mover, self._mirror
+        )
         self._receiver = LinkListener(
             InboundSettings(
                 self._identity,
                 limits,
-                self._log,
-                self._replica,
-                self._gossip.digest,
-                self._hear,
+                self._channels.inbound,
                 self._tls,
                 self._baselines.on_baseline,
                 find=self._baselines.directory.find,
-                mirror=self._mirror if config.mirror.enabled else None,
-                mover=self._mover,
-                verifier=self._verifier,
-                relays=config.fallback.relays,
             )
         )
-        shared = FallbackSettings(
-            config.fallback.after_s, self._receiver, self._replica, self._mirror
-        )
-        self._fallbacks = Fallbacks(config, shared)
+        self._exchange.reconnect = self._receiver.end_all
+        shared = FallbackSettings(config.fallback.after_s, self._exchange, self._replica)
+        self._fallbacks = Fallbacks(config, shared, self._mirror)
         self._parts: dict[str, Callable[[], Any]] = {}  # for the health of modules
         self._steerings: list[LinkSteering] = []
 
@@ -151,10 +152,7 @@ class RegionNode:
         return OutboundSettings(
             self._identity,
             self._limits,
-            self._log,
-            self._gossip.digest,
-            self._hear,
-            link.flush_ms,
+            self._channels.outbound,
             SenderStatus(peer, address),
             self._tls,
             stream_settings(link),
@@ -162,25 +160,15 @@ class RegionNode:
             moves=self._moves,
             steer=self._steering(peer).run,
             baseline=self._baselines.baseline,
-            mirror=self._mirror if self._config.mirror.enabled else None,
-            residency=self._mirror.residency,
-            ships_state=self._config.state.replicated,
-            mover=self._mover,
-            verifier=self._verifier,
-            replica=self._replica if self._gives_state else None,
+            residency=self._exchange.settings.residency,
         )
-
-    @property
-    def _gives_state(self) -> bool:
-        """Whether peers may have all that we hold."""
-        return self._config.state.replicated and not self._config.residency.key_spaces
 
     def _on_peers(self) -> None:
         """Follow peers that came or went; sessions begin anew, without those that left."""
         self._regions[1:] = sorted(self._peers.linked)
         self._replica.regions = frozenset(self._regions)
         self._replica.members = self._peers.members | {self._config.region}
-        self._receiver.end_all("regions joined or left")
+        self._exchange.restart("regions joined or left")
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set.
@@ -247,7 +235,7 @@ class RegionNode:
             "refused_requests": dict(self._guard.access.refused),
             "refused_connections": dict(self._receiver.refused),
             "baselines": self._baselines.to_json(),
-            "taking_state": self._receiver.transfers.to_json(),
+            "taking_state": self._exchange.transfers.to_json(),
             "links_out": [one.status.to_json() for one in self._senders.senders],
             "fallbacks": self._fallbacks.to_json(),
             "links_in": [s.to_json() for _, s in sorted(self._receiver.status.items())],
@@ -289,7 +277,7 @@ class RegionNode:
         log.info("partitions.held", region=self._config.region, holds=sorted(self._steward.holds))
         self._moves.happened()
         self._mirror.hold(self._steward.holds)
-        self._receiver.end_all("partitions moved")
+        self._exchange.restart("partitions moved")
 
     def _hear(self, peer: str, record: Record) -> None:
         for contradiction in self._gossip.hear(peer, record):
@@ -370,7 +358,7 @@ class RegionNode:
             app.web.web_app,
             config.region,
             self._senders,
-            self._receiver.transfers,
+            self._exchange.transfers,
             can_link=config.is_linked,
         )
         add_config_route(app.web.web_app, config.model_dump(mode="json"))

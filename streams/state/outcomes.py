@@ -1,13 +1,14 @@
 """What goes into a partition's machine, and what comes out. Pure."""
 
-from collections.abc import Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from schemas.changes import StateChange
-from schemas.errors import EventError, UnknownBaseError, WrongEventTypeError
-from schemas.registry import Record, decode_event
-from schemas.written_changes import read_written
+from schemas.errors import EventError, UnknownBaseError
+from schemas.registry import Record
+from schemas.state_records import changes_of
 from streams.state.entity import Entity
+
+__all__ = ["Outcome", "Position", "Rejected", "changes_of", "wanted"]
 
 
 class Position(NamedTuple):
@@ -65,23 +66,3 @@ def wanted(change: StateChange, error: UnknownBaseError, stamp: int) -> Record:
         "entity_type": change["entity_type"],
         "hybrid_timestamp": stamp,
     }
-
-
-def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateChange]]:
-    """Return the producer's name and its changes; `region` is whose log the record is of."""
-    if value is None:
-        raise WrongEventTypeError(
-            "a Kafka tombstone in the state topic: delete with a StateChange, operation delete"
-        )
-    if value.lstrip().startswith(b"{"):
-        return "json", [read_written(value, region)]
-    name, record = decode_event(value)
-    if name == "StateBatch":
-        changes: list[StateChange] = record["changes"]
-        return record["producer"], changes
-    if name == "StateChange":
-        change: Any = record  # the schema is the type
-        return record["change_id"].rpartition("/")[0], [change]
-    if name == "RecordSkipped":
-        return "", []  # whoever waits for it looks ahead: `streams.state.pauses`
-    raise WrongEventTypeError(f"{name} in the state topic: produce StateChange or StateBatch")

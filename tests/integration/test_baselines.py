@@ -5,12 +5,14 @@ import contextlib
 import json
 import random
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 from connectors.log import NewRecord
 from connectors.producer import StateProducer
 from schemas.registry import decode_event
 from streams import topics
+from streams.gossip.io.receiver import StateReceiver
 from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.dialler import run_sender
 from streams.links.io.inbound_settings import InboundSettings
@@ -47,10 +49,7 @@ class Node:
             InboundSettings(
                 lambda: region.identity,
                 SETTINGS,
-                region.log,
-                region.replica,
-                region.digest,
-                lambda peer, _: region.heard.append(peer),
+                [partial(StateReceiver, region.make_exchange())],
                 None,
                 self.baselines.on_baseline,
                 find=self.baselines.directory.find,
@@ -72,10 +71,7 @@ class Node:
         outgoing = OutboundSettings(
             lambda: region.identity,
             SETTINGS,
-            region.log,
-            region.digest,
-            lambda peer, _: region.heard.append(peer),
-            0,
+            [region.state_sender()],
             status,
             baseline=self.baselines.baseline,
         )

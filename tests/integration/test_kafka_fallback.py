@@ -6,9 +6,9 @@ from connectors.log import NewRecord, TopicSpec
 from connectors.regions import claim_region
 from dwcp.config.region import parse_config
 from dwcp.node.fallbacks import Fallbacks
-from streams.links.io.direct_copy import DirectCopy
-from streams.links.io.kafka_fallback import FallbackSettings, KafkaFallback
-from streams.links.io.listener import LinkListener
+from streams.gossip.io.direct_copy import DirectCopy
+from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.mirror.io.fallback import copy_from_kafka
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.rules import Rule
 from tests.support.links import PARTITION_COUNT, Region, assert_same, has_all, shipping
@@ -17,23 +17,21 @@ from tests.support.waiting import until
 WAIT_S = 20
 
 
-def fallback(
-    target: Region, listener: LinkListener, source: Region
-) -> tuple[KafkaFallback, Mirror]:
+def fallback(target: Region, source: Region) -> tuple[KafkaFallback, Mirror]:
     target.replica.regions = frozenset({target.name, source.name})
     mirror = Mirror(
         MirrorSettings(target.name, (source.name,), PARTITION_COUNT),
         target.log,
         [Rule(source.name, "orders")],
     )
-    settings = FallbackSettings(1, listener, target.replica, mirror)
+    settings = FallbackSettings(1, target.exchange, target.replica)
     return KafkaFallback(settings, source.name, source.log), mirror
 
 
 async def refusal(target: Region, source: Region, wait_s: float) -> str:
     """Run a fallback until it fails, and return why."""
-    async with target.listening() as listener:
-        one, _ = fallback(target, listener, source)
+    async with target.listening():
+        one, _ = fallback(target, source)
         running = asyncio.ensure_future(one.run())
         await until(lambda: one.status.state == "failed", wait_s, "the refusal")
         running.cancel()
@@ -47,9 +45,11 @@ async def test_it_takes_over_from_a_link_and_hands_back() -> None:
     ams.cluster.create(TopicSpec("orders", 2))
     await ams.log.append("orders", 1, [NewRecord(b"k", b"%d" % n) for n in range(10)])
     await ams.produce(20)
-    async with iad.listening() as listener:
-        one, mirror = fallback(iad, listener, ams)
+    async with iad.listening():
+        one, mirror = fallback(iad, ams)
         tasks = [asyncio.ensure_future(one.run()), asyncio.ensure_future(mirror.run())]
+        copying = copy_from_kafka(mirror, "ams", ams.log, 1, lambda: not iad.exchange.linked)
+        tasks.append(asyncio.ensure_future(copying))
         await until(has_all(iad, ams), WAIT_S, "all records without a link")
         await until(lambda: "ams.orders" in iad.cluster.topics(), WAIT_S, "the copied topic")
         await until(lambda: iad.count("ams.orders") == 10, WAIT_S, "its records")
@@ -76,17 +76,17 @@ async def test_it_takes_over_from_a_relay() -> None:
     ams, iad = Region("ams"), Region("iad")
     await claim_region(ams.log, "ams")
     await ams.produce(20)
-    async with iad.listening() as listener:
+    async with iad.listening():
 
         async def relay() -> None:
             copy = DirectCopy("ams", relay="fra")
-            with listener.copying(copy):
+            with iad.exchange.copying(copy):
                 await copy.ending.wait()
 
-        one, _ = fallback(iad, listener, ams)
+        one, _ = fallback(iad, ams)
         tasks = [asyncio.ensure_future(relay()), asyncio.ensure_future(one.run())]
         await until(has_all(iad, ams), WAIT_S, "all records from Kafka")
-        assert (one.status.state, listener.relays()) == ("copying", {})
+        assert (one.status.state, iad.exchange.relays()) == ("copying", {})
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -103,10 +103,10 @@ async def test_another_region_s_kafka_is_refused() -> None:
 
 async def test_a_region_that_joins_later_is_reported_too() -> None:
     ams, iad = Region("ams"), Region("iad")
-    async with iad.listening() as listener:
-        _, mirror = fallback(iad, listener, ams)
-        settings = FallbackSettings(1, listener, iad.replica, mirror)
-        fallbacks = Fallbacks(parse_config({"region": "iad"}), settings)
+    async with iad.listening():
+        _, mirror = fallback(iad, ams)
+        settings = FallbackSettings(1, iad.exchange, iad.replica)
+        fallbacks = Fallbacks(parse_config({"region": "iad"}), settings, mirror)
         iad.replica.regions |= {"fra"}
 
         found = fallbacks.to_json()

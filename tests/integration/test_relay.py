@@ -35,13 +35,13 @@ async def test_who_is_not_trusted_passes_nothing_on() -> None:
     await fra.produce(1)
     async with (
         ams.listening(),
-        iad.listening() as listener,
+        iad.listening(),
         shipping(fra, "ams", ams.address),
         shipping(ams, "iad", iad.address),
     ):
         await until(has_all(ams, fra), WAIT_S, "all records in ams")
         await ams.produce(3 * PARTITION_COUNT)
         await until(has_all(iad, ams), WAIT_S, "what ams wrote itself")
-        assert not listener.is_served("fra")
+        assert not iad.exchange.is_served("fra")
 
     assert {record.headers[-3][1] for record in iad.stored("dwcp.replica.state", 0)} == {b"ams"}

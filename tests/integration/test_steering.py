@@ -32,10 +32,7 @@ async def steered(
     outgoing = OutboundSettings(
         lambda: source.identity,
         SETTINGS,
-        source.log,
-        source.digest,
-        lambda _peer, _digest: None,
-        0,
+        [source.state_sender()],
         status,
         links=links or PeerLinks(),
         steer=steering.run,

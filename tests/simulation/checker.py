@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from streams import topics
-from streams.links.io.replica_writer import ReplicaWriter
+from streams.gossip.io.replica_writer import ReplicaWriter
 from streams.node import Contradiction
 from streams.state.partition import PartitionState
 from tests.simulation.letters import LetterBox, origin_of

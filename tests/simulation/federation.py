@@ -200,7 +200,7 @@ class Federation:
         nodes = [region.node for region in self.regions.values() if region.node is not None]
         return any(
             any(node.bulk.waiting.values())
-            or node.listener.transfers.to_json()
+            or node.exchange.transfers.to_json()
             or node.has_unread
             or any(map(node.listener.has_session, self.world.gone))
             for node in nodes

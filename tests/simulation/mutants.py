@@ -29,7 +29,7 @@ _OUTBOUND: Final = "transport.session.outbound:OutboundSession"
 _INBOUND: Final = "transport.session.inbound:InboundSession"
 _SCHEDULER: Final = "transport.amst.scheduler:SendScheduler"
 _UNIT_FLOW: Final = "transport.amst.reassembly:_UnitFlow"
-_APPENDING: Final = "streams.links.io.replica_writer:ReplicaWriter"
+_APPENDING: Final = "streams.gossip.io.replica_writer:ReplicaWriter"
 
 # Bugs that the simulation found in the real code, planted again.
 FOUND: Final = (

@@ -288,4 +288,7 @@ class Nemesis:
         return [self._dice.choice([*self._dice.choice(nodes).senders.values()])] if nodes else []
 
     def _shipped(self) -> list[ShippedLog]:
-        return [sender.log for sender in self._sender() if isinstance(sender.log, ShippedLog)]
+        nodes = self._nodes()
+        return (
+            [self._dice.choice([*self._dice.choice(nodes).shipped_logs.values()])] if nodes else []
+        )

@@ -16,11 +16,15 @@ from connectors.memory import MemoryCluster
 from schemas.errors import LogError, LogUnavailableError
 from schemas.registry import Record, decode_event
 from streams import topics
+from streams.gossip.io.exchange import Exchange, ExchangeSettings
+from streams.gossip.io.receiver import StateReceiver
+from streams.gossip.io.sender import StateSender
 from streams.links.io.dialler import run_sender
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
+from streams.move.io.channel import ImageReceiver, ImageSender
 from streams.node import Gossip
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.state.io.ownership import PartitionOwnership
@@ -157,17 +161,20 @@ class Node:
         deliver = partial(world.checker.on_bulk, region.name)
         load = BulkLoad(region.name, peers, world.profile.bulk_count, deliver)
         self.bulk = cast("Any", load)  # it has the methods of a `Mover` that links call
-        self.listener = LinkListener(
-            InboundSettings(
-                self._identity,
-                world.profile.settings,
-                self.log,
-                self.replica,
-                self.gossip.digest,
-                self._hear,
-                mover=self.bulk,
-            )
+        self.exchange = Exchange(
+            ExchangeSettings(world.profile.flush_ms),
+            self.replica,
+            self.log,
+            self.gossip.digest,
+            self._hear,
         )
+        self.exchange.left = lambda: frozenset(world.gone)
+        channels = [partial(StateReceiver, self.exchange), partial(ImageReceiver, self.bulk)]
+        self.listener = LinkListener(
+            InboundSettings(self._identity, world.profile.settings, channels)
+        )
+        self.exchange.reconnect = self.listener.end_all
+        self.shipped_logs: dict[str, ShippedLog] = {}
         self._watch_state_taken()
         self.senders = {peer: self._sender(peer) for peer in peers}
         owner = OWNER.set(self)  # of all tasks that come of these
@@ -184,7 +191,7 @@ class Node:
 
     def evict(self, name: str) -> None:
         """Reach a region no more, and wait for nothing from it."""
-        del self.senders[name]
+        del self.senders[name], self.shipped_logs[name]
         del self.bulk.waiting[name]
         self._sending.pop(name).cancel()
         self.listener.end_all("regions joined or left")
@@ -230,15 +237,14 @@ class Node:
 
     def _sender(self, peer: str) -> OutboundSettings:
         world, name = self.world, self.region.name
-        log = ShippedLog(self.region.cluster, world.profile.batch_bytes_max)
+        log = self.shipped_logs[peer] = ShippedLog(
+            self.region.cluster, world.profile.batch_bytes_max
+        )
         log.on_skipped = world.checker.allow_refusal
         return OutboundSettings(
             self._identity,
             world.profile.settings,
-            log,
-            self.gossip.digest,
-            self._hear,
-            world.profile.flush_ms,
+            [partial(StateSender, self.exchange, log), partial(ImageSender, self.bulk)],
             SenderStatus(peer, f"{name}>{peer}:{PORT}"),
             streams=StreamSettings(
                 self.dice.randint(1, 4),
@@ -246,9 +252,7 @@ class Node:
                 drain_ms=300,
                 limits=SchedulerLimits(overdue_ms=150, stall_ms=1_500),
             ),
-            mover=self.bulk,
             moves=self._moves,
-            replica=self.replica,
         )
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -15,8 +15,8 @@ from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.registry import Record
 from streams import topics
-from streams.links.io.direct_copy import DirectCopy, finished
-from streams.links.io.relay import RelaySource, RelayTarget
+from streams.gossip.io.direct_copy import DirectCopy, finished
+from streams.gossip.io.relay import RelaySource, RelayTarget
 from streams.residency import Residency
 from streams.state.io.replica import Replica
 from tests.simulation.virtual_time import run

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import structlog
 
 from schemas.errors import PeerRefusedError, ProtocolError, UnknownSessionError
-from streams.links.io.replica_writer import ReplicaWriter
+from streams.gossip.io.replica_writer import ReplicaWriter
 from tests.simulation.bulk import content_of
 from tests.simulation.violation import Violation
 from transport.amst.piece import Piece

@@ -5,20 +5,26 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final
 
 from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
+from streams.gossip.io.exchange import Exchange, ExchangeSettings
+from streams.gossip.io.receiver import StateReceiver
+from streams.gossip.io.sender import StateSender
 from streams.links.io.dialler import run_sender
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import LinkSession, OutboundSettings
 from streams.links.status import SenderStatus
+from streams.move.io.channel import ImageReceiver, ImageSender
 from streams.move.io.mover import Mover
 from streams.replication import Origin, read_origin
 from streams.state.io.replica import Replica
+from streams.verify.io.channel import VerifyClient, VerifyServer
 from streams.verify.io.verifier import Verifier
 from tests.support.kafka import free_port
 from transport.aio.tls import LinkTls
@@ -99,6 +105,24 @@ class Region:
     def digest(self) -> Any:
         return self.replica.store.digest().to_record()
 
+    def make_exchange(self, **settings: Any) -> Exchange:
+        exchange = Exchange(
+            ExchangeSettings(**settings),
+            self.replica,
+            self.log,
+            self.digest,
+            lambda peer, _: self.heard.append(peer),
+        )
+        exchange.left = lambda: self.identity.left
+        return exchange
+
+    def state_sender(self, **settings: Any) -> Any:
+        """Return the factory of a channel that sends this region's log."""
+        on_reached = self.replica.on_reached
+        exchange = self.make_exchange(**settings)
+        self.replica.on_reached = on_reached  # stays with the listener's exchange
+        return partial(StateSender, exchange, self.log)
+
     async def _retake(self, partition: int) -> None:
         await self.replica.drop(partition)
         await self.replica.take(partition)
@@ -110,20 +134,14 @@ class Region:
         """Listen for peers; `relays` may pass on what others wrote."""
         if not self.replica.held:
             await self.replica.restore()
+        self.exchange = self.make_exchange(relays=relays)
+        channels = [partial(StateReceiver, self.exchange), partial(VerifyClient, self.verifier)]
+        if self.mover is not None:
+            channels.append(partial(ImageReceiver, self.mover))
         receiver = LinkListener(
-            InboundSettings(
-                lambda: self.identity,
-                settings,
-                self.log,
-                self.replica,
-                self.digest,
-                lambda peer, _: self.heard.append(peer),
-                self.tls,
-                mover=self.mover,
-                verifier=self.verifier,
-                relays=relays,
-            )
+            InboundSettings(lambda: self.identity, settings, channels, self.tls)
         )
+        self.exchange.reconnect = receiver.end_all
         await receiver.start(self.address)
         try:
             yield receiver
@@ -237,7 +255,8 @@ async def shipping(
         settings: Limits and timers.
         identity: Who we say we are.
         flush_ms: Wait behind a small unit.
-        more: Further fields of `OutboundSettings`.
+        more: `mover` to send images, `replica` to give snapshots, and fields of
+            `OutboundSettings`.
     """
     sessions: list[LinkSession] = []
 
@@ -245,16 +264,20 @@ async def shipping(
         sessions.append(session)
 
     status = SenderStatus(peer, address)
+    gives_snapshots = more.pop("replica", None) is not None
+    channels = [
+        source.state_sender(flush_ms=flush_ms, gives_snapshots=gives_snapshots),
+        partial(VerifyServer, source.verifier),
+    ]
+    if mover := more.pop("mover", None):
+        channels.append(partial(ImageSender, mover))
     outgoing = OutboundSettings(
         lambda: identity or source.identity,
         settings,
-        source.log,
-        source.digest,
-        lambda peer, _: source.heard.append(peer),
-        flush_ms,
+        channels,
         status,
         source.tls,
-        **{"steer": note, "verifier": source.verifier, **more},
+        **{"steer": note, **more},
     )
     link = Link(outgoing, asyncio.ensure_future(run_sender(outgoing)), sessions)
     try:

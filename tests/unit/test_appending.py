@@ -8,7 +8,7 @@ import pytest
 
 from connectors.log import LogRecord, RecordRange
 from schemas.errors import BadUnitError, LogUnavailableError
-from streams.links.io.replica_writer import GROUP_BYTES, ReplicaWriter, joined
+from streams.gossip.io.replica_writer import GROUP_BYTES, ReplicaWriter, joined
 from streams.replication import encode_batch
 from streams.state.io.replica import Replica
 from tests.support.sessions import established, ship, tell

@@ -1,4 +1,4 @@
-"""One session with one node of a peer: takes its log into our replica topic."""
+"""The receiving end of a session: dispatches messages and units to its channels."""
 
 import asyncio
 import contextlib
@@ -18,49 +18,40 @@ from schemas.errors import (
     UnexpectedMessageError,
 )
 from schemas.registry import Record
+from streams.links.channel import Channel, Channels
 from streams.links.io.inbound_settings import InboundSettings
-from streams.links.io.relay import RelayTarget, ServedLogs
-from streams.links.io.replica_writer import ReplicaWriter
 from streams.links.status import ReceiverStatus
-from streams.mirror.io.target import MirrorTarget
-from streams.state.io.transfer import StateTaker, StateTransfers
-from streams.verify.io.verifier import Asking
 from transport.aio.connection import flush_control, pump_control
 from transport.aio.receiving import ReceiveStream, ReceiveStreams, is_breach
 from transport.aio.wire import Wire
 from transport.amst.reassembly import FlowReport, Reassembler, WholeUnit
 from transport.frame import FrameType
-from transport.session.control import BUCKET_FLOW, MIRROR_FLOWS, MOVE_FLOW, STATE_FLOW
+from transport.session.control import (
+    BASELINE_FLOW,
+)
 from transport.session.events import (
     Event,
     HeartbeatDue,
     HeartbeatReceived,
     HelloReceived,
-    MirrorMessage,
     PeerLeft,
-    RelayMessage,
     Urgent,
-    VerifyMessage,
 )
-from transport.session.handshake import Greeting, attached
+from transport.session.handshake import PROTOCOL, Greeting, attached
 from transport.session.inbound import InboundSession, flow_limits
 
 log = structlog.get_logger(__name__)
 
 STREAMS_MAX: Final = 32  # of one session: 16, and as many that retire
 
-_MIRROR_TRAFFIC: Final = {flow: traffic for traffic, flow in MIRROR_FLOWS.items()}
-
 T = TypeVar("T")
 
 
-class OpenLinks(ServedLogs, Protocol):
+class OpenLinks(Protocol):
     """The sessions that are open; the listener of links lets them in."""
 
-    transfers: StateTransfers
-
-    async def open(self, taking: "InboundLink") -> dict[int, int]:
-        """Let a session in and return its cursors; older ones in its way end first."""
+    async def open(self, taking: "InboundLink") -> None:
+        """Let a session in; older ones in its way end first."""
         ...
 
     def refuse(self, error: DwcpError, region: str) -> None:
@@ -71,13 +62,17 @@ class OpenLinks(ServedLogs, Protocol):
         """Return where the session writes what becomes of it."""
         ...
 
+    def note_refusal(self, link: "InboundLink", error: PeerRefusedError) -> None:
+        """Show in the status that a peer was refused."""
+        ...
+
     def forget(self, taking: "InboundLink") -> None:
         """Drop a session that ended."""
         ...
 
 
 class InboundLink:
-    """One session with one node of an origin."""
+    """One session with one node of a peer; the `InboundPort` of its channels."""
 
     def __init__(
         self, incoming: InboundSettings, listener: OpenLinks, wire: Wire, greeting: Greeting
@@ -95,14 +90,11 @@ class InboundLink:
         )
         self.session.use_held(incoming.find)
         self.ended = asyncio.Event()
-        self._mirror: MirrorTarget | None = None
-        mover = incoming.mover
-        self._images = None if mover is None else mover.receive(self._answer_move)
+        self.peer = self.peer_node = ""
+        self.partitions: frozenset[int] = frozenset()
+        self.status = ReceiverStatus("")
+        self._channels = Channels()
         self._received_noted = 0
-        self._asking: Asking | None = None
-        self._state = StateTaker(listener.transfers, self._ask_bucket)
-        self._relayed = RelayTarget(listener, incoming.replica, self._ask_relay)
-        self._appending = ReplicaWriter(self.session, incoming.replica, self._flush)
         self._ending = asyncio.Event()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._streams = ReceiveStreams(
@@ -129,23 +121,21 @@ class InboundLink:
         if goodbye and not self._ending.is_set():
             self.session.say_goodbye(goodbye)
             with contextlib.suppress(LinkError):  # it is ending in another way
-                self._flush()
+                self.flush()
         self._ending.set()
 
     async def run(self) -> None:
-        """Serve the control connection, and append, until something fails."""
+        """Serve the control connection and the channels until something fails."""
         try:
             await self._shake_hands()
             await self._serve()
         except DwcpError as error:
-            self._appending.status.error = f"{error.reason}: {error}"
+            self.status.error = f"{error.reason}: {error}"
             raise
         finally:
-            self._appending.status.state = "down"
+            self.status.state = "down"
             self._listener.forget(self)
-            self._state.close()
-            if self._images is not None:
-                self._images.close()
+            self._channels.close()
             self.ended.set()
             if not self._failed.cancel() and not self._failed.cancelled():
                 self._failed.exception()  # else asyncio says that nobody looked
@@ -156,76 +146,36 @@ class InboundLink:
         try:
             for event in self.session.receive_control(self._greeting.data, now_ns, wall_ms):
                 await self._handle(event)
+        except PeerRefusedError as error:
+            if error.reason_code == PROTOCOL:
+                self._listener.note_refusal(self, error)
+            raise
         finally:
             flush_control(self.session, self._control)  # the refusal, if it is one
 
     async def _serve(self) -> None:
-        appending = asyncio.ensure_future(self._appending.run())
-        work = (
-            self._pump(),
-            self._ending.wait(),
-            self._take_topics(),
-            self._compare(),
-            self._state.run(),
-            self._take_relayed(),
-        )
-        helpers: list[asyncio.Future[Any]] = [asyncio.ensure_future(one) for one in work]
+        work = (self._pump(), self._ending.wait(), *map(self._run_channel, self._channels))
+        tasks: list[asyncio.Future[Any]] = [asyncio.ensure_future(job) for job in work]
         try:
-            tasks: tuple[asyncio.Future[Any], ...] = (appending, *helpers, self._failed)
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            awaited = (*tasks, self._failed)
+            done, _ = await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
         finally:
-            for helper in helpers:
-                helper.cancel()
-            # What is being appended must have ended before a successor asks for its cursors.
-            self._appending.end()
-            await asyncio.shield(asyncio.gather(appending, *helpers, return_exceptions=True))
+            for task in tasks:
+                task.cancel()
+            # Channels finish their appends before a successor asks for its cursors.
+            await asyncio.shield(asyncio.gather(*tasks, return_exceptions=True))
 
-    async def _take_topics(self) -> None:
-        if self._incoming.mirror is None:
-            await self.ended.wait()
-            return
-        session = self.session
-        await self._incoming.mirror.take(
-            session.peer_region, session.partitions, self._ask_mirror, self._begin_mirror
-        )
+    async def _run_channel(self, channel: Channel) -> None:
+        await channel.run()
+        await self.ended.wait()
 
-    async def _take_relayed(self) -> None:
-        session = self.session
-        if session.peer_region not in self._incoming.relays:
-            await self.ended.wait()
-            return
-        await self._relayed.run(session.peer_region, session.partitions)
-
-    async def _compare(self) -> None:
-        if self._incoming.verifier is None:
-            await self.ended.wait()
-            return
-        await self._incoming.verifier.ask(self.session, self._flush, self._begin_asking)
-
-    def _begin_asking(self, asking: Asking) -> None:
-        self._asking = asking
-
-    def _begin_mirror(self, target: MirrorTarget) -> None:
-        self._mirror = target
-
-    def _ask_mirror(self, request: Record) -> None:
-        self.session.send_long(FrameType.MIRROR, request)
-        self._flush()
-
-    def _ask_relay(self, request: Record) -> None:
-        self.session.send_long(FrameType.RELAY, request)
-        self._flush()
-
-    def _ask_bucket(self, partition: int, bucket: int) -> None:
-        self.session.want_bucket(partition, bucket)
-        self._flush()
-
-    def _answer_move(self, answer: Record) -> None:
+    def send(self, kind: FrameType, record: Record) -> None:
+        """See `Port`."""
         if not self.ended.is_set():
-            self.session.answer_move(answer)
-            self._flush()
+            self.session.send_long(kind, record)
+            self.flush()
 
     async def take(self, wire: Wire, greeting: Greeting) -> None:
         """Take in a data connection."""
@@ -246,7 +196,7 @@ class InboundLink:
             except DwcpError as error:
                 self._fail(error)
             else:
-                self._flush()
+                self.flush()
 
         return guarded
 
@@ -254,32 +204,23 @@ class InboundLink:
         if not self._failed.done():
             self._failed.set_exception(error)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """See `Port`."""
         if not self._control.is_closing:
             flush_control(self.session, self._control)
 
     def _on_units(self, units: list[WholeUnit]) -> None:
         for unit in units:
-            if unit.flow == STATE_FLOW:
-                self._appending.put(self.session.take_unit(unit.payload))
-            elif unit.flow in _MIRROR_TRAFFIC:
-                if self._mirror is None:
-                    raise UnexpectedMessageError("nobody asked for topics")
-                self._mirror.on_unit(_MIRROR_TRAFFIC[unit.flow], bytes(unit.payload))
-            elif unit.flow == BUCKET_FLOW:
-                self._state.on_unit(bytes(unit.payload))
-            elif unit.flow == MOVE_FLOW:
-                if self._images is None:
-                    raise UnexpectedMessageError("nobody takes images here")
-                self._images.on_unit(bytes(unit.payload))
+            if unit.flow == BASELINE_FLOW:
+                self._incoming.on_baseline(self.peer, bytes(unit.payload))
             else:
-                self._incoming.on_baseline(self.session.peer_region, bytes(unit.payload))
+                self._channels.on_unit(unit.flow, bytes(unit.payload))
 
     def _on_reports(self, reports: list[FlowReport]) -> None:
         self.session.hear(time.monotonic_ns())
         self.session.report(reports)
         received = self._streams.received_bytes
-        self._appending.status.wire_bytes += received - self._received_noted
+        self.status.wire_bytes += received - self._received_noted
         self._received_noted = received
 
     def _on_stream_end(self, stream: ReceiveStream) -> None:
@@ -295,46 +236,36 @@ class InboundLink:
 
     async def _handle(self, event: Event) -> None:
         match event:
-            case HelloReceived(region=region, config_differs=differs, log_id=log_id):
-                try:
-                    await self._incoming.replica.note_origin(region, log_id)
-                except PeerRefusedError as error:
-                    self.session.refuse(error.reason_code, error.text)
-                self._state.peer = region
-                cursors = await self._listener.open(self)
-                status = self._listener.status_of(self)
-                status.state, status.error = "up", ""
-                status.is_encrypted = self._control.is_encrypted
-                status.sessions += 1
-                status.cursors = cursors
-                self._appending.status, self._appending.cursors = status, cursors
-                if differs:
-                    log.warning("link.config_differs", peer=region)
-                self.session.welcome(cursors)
-                flush_control(self.session, self._control)
+            case HelloReceived():
+                await self._welcome(event)
             case HeartbeatDue():
                 wall_ms = time.time_ns() // 1_000_000
-                self.session.send_heartbeat(self._incoming.digest(), wall_ms, time.monotonic_ns())
-            case HeartbeatReceived(digest, rtt_ms, ahead_ms):
-                status = self._appending.status
-                status.rtt_ms, status.clock_ahead_ms = rtt_ms, ahead_ms
-                if digest is not None:
-                    self._incoming.on_digest(self.session.peer_region, digest)
+                self.session.send_heartbeat(self._channels.digest(), wall_ms, time.monotonic_ns())
+            case HeartbeatReceived(_, rtt_ms, ahead_ms):
+                self.status.rtt_ms, self.status.clock_ahead_ms = rtt_ms, ahead_ms
             case PeerLeft(text=text):
                 raise LinkClosedError(f"the peer said goodbye: {text}")
-            case _:
-                self._handle_data(event)
-
-    def _handle_data(self, event: Event) -> None:
-        match event:
             case Urgent(header=header, payload=payload):
                 self._streams.land(header, payload)
-            case MirrorMessage(record=record):
-                if record is not None and self._mirror is not None:
-                    self._mirror.on_answer(record)
-            case VerifyMessage(record=record):
-                if record is not None and self._asking is not None:
-                    self._asking.on_answer(record)
-            case RelayMessage(record=record):
-                if record is not None:
-                    self._relayed.on_answer(record)
+        self._channels.on_event(event)
+
+    async def _welcome(self, hello: HelloReceived) -> None:
+        self.peer, self.peer_node, self.partitions = hello.region, hello.node, hello.partitions
+        self._channels.extend(make(self) for make in self._incoming.channels)
+        try:
+            for channel in self._channels:
+                await channel.admit(hello.log_id)
+        except PeerRefusedError as error:
+            self.session.refuse(error.reason_code, error.text)
+        await self._listener.open(self)
+        status = self.status = self._listener.status_of(self)
+        cursors: dict[int, int] = {}
+        for channel in self._channels:
+            cursors.update(await channel.open())
+        status.state, status.error = "up", ""
+        status.is_encrypted = self._control.is_encrypted
+        status.sessions += 1
+        if hello.config_differs:
+            log.warning("link.config_differs", peer=self.peer)
+        self.session.welcome(cursors)
+        flush_control(self.session, self._control)

@@ -1,23 +1,23 @@
-"""The listening side of all links: takes peers' logs into our replica topic.
+"""The listening side of all links.
 
-For each node of a peer one session at a time, and for each partition of an origin too: a newer
-session ends older ones that stand in its way, and begins when they have ended. A unit is decoded
-in a thread, appended with its origin in headers, and acknowledged when our Kafka has it. Cursors
-come from the replica topic itself, read when we became its partition's only writer, so a crash
-between append and acknowledgement leaves nothing twice.
+There is one session at a time for each node of a peer, and for each of its state partitions: a
+newer session ends older ones that stand in its way, and begins when they have ended. Nodes that
+share no partition have a session too.
 """
 
-import contextlib
 from collections import deque
-from collections.abc import Iterator
 from typing import Final
 
-from schemas.errors import DwcpError, LinkClosedError, TooManyConnectionsError, UnknownSessionError
-from streams.links.io.direct_copy import DirectCopy
+from schemas.errors import (
+    DwcpError,
+    LinkClosedError,
+    PeerRefusedError,
+    TooManyConnectionsError,
+    UnknownSessionError,
+)
 from streams.links.io.inbound import InboundLink
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.status import ReceiverStatus
-from streams.state.io.transfer import StateTransfers
 from transport.aio.listener import Listener
 from transport.aio.wire import Wire
 from transport.frame import FrameType
@@ -34,7 +34,6 @@ class LinkListener:
     Attributes:
         status: By origin region and node.
         refused: Connections turned away since the start, by reason.
-        transfers: State that peers give us because their logs begin too late.
     """
 
     def __init__(self, incoming: InboundSettings) -> None:
@@ -43,12 +42,10 @@ class LinkListener:
         self._by_token: dict[bytes, InboundLink] = {}
         self._past_tokens: deque[bytes] = deque(maxlen=SESSIONS_MAX)
         self._takings: list[InboundLink] = []
-        self._copies: list[DirectCopy] = []
         self._listener = Listener(
             _greet, self._serve, incoming.tls, incoming.settings.silence_ms / 1_000
         )
         self.refused = self._listener.refused
-        self.transfers = StateTransfers(incoming.replica, lambda: self.end_all("state was taken"))
 
     async def start(self, address: str) -> None:
         """Listen on `host:port`; `OSError` when that is not possible."""
@@ -58,8 +55,6 @@ class LinkListener:
         """End all sessions and say why; the peers dial again at once."""
         for taking in list(self._takings):
             taking.end(text)
-        for copy in self._copies:
-            copy.end()
 
     async def stop(self) -> None:
         """Stop listening and end all sessions; what is being appended is waited for."""
@@ -85,36 +80,11 @@ class LinkListener:
         """Tell whether a link from a region is open."""
         return any(one.session.peer_region == region for one in self._takings)
 
-    def is_served(self, region: str) -> bool:
-        """Tell whether its log comes, over a link or another way."""
-        return self.has_session(region) or any(one.peer == region for one in self._copies)
-
-    def relays(self) -> dict[str, str]:
-        """Return who passes on the log of which region."""
-        return {copy.peer: copy.relay for copy in self._copies if copy.relay}
-
-    @contextlib.contextmanager
-    def copying(self, copy: DirectCopy) -> Iterator[None]:
-        """Let a copy write that no link from there brings; the next session ends it, and waits."""
-        self._copies.append(copy)
-        try:
-            yield
-        finally:
-            self._copies.remove(copy)
-            copy.ended.set()
-
-    async def end_copies(self, region: str) -> None:
-        """End what others pass on of a region's log, and wait for it."""
-        while copy := next((one for one in self._copies if one.peer == region), None):
-            copy.end()
-            await copy.ended.wait()
-
-    async def open(self, taking: InboundLink) -> dict[int, int]:
-        """Let a session in and return its cursors; older ones in its way end first."""
+    async def open(self, taking: InboundLink) -> None:
+        """Let a session in; older ones in its way end first."""
         session = taking.session
         # Again and again: several may have waited for the same one, and each has to be the only.
-        everybody = (self._takings, self._copies)
-        while older := [o for each in everybody for o in each if o.is_in_the_way_of(session)]:
+        while older := [link for link in self._takings if link.is_in_the_way_of(session)]:
             for one in older:
                 one.end()
             await older[0].ended.wait()
@@ -122,8 +92,6 @@ class LinkListener:
             raise LinkClosedError("our partitions moved during the handshake")
         self._takings.append(taking)
         self._by_token[session.token] = taking
-        cursors = self.incoming.replica.cursors(session.peer_region)
-        return {p: offset for p, offset in cursors.items() if p in session.partitions}
 
     def forget(self, taking: InboundLink) -> None:
         """Drop a session that ended."""
@@ -135,6 +103,12 @@ class LinkListener:
     def refuse(self, error: DwcpError, region: str) -> None:
         """Count a data stream that ended for a reason, while its session goes on."""
         self._listener.refuse(error.reason, str(error), region)
+
+    def note_refusal(self, link: InboundLink, error: PeerRefusedError) -> None:
+        """Show in the status that a peer was refused; the number of rows is bounded."""
+        if len(self.status) < SESSIONS_MAX:
+            status = self.status_of(link)
+            status.state, status.error = "refused", f"{error.reason}: {error}"
 
     def status_of(self, taking: InboundLink) -> ReceiverStatus:
         """Return where the session writes what becomes of it."""

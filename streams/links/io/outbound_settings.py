@@ -1,20 +1,15 @@
 """What a sender needs, and what the senders of one peer's addresses share."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from connectors.log import Log
-from schemas.registry import Record
+from streams.links.channel import OutboundFactory
 from streams.links.shaping import Shape
 from streams.links.status import SenderStatus
-from streams.mirror.io.mirror import Mirror
-from streams.move.io.mover import Mover
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.residency import Residency
-from streams.state.io.replica import Replica
-from streams.verify.io.verifier import Verifier
 from transport.aio.stream_pool import StreamPool, StreamSettings
 from transport.aio.tls import LinkTls
 from transport.session.events import Identity, LinkSettings
@@ -113,10 +108,7 @@ class OutboundSettings:
     Attributes:
         identity: Who we are at the moment: a new session may hold other partitions.
         settings: Limits and timers.
-        log: Our log.
-        digest: Says what we hold.
-        on_digest: Told what the peer holds.
-        flush_ms: Wait behind a small unit, so that changes travel together.
+        channels: Make the features' channels for each session.
         status: Peer, address, and what comes of it.
         tls: How to encrypt; None: plain.
         streams: What the data streams should be.
@@ -124,20 +116,12 @@ class OutboundSettings:
         moves: Moves of our partitions: each ends the session, the next one names what we hold.
         steer: Run beside every session, to steer its data streams.
         baseline: What the peer holds by name, to begin a flow with.
-        mirror: Ships topics that the peer wants; None: none.
-        residency: What the peer must not have.
-        ships_state: Whether the peer gets our state.
-        mover: Ships images; None: none.
-        verifier: Answers peers that compare what we hold; None: nobody does.
-        replica: Gives state to peers for which our log begins too late; None: an operator decides.
+        residency: What a baseline must not contain.
     """
 
     identity: Callable[[], Identity]
     settings: LinkSettings
-    log: Log
-    digest: Callable[[], Record]
-    on_digest: Callable[[str, Record], None]
-    flush_ms: int
+    channels: Sequence[OutboundFactory]
     status: SenderStatus
     tls: LinkTls | None = None
     streams: StreamSettings = field(default_factory=StreamSettings)
@@ -145,9 +129,4 @@ class OutboundSettings:
     moves: RebalanceSignal = field(default_factory=RebalanceSignal)
     steer: Callable[[LinkSession], Coroutine[Any, Any, None]] | None = None
     baseline: Callable[["OutboundSettings"], bytes] = lambda _: b""
-    mirror: Mirror | None = None
     residency: Residency = field(default_factory=Residency)
-    ships_state: bool = True
-    mover: Mover | None = None
-    verifier: Verifier | None = None
-    replica: Replica | None = None

@@ -19,7 +19,7 @@ from schemas.changes import WITHHELD, is_withheld
 from schemas.errors import EventError, MalformedMessageError, MissingOriginError
 from schemas.registry import Record
 from streams import topics
-from streams.links.io.direct_copy import DirectCopy, finished
+from streams.gossip.io.direct_copy import DirectCopy, finished
 from streams.replication import decode_batch, encode_batch, read_origin
 from streams.residency import Residency
 from streams.state.io.replica import Replica

@@ -15,7 +15,7 @@ import structlog
 from connectors.log import RecordRange
 from schemas.errors import BadUnitError
 from streams import topics
-from streams.links.io.timed_encoding import decode_timed
+from streams.gossip.io.timed_encoding import decode_timed
 from streams.links.status import ReceiverStatus
 from streams.replication import decode_batch
 from streams.state.io.replica import Replica

@@ -15,10 +15,9 @@ from connectors.log import Log, RecordRange
 from connectors.regions import check_owner, region_of
 from schemas.errors import DwcpError
 from streams import topics
-from streams.links.io.direct_copy import DirectCopy, finished
-from streams.links.io.listener import LinkListener
+from streams.gossip.io.direct_copy import DirectCopy, finished
+from streams.gossip.io.exchange import Exchange
 from streams.links.status import FallbackStatus
-from streams.mirror.io.mirror import Mirror
 from streams.state.io.replica import Replica
 
 log = structlog.get_logger(__name__)
@@ -33,13 +32,12 @@ class FallbackSettings:
 
     Attributes:
         after_s: How long a peer has to be without a link.
-        listener: Lets sessions and direct copies in, never both for the same peer.
+        exchange: Lets sessions and direct copies in, never both for the same peer.
     """
 
     after_s: float
-    listener: LinkListener
+    exchange: Exchange
     replica: Replica
-    mirror: Mirror
 
 
 class KafkaFallback:
@@ -64,7 +62,7 @@ class KafkaFallback:
         while True:
             await asyncio.sleep(WATCH_S)
             has_left = self.peer not in self._settings.replica.regions
-            if has_left or self._settings.listener.has_session(self.peer):
+            if has_left or self._settings.exchange.has_session(self.peer):
                 linked_s = loop.time()
                 self.status.state, self.status.error = "ready", ""
             elif loop.time() - linked_s >= self._settings.after_s and self._settings.replica.held:
@@ -81,18 +79,17 @@ class KafkaFallback:
         check_owner(self.peer, await region_of(self._log))
         ids = await self._log.topic_ids([topics.STATE])
         await self._settings.replica.note_origin(self.peer, ids[topics.STATE])
-        await self._settings.listener.end_copies(self.peer)  # a relay brings no copied topics
-        if self._settings.listener.has_session(self.peer):
+        await self._settings.exchange.end_copies(self.peer)  # a relay brings no copied topics
+        if self._settings.exchange.has_session(self.peer):
             return  # a link began while we asked
         copy = DirectCopy(self.peer)
-        mirror, held = self._settings.mirror, self._settings.replica.held
+        held = self._settings.replica.held
         self.status.state, self.status.error = "copying", ""
         log.warning("fallback.began", peer=self.peer, text="no link: reading the peer's Kafka")
-        with self._settings.listener.copying(copy):
+        with self._settings.exchange.copying(copy):
             async with asyncio.TaskGroup() as tasks:
                 jobs = [
                     tasks.create_task(self._take_state(held)),
-                    tasks.create_task(mirror.take_from_kafka(self.peer, self._log, held)),
                 ]
                 await copy.ending.wait()
                 for job in jobs:
@@ -109,7 +106,10 @@ class KafkaFallback:
 
     async def _append(self, ranges: list[RecordRange]) -> int:
         count = 0
-        residency, region = self._settings.mirror.residency, self._settings.replica.region
+        residency, region = (
+            self._settings.exchange.settings.residency,
+            self._settings.replica.region,
+        )
         for part in residency.withhold(ranges, region)[0]:
             # A link leaves out what is larger, too: the origin writes it to its dead letters.
             records = [r for r in part.records if r.size_bytes <= topics.SHIPPED_BYTES_MAX]

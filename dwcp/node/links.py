@@ -1,0 +1,49 @@
+"""The channels that a node's features have on every link."""
+
+from dataclasses import dataclass
+from functools import partial
+
+from dwcp.config.region import RegionConfig
+from streams.gossip.io.exchange import Exchange, ExchangeSettings
+from streams.gossip.io.receiver import StateReceiver
+from streams.gossip.io.sender import StateSender
+from streams.links.channel import InboundFactory, OutboundFactory
+from streams.mirror.io.channel import MirrorReceiver, MirrorSender
+from streams.mirror.io.mirror import Mirror
+from streams.move.io.channel import ImageReceiver, ImageSender
+from streams.move.io.mover import Mover
+from streams.verify.io.channel import VerifyClient, VerifyServer
+from streams.verify.io.verifier import Verifier
+
+
+@dataclass(frozen=True, slots=True)
+class LinkChannels:
+    """Channel factories for both ends of a session."""
+
+    inbound: list[InboundFactory]
+    outbound: list[OutboundFactory]
+
+
+def link_channels(
+    config: RegionConfig, exchange: Exchange, verifier: Verifier, mover: Mover, mirror: Mirror
+) -> LinkChannels:
+    """Return the channels of the features that are enabled."""
+    pairs: list[tuple[InboundFactory, OutboundFactory]] = [
+        (partial(StateReceiver, exchange), partial(StateSender, exchange, exchange.log)),
+        (partial(VerifyClient, verifier), partial(VerifyServer, verifier)),
+        (partial(ImageReceiver, mover), partial(ImageSender, mover)),
+    ]
+    if config.mirror.enabled:
+        pairs.append((partial(MirrorReceiver, mirror), partial(MirrorSender, mirror)))
+    return LinkChannels([inbound for inbound, _ in pairs], [outbound for _, outbound in pairs])
+
+
+def exchange_settings(config: RegionConfig) -> ExchangeSettings:
+    """Return how a node exchanges state with other regions."""
+    return ExchangeSettings(
+        flush_ms=config.link.flush_ms,
+        residency=config.residency.rules(),
+        is_replicated=config.state.replicated,
+        gives_snapshots=config.state.replicated and not config.residency.key_spaces,
+        relays=config.fallback.relays,
+    )

@@ -1,0 +1,1 @@
+"""How state reaches other regions; see docs/gossip.md."""

@@ -1,0 +1,1 @@
+"""Channels and tasks that send, forward and receive state."""
