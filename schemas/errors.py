@@ -70,7 +70,7 @@ class ConfigError(DwcpError):
     """A setting that we refuse to run with: names the field, the value and the remedy."""
 
     def __init__(self, field: str, value: object, remedy: str) -> None:
-        super().__init__(f"{field} = {value!r}: {remedy}")
+        super().__init__(f"{field[:500]} = {repr(value)[:500]}: {remedy}")
         self.field = field
         self.value = value
         self.remedy = remedy

@@ -8,8 +8,8 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import access_options, node_options
-from dwcp.cli.literal import styled
-from dwcp.cli.output import ERROR, FAILED, console, emit_json, json_option
+from dwcp.cli.literal import styled, visible
+from dwcp.cli.output import ERROR, FAILED, console, emit_json, json_option, progress_console
 
 if TYPE_CHECKING:
     from dwcp.client.http import NodeAccess
@@ -55,23 +55,31 @@ def show(path: Path, *, as_json: bool) -> None:
 @config_argument
 @json_option
 def check(path: Path, *, as_json: bool) -> None:
-    """Say whether the file can be used, and all that is wrong with it."""
-    from dwcp.config.region import config_problems, load_config  # noqa: PLC0415
+    """Report all errors in the file, and in the certificates, keys and secrets that it names.
 
-    problems = config_problems(path)
-    if problems:
+    Exit code 3: there are errors. Warnings do not change the exit code.
+    """
+    from dwcp.config.loading import examine  # noqa: PLC0415
+    from dwcp.config.region import RegionConfig  # noqa: PLC0415
+
+    report = examine(RegionConfig, path, open_files=True)
+    checked, warnings = report.config, report.warnings
+    for text in warnings:
+        progress_console.print(styled("warning:", "yellow"), visible(text))
+    if report.problems:
         if as_json:
-            texts = [{"field": one.field, "message": str(one)} for one in problems]
+            texts = [{"field": error.field, "message": str(error)} for error in report.problems]
             emit_json({"ok": False, "error": {"reason": "Config", "problems": texts}})
-        for one in problems:
-            console.print(str(one), style="red")
+        for error in report.problems:
+            console.print(styled(error, "red"))
         raise SystemExit(ERROR)
-    checked = load_config(path)
     if as_json:
-        emit_json({"ok": True, "region": checked.region, "shared_hash": checked.shared_hash})
+        identity = {"region": checked.region, "shared_hash": checked.shared_hash}
+        emit_json({"ok": True, **identity, "warnings": warnings})
     else:
         console.print(
-            styled("ok:", "green"), f"region {checked.region}, peers {', '.join(checked.peers)}"
+            styled("ok:", "green"),
+            f"region {checked.region}, peers {', '.join(checked.peers) or 'none'}",
         )
 
 

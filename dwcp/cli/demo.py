@@ -170,7 +170,8 @@ def node_config(settings: Sequence[str]) -> dict[str, dict[str, Any]]:
     Raises:
         ConfigError: One is not of that form.
     """
-    import yaml  # noqa: PLC0415
+    from schemas.text.decoding import TextError  # noqa: PLC0415
+    from schemas.text.strict_yaml import parse_yaml  # noqa: PLC0415
 
     sections: dict[str, dict[str, Any]] = {}
     for text in settings:
@@ -179,9 +180,12 @@ def node_config(settings: Sequence[str]) -> dict[str, dict[str, Any]]:
         if not (has_value and section and name) or "." in name:
             raise ConfigError("--set", text, "write section.name=value, like hde.enabled=false")
         try:
-            sections.setdefault(section, {})[name] = yaml.safe_load(value)
-        except yaml.YAMLError as error:
+            parsed, repeated_keys = parse_yaml(value)
+        except TextError as error:
             raise ConfigError("--set", text, f"write the value as YAML ({error})") from error
+        if repeated_keys:
+            raise ConfigError("--set", text, repeated_keys[0].cause)
+        sections.setdefault(section, {})[name] = parsed
     return sections
 
 

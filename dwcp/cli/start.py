@@ -43,12 +43,18 @@ def start(
     as_json: bool,
 ) -> None:
     """Run one region's node until SIGTERM or SIGINT."""
-    from dwcp.config.region import load_config  # noqa: PLC0415 - `dwcp --help` stays fast
+    import structlog  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    from dwcp.config.loading import examine  # noqa: PLC0415
+    from dwcp.config.region import RegionConfig  # noqa: PLC0415
     from dwcp.node.logs import configure_logs  # noqa: PLC0415
     from transport.aio.loop import run  # noqa: PLC0415
 
     configure_logs(as_json=log_json)
-    config = load_config(config_path, bootstrap)
+    report = examine(RegionConfig, config_path, bootstrap)
+    config = report.accepted()
+    for text in report.warnings:
+        structlog.get_logger(__name__).warning("config.warning", text=text)
     profiler = cProfile.Profile(time.thread_time)  # CPU of the main thread, not waiting
     if profile is not None:
         profiler.enable()

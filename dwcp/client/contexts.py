@@ -4,10 +4,10 @@ import json
 import os
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any
 
 from connectors.embedded.host import data_folder
 from dwcp.client.http import NodeAccess
+from dwcp.inputs.files import read_json
 from schemas.errors import ConfigError
 
 
@@ -43,15 +43,13 @@ class Contexts:
 
     def __init__(self, path: Path | None = None) -> None:
         self._path = path or data_folder() / "contexts.json"
-        content: dict[str, Any] = {}
-        if self._path.exists():
-            try:
-                content = json.loads(self._path.read_text())
-            except (OSError, ValueError) as error:
-                remedy = f"mend or delete this file ({error})"
-                raise ConfigError("contexts", str(self._path), remedy) from error
-        self.current: str = content.get("current", "")
-        self.saved = {name: Context(**one) for name, one in content.get("contexts", {}).items()}
+        content = read_json("contexts", self._path) if self._path.exists() else {}
+        try:
+            self.current: str = content.get("current", "")
+            self.saved = {name: Context(**one) for name, one in content.get("contexts", {}).items()}
+        except (AttributeError, TypeError) as error:
+            remedy = f"mend or delete this file ({error})"
+            raise ConfigError("contexts", str(self._path), remedy) from error
 
     def get(self, name: str) -> Context:
         """Return a context; raises ConfigError if there is none of this name."""

@@ -8,6 +8,7 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from dwcp.inputs.files import read_text
 from schemas.errors import ConfigError
 
 TOKEN_CHARACTERS_MIN = 16
@@ -21,6 +22,19 @@ class Section(BaseModel):
     def problems(self) -> Iterator[ConfigError]:
         """Yield what is wrong although each value is a possible one."""
         yield from ()
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what is allowed, but probably not meant."""
+        yield from ()
+
+
+def sections_of(value: object, prefix: str = "") -> Iterator[tuple[str, Section]]:
+    """Yield a section and all below it, each with the dotted prefix of its settings."""
+    if isinstance(value, Section):
+        yield prefix, value
+    if isinstance(value, Section | dict):
+        for name, child in value.items() if isinstance(value, dict) else value:
+            yield from sections_of(child, f"{prefix}{name}.")
 
 
 def raised_by(check: Callable[..., object], *arguments: object) -> Iterator[ConfigError]:
@@ -56,11 +70,7 @@ class SecretConfig(Section):
             raise ConfigError(name, str(self.file), "give either env or file")
         if self.env is not None:
             return _filled(f"{name}.env", self.env, environ.get(self.env, ""))
-        try:
-            text = (self.file or Path()).read_text()
-        except (OSError, UnicodeDecodeError) as error:
-            remedy = f"give a readable file ({error})"
-            raise ConfigError(f"{name}.file", str(self.file), remedy) from error
+        text = read_text(f"{name}.file", self.file or Path())
         return _filled(f"{name}.file", str(self.file), text.strip())
 
 

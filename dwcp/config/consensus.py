@@ -6,6 +6,9 @@ from collections.abc import Iterator
 from pydantic import Field
 
 from dwcp.config.access import SecretConfig, Section
+from dwcp.config.rule_names import (
+    key_space_problems,
+)
 from schemas.errors import ConfigError
 from streams.consensus.scopes import Scope
 
@@ -46,6 +49,10 @@ class ConsensusConfig(Section):
         {}, description="global, regional or local for each key-space; others are regional"
     )
     local: LocalConfig = LocalConfig()
+
+    def problems(self) -> Iterator[ConfigError]:
+        """See `Section`."""
+        return key_space_problems("consensus.scopes", self.scopes)
 
     def raft_password(self) -> str | None:
         """Return what encrypts the local group; None: it keeps to this machine."""

@@ -13,6 +13,11 @@ from connectors.encryption import Encryption
 from connectors.jwe import Key
 from connectors.log import Log
 from dwcp.config.access import Section
+from dwcp.config.rule_names import (
+    key_space_problems,
+    key_space_warnings,
+)
+from dwcp.inputs.files import read_json
 from schemas.errors import ConfigError
 from transport.aio.reloaded import Reloaded
 
@@ -36,8 +41,13 @@ class EncryptionConfig(Section):
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
+        yield from key_space_problems("encryption.key_spaces", self.key_spaces)
         if self.key_spaces and self.keys is None:
             yield ConfigError("encryption.keys", None, "make a file with `dwcp keys new`")
+
+    def warnings(self) -> Iterator[str]:
+        """See `Section`."""
+        return key_space_warnings("encryption.key_spaces", self.key_spaces)
 
     def open(self, log_: Log) -> Encryption | None:
         """Return what encrypts and decrypts; None: this node has no keys.
@@ -59,9 +69,9 @@ def read_master_keys(path: Path) -> list[Key]:
         ConfigError: It is none.
     """
     try:
-        found = json.loads(path.read_text())["keys"]
+        found = read_json("encryption.keys", path)["keys"]
         keys = [Key(one["kid"], _secret(one["k"])) for one in found]
-    except (OSError, ValueError, KeyError, TypeError) as error:
+    except (ValueError, KeyError, TypeError) as error:
         remedy = f"give what `dwcp keys new` wrote ({error!r})"
         raise ConfigError("encryption.keys", str(path), remedy) from error
     if not keys:
@@ -75,7 +85,7 @@ def add_master_key(path: Path) -> str:
     old: list[dict[str, Any]] = []
     if path.exists():
         read_master_keys(path)
-        old = json.loads(path.read_text())["keys"]
+        old = read_json("encryption.keys", path)["keys"]
     made = {"kty": "oct", "alg": "A256GCM", "kid": kid, "k": _text(secret)}
     new = path.with_suffix(".new")
     new.touch(mode=0o600)

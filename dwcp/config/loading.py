@@ -1,125 +1,160 @@
 """Reads a configuration file into its model, and collects everything that is wrong with it."""
 
-import difflib
 from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Final, Generic, TypeVar, get_origin
 
-import yaml
-from pydantic import BaseModel, ValidationError
+from pydantic import ValidationError
 
-from dwcp.config.access import Section
-from dwcp.config.original_keys import original_keys
-from dwcp.config.rewrites import REWRITES
+from dwcp.config.access import SecretConfig, Section, sections_of
+from dwcp.config.messages import Location, explain, section_type
+from dwcp.config.named_files import file_problems
+from dwcp.config.novacron import translate_novacron
+from dwcp.deprecated.config import translate_config
+from dwcp.inputs.files import read_text
 from schemas.errors import ConfigError
+from schemas.text.decoding import TextError
+from schemas.text.strict_yaml import parse_yaml
 
 S = TypeVar("S", bound=Section)
 
-# A secret in the wrong place must not come out in an error.
-_SECRET = ("password", "token", "secret")
+PROBLEMS_MAX: Final = 100
 
-# What pydantic says of these names no remedy.
-_REMEDIES = {
-    "missing": "write this field",
-    "extra_forbidden": "there is no such field: mend its name or remove it",
-}
+_STAND_IN: Final = {"region": "unknown"}  # lets the rest be checked where the region is missing
+
+
+@dataclass(frozen=True)
+class Report(Generic[S]):
+    """What was read. Where there are problems, `config` lacks the settings that caused them."""
+
+    config: S
+    problems: list[ConfigError]
+    warnings: list[str]
+
+    def accepted(self) -> S:
+        """Return the configuration, or raise its first `ConfigError`."""
+        if self.problems:
+            raise self.problems[0]
+        return self.config
 
 
 def load(model: type[S], path: Path, bootstrap: str | None = None) -> S:
     """Read a file, optionally with other bootstrap servers; raise its first `ConfigError`."""
-    content = _read(path)
-    if bootstrap is not None:
-        content["kafka"] = {**(content.get("kafka") or {}), "bootstrap": bootstrap}
-    return parse(model, content)
+    return examine(model, path, bootstrap).accepted()
 
 
 def parse(model: type[S], content: dict[str, Any]) -> S:
     """Validate settings; raise their first `ConfigError`."""
-    config, problems = _parsed(model, content)
-    if problems:
-        raise problems[0]
-    return config
+    return _validated(model, content).accepted()
 
 
 def check(model: type[Section], path: Path) -> list[ConfigError]:
     """Return all that is wrong with a file, and with the files that it names."""
+    return examine(model, path, open_files=True).problems
+
+
+def examine(
+    model: type[S], path: Path, bootstrap: str | None = None, *, open_files: bool = False
+) -> Report[S]:
+    """Read a file and report on it; with `open_files`, on its certificates and keys too."""
     try:
-        config, problems = _parsed(model, _read(path))
+        content, repeated_keys = _read(path)
     except ConfigError as error:
-        return [error]
-    return problems + [
-        ConfigError(name, str(file), "there is no such file: create it or mend the path")
-        for name, file in _files(config)
-        if not file.is_file()
-    ]
+        return Report(model.model_validate(_STAND_IN), [error], [])
+    if bootstrap is not None and isinstance(kafka := content.get("kafka") or {}, dict):
+        content["kafka"] = kafka | {"bootstrap": bootstrap}
+    report = _validated(model, content)
+    problems = repeated_keys + report.problems
+    if open_files:
+        problems += file_problems(report.config, {problem.field for problem in problems})
+    return Report(report.config, problems[:PROBLEMS_MAX], report.warnings)
 
 
-def _parsed(model: type[S], content: dict[str, Any]) -> tuple[S, list[ConfigError]]:
-    """Return a configuration and what is wrong with it; sections with wrong values are left out."""
-    for rewrite in REWRITES:
-        content = rewrite(content)
+def _read(path: Path) -> tuple[dict[str, Any], list[ConfigError]]:
     try:
-        config = model.model_validate(content)
-    except ValidationError as error:
-        broken = {one["loc"][0] for one in error.errors()}
-        whole = {name: value for name, value in content.items() if name not in broken}
-        config = model.model_validate({"region": "unknown", **whole})
-        return config, [*_config_errors(model, error), *_problems_below(config)]
-    return config, [*_problems_below(config), *config.problems()]
-
-
-def _problems_below(section: Section) -> Iterator[ConfigError]:
-    for _, value in section:
-        if isinstance(value, Section):
-            yield from _problems_below(value)
-            yield from value.problems()
-
-
-def _read(path: Path) -> dict[str, Any]:
-    try:
-        content = yaml.safe_load(path.read_text())
-    except (OSError, UnicodeDecodeError) as error:
-        raise ConfigError("--config", str(path), f"give a readable file ({error})") from error
-    except yaml.YAMLError as error:
+        content, repeated_keys = parse_yaml(read_text("--config", path))
+    except TextError as error:
         raise ConfigError("--config", str(path), f"mend the YAML: {error}") from error
     if not isinstance(content, dict):
         raise ConfigError("--config", str(path), "write fields, at least `region: <name>`")
-    return content
+    return content, [ConfigError("--config", str(path), str(error)) for error in repeated_keys]
 
 
-def _files(section: BaseModel, prefix: str = "") -> Iterator[tuple[str, Path]]:
-    """Yield each file that a configuration names."""
-    for name, value in section:
-        if isinstance(value, BaseModel):
-            yield from _files(value, f"{prefix}{name}.")
-        elif isinstance(value, Path) and name not in ("data_dir", "folder"):
-            yield prefix + name, value
+def _validated(model: type[S], written: dict[str, Any]) -> Report[S]:
+    content, warnings = translate_config(_without_empty_sections(model, written))
+    novacron = translate_novacron(content)
+    try:
+        config, problems, invalid = model.model_validate(novacron.content), [], []
+    except ValidationError as error:
+        details = error.errors()[:PROBLEMS_MAX]
+        problems = [problem for detail in details for problem in explain(model, detail)]
+        invalid = [detail["loc"] for detail in details if detail["type"] != "extra_forbidden"]
+        config = _valid_part(model, novacron.content)
+    problems += [
+        problem
+        for problem in islice(_problems(config), PROBLEMS_MAX)
+        if not any(_follows_from(problem, location) for location in invalid)
+    ]
+    warnings += [text for _, section in sections_of(config) for text in section.warnings()]
+    problems = [*novacron.problems, *map(novacron.traced, problems)]
+    return Report(config, problems, warnings + novacron.warnings)
 
 
-def _config_errors(model: type[Section], error: ValidationError) -> list[ConfigError]:
-    found = []
-    for one in error.errors():
-        field = ".".join(str(part) for part in one["loc"]) or "configuration"
-        value = None if one["type"] == "missing" else one["input"]
-        if any(word in field.lower() for word in _SECRET):
-            value = "***"
-        remedy = _REMEDIES.get(one["type"], one["msg"].removeprefix("Value error, "))
-        if one["type"] == "extra_forbidden":
-            if old := list(original_keys(field, value)):
-                found += [ConfigError(*key) for key in old]
-                continue
-            if near := _nearest(model, one["loc"]):
-                remedy = f"there is no such field: did you mean {near!r}?"
-        found.append(ConfigError(field, value, remedy))
-    return found
+def _without_empty_sections(model: type[Section], content: dict[str, Any]) -> dict[str, Any]:
+    """Drop headings whose entries are all commented out. An empty token stays an error."""
+    kept = {}
+    for name, value in content.items():
+        section = section_type(model, name)
+        field = model.model_fields.get(name)
+        is_collection = field is not None and get_origin(field.annotation) in (dict, list, tuple)
+        if section is not None and isinstance(value, dict):
+            kept[name] = _without_empty_sections(section, value)
+        elif value is not None or section is SecretConfig or not (section or is_collection):
+            kept[name] = value
+    return kept
 
 
-def _nearest(model: type[Section], place: tuple[int | str, ...]) -> str | None:
-    """Return the field that an unknown name is most like."""
-    section: Any = model
-    for part in place[:-1]:
-        field = section.model_fields.get(part)
-        section = field and field.annotation
-        if not (isinstance(section, type) and issubclass(section, BaseModel)):
-            return None
-    return next(iter(difflib.get_close_matches(str(place[-1]), section.model_fields, 1)), None)
+def _valid_part(model: type[S], content: dict[str, Any]) -> S:
+    """Leave out invalid values until the rest validates, so that its rules can be checked too."""
+    while True:
+        try:
+            return model.model_validate(_STAND_IN | content)
+        except ValidationError as error:
+            locations = {_written_part(content, detail["loc"]) for detail in error.errors()}
+            content = {} if () in locations else _without(content, locations, ())
+
+
+def _written_part(value: Any, location: Location) -> Location:
+    """Shorten a location to what exists: a missing field invalidates the entry that lacks it."""
+    for depth, key in enumerate(location):
+        is_item = isinstance(value, list) and isinstance(key, int) and key < len(value)
+        if not (is_item or (isinstance(value, dict) and key in value)):
+            return location[:depth]
+        value = value[key]
+    return location
+
+
+def _without(value: Any, locations: set[Location], here: Location) -> Any:
+    if not isinstance(value, dict | list):
+        return value
+    kept = {
+        key: _without(child, locations, (*here, key))
+        for key, child in (value.items() if isinstance(value, dict) else enumerate(value))
+        if (*here, key) not in locations
+    }
+    return kept if isinstance(value, dict) else list(kept.values())
+
+
+def _follows_from(problem: ConfigError, invalid: Location) -> bool:
+    """Tell whether a problem exists only because an invalid value was left out."""
+    name = ".".join(map(str, invalid))
+    return f"{problem.field}.".startswith(f"{name}.") or invalid == ("peers", problem.value)
+
+
+def _problems(section: Section) -> Iterator[ConfigError]:
+    for _, value in section:
+        if isinstance(value, Section):
+            yield from _problems(value)
+    yield from section.problems()

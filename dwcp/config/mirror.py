@@ -9,8 +9,12 @@ from typing import Final, Literal
 from aiohttp import BasicAuth
 from pydantic import ConfigDict, Field, field_validator
 
-from dwcp.config.access import SecretConfig, Section
+from dwcp.config.access import SecretConfig, Section, raised_by
+from dwcp.config.rule_names import (
+    NOT_A_REGEX,
+)
 from schemas.errors import ConfigError
+from schemas.ids import check_region
 from streams.mirror.groups import Home
 from streams.mirror.io.mirror import MirrorSettings
 from streams.mirror.io.registry import Registry
@@ -50,8 +54,7 @@ class SchemaRegistryConfig(Section):
     @classmethod
     def _check_url(cls, url: str | None) -> str | None:
         if url is not None and not _URL.fullmatch(url):
-            remedy = "begin with http:// or https://, and give the name by username"
-            raise ConfigError("mirror.schema_registry.url", "***", remedy)
+            raise ValueError("begin with http:// or https://, and give the name by username")
         return url
 
     def problems(self) -> Iterator[ConfigError]:
@@ -108,6 +111,24 @@ class MirrorConfig(Section):
         100, ge=0, le=10_000, description="least time between transactions at the target"
     )
     schema_registry: SchemaRegistryConfig = SchemaRegistryConfig()
+
+    def problems(self) -> Iterator[ConfigError]:
+        """See `Section`."""
+        listed: dict[tuple[str, str], MirroredTopic] = {}
+        for entry in self.topics:
+            if listed.setdefault((entry.source, entry.topic), entry) != entry:
+                remedy = "it is listed twice, with different options: keep one"
+                yield ConfigError("mirror.topics", entry.topic, remedy)
+        for group, home in self.groups.items():
+            yield from raised_by(check_region, f"mirror.groups.{group}", home)
+
+    def warnings(self) -> Iterator[str]:
+        """See `Section`."""
+        for pattern in (*(entry.topic for entry in self.topics), *self.groups):
+            if pattern.startswith(".*"):
+                yield f"mirror: {pattern!r}: {NOT_A_REGEX}"
+            elif "," in pattern or "|" in pattern:
+                yield f"mirror: {pattern!r} is read as one name: give each an entry of its own"
 
     def rules(self, region: str) -> list[Rule]:
         """Return what is copied.

@@ -1,4 +1,4 @@
-"""Every key of the first DWCP's configuration, and what to write here instead."""
+"""Every key of NovaCron's original configuration, and what to write here instead."""
 
 from collections.abc import Iterator
 from typing import Any, Final
@@ -93,7 +93,7 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "compression.pruning_interval": "write `baselines.memory_mib`: the oldest goes first",
     # prediction
     "prediction.enabled": "write `forecast.enabled`",
-    "prediction.model_type": "remove it: seven averages and a linear model, mixed by their errors",
+    "prediction.model_type": "choose a model with `forecast.model`",
     "prediction.prediction_horizon": "remove it: 5, 15, 30 and 60 s, all of them",
     "prediction.update_interval": "remove it: every sample of a link updates its forecast",
     "prediction.history_window": "remove it: older samples count less and less",
@@ -131,13 +131,7 @@ def original_keys(path: str, value: Any) -> Iterator[tuple[str, Any, str]]:
     """
     known = path.removeprefix("dwcp.")
     if known in ORIGINAL_KEYS:
-        yield path, value, f"a key of the first DWCP: {ORIGINAL_KEYS[known]}"
+        yield path, value, f"a NovaCron key outside a `dwcp:` block: {ORIGINAL_KEYS[known]}"
     elif isinstance(value, dict):
         for name, one in value.items():
             yield from original_keys(f"{path}.{name}", one)
-
-
-def original_table() -> str:
-    """Return the table of `docs/configuration.md`; a test fails when the page is stale."""
-    rows = [f"| {name} | {text} |" for name, text in ORIGINAL_KEYS.items()]
-    return "\n".join(["| key | here |", "|---|---|", *rows]) + "\n"

@@ -5,6 +5,11 @@ from collections.abc import Iterator
 from pydantic import Field
 
 from dwcp.config.access import Section, raised_by
+from dwcp.config.rule_names import (
+    key_space_problems,
+    key_space_warnings,
+    topic_problems,
+)
 from schemas.errors import ConfigError
 from schemas.ids import check_region
 from streams.residency import Residency
@@ -26,10 +31,16 @@ class ResidencyConfig(Section):
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
+        yield from topic_problems("residency.topics", self.topics)
+        yield from key_space_problems("residency.key_spaces", self.key_spaces)
         for name, rules in (("topics", self.topics), ("key_spaces", self.key_spaces)):
             for what, regions in rules.items():
                 for region in regions:
                     yield from raised_by(check_region, f"residency.{name}.{what}", region)
+
+    def warnings(self) -> Iterator[str]:
+        """See `Section`."""
+        return key_space_warnings("residency.key_spaces", self.key_spaces)
 
     def rules(self) -> Residency:
         """Return what to ask before something is sent."""

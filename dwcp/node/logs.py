@@ -4,6 +4,7 @@ import logging
 import sys
 
 import structlog
+from structlog.typing import EventDict
 
 # Expected while brokers start and stop, and repeated many times a second.
 _QUIET = ("aiokafka", "faust", "mode", "aiohttp")
@@ -26,6 +27,7 @@ def configure_logs(*, as_json: bool, level: str = "info") -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
             structlog.processors.format_exc_info,
+            *([] if as_json else [_quote_control_characters]),
             renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(getattr(logging, level.upper())),
@@ -37,3 +39,11 @@ def configure_logs(*, as_json: bool, level: str = "info") -> None:
     )
     for name in _QUIET:
         logging.getLogger(name).setLevel(logging.ERROR)
+
+
+def _quote_control_characters(_logger: object, _level: str, event: EventDict) -> EventDict:
+    """Keep escape sequences in names from the terminal; structlog quotes only some strings."""
+    for name, value in event.items():
+        if isinstance(value, str) and name != "exception" and not value.isprintable():
+            event[name] = repr(value)[1:-1]
+    return event

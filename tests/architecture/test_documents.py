@@ -13,7 +13,7 @@ from pydantic import BaseModel
 from pydantic_core import PydanticUndefined
 
 from dwcp.cli import _COMMANDS, main
-from dwcp.config.original_keys import original_table
+from dwcp.config.novacron import original_table
 from dwcp.config.region import RegionConfig
 from tests.support.repository import ROOT, committed_files, name_of
 
@@ -131,4 +131,4 @@ def test_the_table_of_settings_is_the_configuration_s_own() -> None:
     rows = [line for line in table.splitlines() if line.startswith("| `")]
 
     assert rows == list(settings(RegionConfig))
-    assert original_table() in document
+    assert original_table() in (ROOT / "docs" / "novacron.md").read_text()

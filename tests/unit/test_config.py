@@ -36,7 +36,7 @@ REFUSED: dict[str, tuple[Json, str, Any, str]] = {
     "empty cluster": (with_fields(cluster=""), "cluster", "", "at least 1 character"),
     "data_dir no path": (with_fields(data_dir=5), "data_dir", 5, "not a valid path"),
     "section no mapping": (with_fields(kafka=3), "kafka", 3, "valid dictionary"),
-    "section empty": (with_fields(link=None), "link", None, "valid dictionary"),
+    "token empty": (with_fields(web={"read_token": None}), "web.read_token", "***", "dictionary"),
     "bootstrap empty": (with_fields(kafka={"bootstrap": ""}), "kafka.bootstrap", "", ADDRESS),
     "bootstrap without port": (
         with_fields(kafka={"bootstrap": "a:1,b"}),
@@ -312,7 +312,7 @@ def test_a_configuration_cannot_be_changed_behind_our_back() -> None:
 
 FILES = {
     "missing": (None, "give a readable file"),
-    "not text": (b"region: \xff\xfe", "give a readable file"),
+    "not text": (b"region: \xff\xfe", "line 1: not UTF-8"),
     "no YAML": (b"region: [", "mend the YAML"),
     "empty": (b"", "write fields, at least `region: <name>`"),
     "a list": (b"- region", "write fields, at least `region: <name>`"),
@@ -430,15 +430,15 @@ def test_a_preset_stands_beneath_what_the_file_says() -> None:
         parse_config(with_fields(preset="fast"))
 
 
-def test_every_key_of_the_first_dwcp_is_refused_with_what_to_write_here() -> None:
+def test_a_novacron_key_without_its_block_is_refused_with_what_to_write() -> None:
     settings = flat_settings(parse_config(with_fields())).keys()
     sections = {name.rpartition(".")[0] for name in settings}
     for key, remedy in ORIGINAL_KEYS.items():
-        *section, name = ["dwcp", key] if "." not in key else key.split(".")
+        section, _, name = key.rpartition(".")
         with pytest.raises(ConfigError) as caught:
-            parse_config(with_fields(**{section[0]: {name: 7}}))
+            parse_config(with_fields(**({section: {name: 7}} if section else {name: 7})))
 
-        assert caught.value.field == f"{section[0]}.{name}"
+        assert caught.value.field == key
         assert caught.value.remedy.endswith(remedy)
         for written in re.findall(r"write `([\w.]+)", remedy):
             assert written in settings | sections

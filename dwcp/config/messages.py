@@ -1,0 +1,61 @@
+"""Turns pydantic's errors into messages with field, value and remedy, and without secrets."""
+
+import difflib
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from dwcp.config.access import Section
+from dwcp.config.original_keys import original_keys
+from schemas.errors import ConfigError
+
+Location = tuple[int | str, ...]
+
+_SECRET: Final = re.compile(r"pass|token|secret|jaas|schema_registry\.url", re.IGNORECASE)
+_LIST: Final = "write a list, such as [a, b], or [] for none"
+# What pydantic says of these names no remedy.
+_REMEDIES: Final = {
+    "missing": "write this field",
+    "extra_forbidden": "there is no such field: mend its name or remove it",
+    "string_type": "give a valid string; quote text that looks like a number, a date, yes or no",
+    "tuple_type": _LIST,
+    "list_type": _LIST,
+}
+
+
+def explain(model: type[Section], detail: Mapping[str, Any]) -> list[ConfigError]:
+    """Return the messages for one entry of `ValidationError.errors`."""
+    field = ".".join(map(str, detail["loc"])) or "configuration"
+    value = None if detail["type"] == "missing" else redacted(field, detail["input"])
+    remedy = _REMEDIES.get(detail["type"], detail["msg"].removeprefix("Value error, "))
+    if detail["type"] == "extra_forbidden":
+        if old := list(original_keys(field, value)):
+            return [ConfigError(*key) for key in old]
+        if near := _nearest(model, detail["loc"]):
+            remedy = f"there is no such field: did you mean {near!r}?"
+    return [ConfigError(field, value, remedy)]
+
+
+def redacted(name: object, value: Any) -> Any:
+    """Hide secrets that were written in the wrong place, at any depth."""
+    if _SECRET.search(str(name)):
+        return "***"
+    if isinstance(value, dict):
+        return {key: redacted(key, child) for key, child in value.items()}
+    return [redacted("", child) for child in value] if isinstance(value, list) else value
+
+
+def section_type(model: type[Section], name: object) -> type[Section] | None:
+    """Return the model of a field, if that field is a section."""
+    field = model.model_fields.get(str(name))
+    kind = field and field.annotation
+    return kind if isinstance(kind, type) and issubclass(kind, Section) else None
+
+
+def _nearest(model: type[Section], location: Location) -> str | None:
+    """Return the field that an unknown name is most like."""
+    name, *below = location
+    if below:
+        section = section_type(model, name)
+        return None if section is None else _nearest(section, tuple(below))
+    return next(iter(difflib.get_close_matches(str(name).lower(), model.model_fields, 1)), None)

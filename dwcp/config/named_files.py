@@ -1,0 +1,91 @@
+"""Opens the certificates, keys and secrets that a configuration names, as a node would."""
+
+import ssl
+from collections.abc import Collection, Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from dwcp.config.access import raised_by, sections_of
+from dwcp.config.encryption import read_master_keys
+from dwcp.inputs.files import read_bytes
+from schemas.errors import ConfigError
+from transport.aio.tls import LinkTls, TlsFiles
+
+
+def file_problems(config: Any, invalid_fields: Collection[str]) -> Iterator[ConfigError]:
+    """Yield what is wrong with the files of a `RegionConfig`.
+
+    Secrets in environment variables are not read: the node may run in another environment.
+    """
+    for prefix, section in sections_of(config):
+        paths = {
+            name: value
+            for name, value in section
+            if isinstance(value, Path) and name not in ("data_dir", "folder")
+        }
+        problems = [
+            problem
+            for name, path in paths.items()
+            for problem in raised_by(_check_file, config, section, prefix + name, path)
+        ]
+        if not problems and paths.keys() >= {"cert", "key"}:
+            problems += raised_by(_check_pair, f"{prefix}key", paths["cert"], paths["key"])
+            is_link = prefix == "link.tls." and "ca" in paths
+            if is_link and not problems and not {"region", "cluster"} & {*invalid_fields}:
+                problems += raised_by(LinkTls, TlsFiles(**paths), config.cluster, config.region)
+        yield from problems
+
+
+def _check_file(config: Any, section: Any, field: str, path: Path) -> None:
+    try:
+        path.stat()
+    except (OSError, ValueError) as error:
+        remedy = "there is no such file: create it or mend the path"
+        raise ConfigError(field, str(path), remedy) from error
+    match field.split("."):
+        case [*_, "ca"]:
+            _check_validity(field, path, _certificates(field, path))
+        case [*_, "cert"]:
+            _check_validity(field, path, _certificates(field, path)[:1])
+        case [*_, "key"]:
+            _check_private_key(field, path)
+        case ["encryption", "keys"]:
+            read_master_keys(path)
+        case ["web", "read_token" | "write_token" as token, "file"]:
+            config.web.token(token.removesuffix("_token"))
+        case [*_, "file"]:
+            section.read(field.removesuffix(".file"))
+
+
+def _certificates(field: str, path: Path) -> list[x509.Certificate]:
+    try:
+        return x509.load_pem_x509_certificates(read_bytes(field, path))
+    except ValueError as error:
+        remedy = "this file is not a certificate: give PEM (BEGIN CERTIFICATE), saved as ASCII"
+        raise ConfigError(field, str(path), remedy) from error
+
+
+def _check_validity(field: str, path: Path, certificates: list[x509.Certificate]) -> None:
+    expires = max(certificate.not_valid_after_utc for certificate in certificates)
+    if expires < datetime.now(UTC):
+        raise ConfigError(field, str(path), f"it expired on {expires:%Y-%m-%d}: renew it")
+
+
+def _check_private_key(field: str, path: Path) -> None:
+    try:
+        load_pem_private_key(read_bytes(field, path), password=None)
+    except (ValueError, TypeError, UnsupportedAlgorithm) as error:
+        remedy = "this file is not a usable private key: give PEM without a password"
+        raise ConfigError(field, str(path), remedy) from error
+
+
+def _check_pair(field: str, cert: Path, key: Path) -> None:
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(cert, key, password=lambda: "")
+    except OSError as error:
+        raise ConfigError(field, str(key), f"give the key of {cert} ({error})") from error
