@@ -8,6 +8,7 @@ from prometheus_client.registry import Collector
 
 from schemas.errors import DwcpError, EventError, ProtocolError
 from streams.health import STATES
+from streams.web.deprecated import deprecated_metrics
 from streams.web.mirror_metrics import group_metrics, mirror_metrics
 
 _LINK_COUNTERS = {
@@ -104,6 +105,7 @@ class StatusCollector(Collector):
         yield from mirror_metrics(status["region"], status["copies"])
         yield from group_metrics(status.get("group_sync", ()))
         yield from _flows(status)
+        yield from deprecated_metrics(status)
         yield from _baselines(status["baselines"])
 
     def describe(self) -> Iterator[Metric]:
