@@ -1,6 +1,8 @@
 """The checker gives the known verdicts on recorded histories."""
 
 import gzip
+import itertools
+import random
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -114,3 +116,37 @@ def test_small_histories() -> None:
     )
     assert not is_linearizable([write, Operation(11, 12, None, 0)], 0, register)
     assert is_linearizable([Operation(0, NEVER, 1, None), Operation(11, 12, None, 0)], 0, register)
+
+
+def generated_history(dice):
+    """Five overlapping reads and writes of a register; some writes are never answered."""
+    moments = dice.sample(range(10), 10)
+    history = []
+    for pair in zip(moments[::2], moments[1::2], strict=True):
+        called, answered = sorted(pair)
+        value = dice.randrange(3)
+        read = Operation(called, answered, None, value)
+        write = Operation(called, answered, value, "ok")
+        history.append(
+            dice.choice([read, read, write, write, Operation(called, NEVER, value, None)])
+        )
+    return history
+
+
+def is_valid_order(operations):
+    if any(
+        later.answered < earlier.called for earlier, later in itertools.combinations(operations, 2)
+    ):
+        return False
+    states = [0]
+    for operation in operations:
+        states = [after for state in states for after in register(state, operation)]
+    return bool(states)
+
+
+def test_generated_histories_are_judged_as_by_trying_every_order():
+    histories = [generated_history(random.Random(seed)) for seed in range(300)]
+    expected = [any(map(is_valid_order, itertools.permutations(history))) for history in histories]
+
+    assert [is_linearizable(history, 0, register) for history in histories] == expected
+    assert 50 < sum(expected) < 250, "both verdicts must be common"
