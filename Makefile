@@ -4,6 +4,11 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 ARGS ?=
+JOBS ?= 2
+# Whole files in their usual order, so that a worker starts a shared cluster only once.
+PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder
+# Tests start hundreds of Python processes; each would compile our source again.
+unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -nE 's/^([a-z-]+):.*/\1/p' $(MAKEFILE_LIST))
@@ -31,14 +36,20 @@ lock: $(VENV)/.dev ## Install the newest versions that pyproject.toml allows, an
 	$(BIN)/python -m pip install --upgrade --upgrade-strategy eager --editable '.[dev]'
 	$(BIN)/python -m pip freeze --exclude-editable | grep -v ^certifi > requirements.lock # authorities: always the newest
 
-demo: $(VENV)/.runtime ## Three regions on this machine: write, converge, compare.
+demo: $(VENV)/.runtime ## Three regions on this machine: replicate state, mirror a topic, check both.
 	@$(BIN)/dwcp demo $(ARGS)
 
-test: $(VENV)/.dev ## Everything but the slow tests, on real Kafka too.
-	$(BIN)/python -m pytest $(ARGS)
+warm-up: $(VENV)/.dev ## Fetch Kafka and archive its classes once, so that brokers start faster.
+	@$(BIN)/python -m connectors.embedded.warm_up
 
-test-slow: $(VENV)/.dev ## Kills of nodes and brokers under load, a first hour in a fresh clone; minutes.
-	$(BIN)/python -m pytest -m slow $(ARGS)
+test: warm-up ## Everything but the slow tests, on real Kafka too.
+	$(BIN)/python -m pytest $(PARALLEL) $(ARGS)
+
+test-slow: warm-up ## Kills of nodes and brokers under load, upgrades, the quick start from a wheel; minutes.
+	$(BIN)/python -m pytest $(PARALLEL) -m slow $(ARGS)
+
+test-install: $(VENV)/.dev ## The README's quick start from a wheel, an sdist, a git URL and a clone.
+	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest -m slow tests/slow/test_first_hour.py $(ARGS)
 
 test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=3.6.2.
 	$(BIN)/python -m connectors.embedded.pin $(VENV)/kafka-$(KAFKA).jars \

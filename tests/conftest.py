@@ -9,10 +9,17 @@ from connectors.embedded.jars import ensure_jars, read_pins
 from tests.support.kafka import kafka_broker
 
 __all__ = ["kafka_broker"]
+pytest_plugins = ["tests.support.skips"]
 
 
 def pytest_configure() -> None:
-    """Let brokers be of another version: see `make test-kafka`."""
+    """Keep parallel workers' ports apart, and let `make test-kafka` choose Kafka's version."""
+    if worker := os.environ.get("PYTEST_XDIST_WORKER"):
+        # A port looks free until its server has started, and again during a restart. The ranges
+        # lie below the one that child processes choose from.
+        size = 9_000 // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
+        first = 10_000 + size * int(worker.removeprefix("gw"))
+        patch("connectors.embedded.host._PORTS", (first, first + size)).start()
     if list_path := os.environ.get("KAFKA_JARS"):
         path = Path(list_path).resolve()  # brokers run in folders of their own
         fetch = partial(ensure_jars, path.with_suffix(""), pins=read_pins(path.read_text()))
