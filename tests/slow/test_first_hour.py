@@ -1,9 +1,14 @@
-"""A stranger's first hour: the README's commands in a fresh clone, with an empty home."""
+"""A newcomer's first hour: install the last commit into an empty home, and follow the README.
+
+DWCP_INSTALLS chooses the ways to install; `make test-install` tries all of them.
+"""
 
 import json
 import os
+import re
+import shlex
 import subprocess
-import time
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -12,37 +17,55 @@ import pytest
 
 from dwcp.client.http import post_json
 from tests.broker.test_mirror import produce, until_same
-from tests.support.repository import ROOT
+from tests.support.repository import PACKAGES, ROOT
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.timeout(900)]
 
 
-class Stranger:
-    """Types commands in a clone and knows nothing else.
+_VENV = f"{shlex.quote(sys.executable)} -m venv .venv"
+_BUILD = f"{shlex.quote(sys.executable)} -m build"
+_PIP = ".venv/bin/pip install --quiet --no-compile -c requirements.lock"
+INSTALLS = {
+    "wheel": f"{_VENV} && {_BUILD} && {_PIP} dist/*.whl",
+    "sdist": f"{_VENV} && {_BUILD} --sdist && {_PIP} dist/*.tar.gz",
+    "git": f'{_VENV} && {_PIP} "git+file://$PWD"',
+    "clone": "make setup",
+}
 
-    Attributes:
-        commands: What was typed.
-    """
+
+def quick_start():
+    """Return the README's commands from `dwcp up` until just before `dwcp down`."""
+    lines = re.findall(r"^    \$ ([^#\n]+)", (ROOT / "README.md").read_text(), re.MULTILINE)
+    commands = [line.strip() for line in lines]
+    return commands[commands.index("dwcp up") : commands.index("dwcp down")]
+
+
+class Stranger:
+    """Types commands in a project of their own, whose modules are named like our packages."""
 
     def __init__(self, folder: Path) -> None:
-        self.commands: list[str] = []
-        self._clone = folder / "dwcp"
-        (folder / "home").mkdir()
-        kept = {name: text for name, text in os.environ.items() if not name.startswith("XDG_")}
-        self._environ = kept | {"HOME": str(folder / "home")}
-        clone = ["git", "clone", "--quiet", str(ROOT), str(self._clone)]
+        self._home = folder / "home"
+        self._home.mkdir()
+        for package in {*PACKAGES, "benchmarks"} - {"dwcp"}:
+            (self._home / f"{package}.py").write_text("raise SystemExit('not part of DWCP')\n")
+        kept = {
+            name: text
+            for name, text in os.environ.items()
+            if not name.startswith(("XDG_", "PYTHON"))
+        }
+        path = f"{folder / 'dwcp/.venv/bin'}{os.pathsep}{os.environ['PATH']}"
+        self._environ = kept | {"HOME": str(self._home), "PATH": path}
+        clone = ["git", "clone", "--quiet", str(ROOT), str(folder / "dwcp")]
         subprocess.run(clone, check=True)
 
-    def types(self, command: str, given: str = "") -> str:
-        """Run a command, with a text on its standard input, and return what it prints."""
-        self.commands.append(command)
-        words = command.replace("dwcp ", ".venv/bin/dwcp ", 1).split()
+    def types(self, command: str) -> str:
+        """Run a command and return what it prints."""
         ended = subprocess.run(
-            words,
-            cwd=self._clone,
+            ["/bin/sh", "-c", command],
+            cwd=self._home,
             env=self._environ,
-            input=given,
+            input="",
             capture_output=True,
             text=True,
             check=False,
@@ -58,16 +81,17 @@ class Stranger:
             return False
 
 
-@pytest.fixture
-def stranger(tmp_path: Path) -> Iterator[Stranger]:
+@pytest.fixture(params=os.environ.get("DWCP_INSTALLS", "wheel").split())
+def stranger(request, tmp_path: Path) -> Iterator[Stranger]:
     made = Stranger(tmp_path)
+    made.types(f"cd ../dwcp && {INSTALLS[request.param]}")
     yield made
     made.types("dwcp down")
 
 
-async def test_the_first_hour_takes_minutes(stranger: Stranger) -> None:
-    begun_s = time.monotonic()
-    stranger.types("make setup")
+async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger: Stranger) -> None:
+    assert "hello" in "".join(map(stranger.types, quick_start())).splitlines()
+    assert "loopback" in stranger.types("python -m dwcp link bench --list")
     regions: list[dict[str, Any]] = json.loads(stranger.types("dwcp up --json"))["regions"]
     here, there = regions
 
@@ -75,11 +99,6 @@ async def test_the_first_hour_takes_minutes(stranger: Stranger) -> None:
     seen = f"dwcp state get vm-17 --url {there['url']}"
     await until(lambda: stranger.shows(seen, "running"), 30, "the write in us-east")
 
-    stranger.types("dwcp kafka topics --region eu-west --create --topic orders --partitions 3")
-    stranger.types("dwcp mirror add orders --from eu-west --to us-east")
-    stranger.types("dwcp kafka console-producer --region eu-west --topic orders", "hello\n")
-    reading = "dwcp kafka console-consumer --region us-east --topic eu-west.orders"
-    assert "hello" in stranger.types(f"{reading} --from-beginning --max-messages 1")
     produce(here["bootstrap"], "orders", range(300))
     await until_same(here["bootstrap"], "orders", there["bootstrap"], "eu-west.orders")
 
@@ -92,6 +111,3 @@ async def test_the_first_hour_takes_minutes(stranger: Stranger) -> None:
     await until(lambda: stranger.shows(seen, "stopped"), 60, "the write after the cut")
     await until_same(here["bootstrap"], "orders", there["bootstrap"], "eu-west.orders")
     assert "orders" in stranger.types("dwcp mirror status")
-
-    typed = len(set(stranger.commands)) + 1  # and `git clone`
-    print(f"{typed} commands, {(time.monotonic() - begun_s) / 60:.1f} minutes")  # noqa: T201 - pytest -s
