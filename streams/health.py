@@ -21,7 +21,7 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
         enabled: The modules, and whether they are on.
     """
     causes = {
-        "links": _links(status["links_out"], status["fallbacks"]),
+        "links": _links(status["links_out"], status.get("links_in", ()), status["fallbacks"]),
         "encoding": _encoding(status["links_out"]),
         "state": _state(status),
         "mirror": _copies(status["copies"]),
@@ -42,7 +42,9 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
     return found
 
 
-def _links(links: Iterable[Json], fallbacks: Mapping[str, Json]) -> tuple[str, list[str]]:
+def _links(
+    links: Iterable[Json], inbound: Iterable[Json], fallbacks: Mapping[str, Json]
+) -> tuple[str, list[str]]:
     """A peer is reached if one of its addresses is."""
     errors: dict[str, str] = {}
     reached = set()
@@ -50,6 +52,9 @@ def _links(links: Iterable[Json], fallbacks: Mapping[str, Json]) -> tuple[str, l
         if link["state"] in ("up", "path"):
             reached.add(link["peer"])
         errors[link["peer"]] = link["error"] or link["state"]
+    for link in inbound:  # a peer that is too old just hangs up on us, but its own HELLO tells
+        if link["state"] == "refused" and link["peer"] in errors:
+            errors[link["peer"]] = link["error"]
     texts = [f"{peer}: {error}" for peer, error in errors.items() if peer not in reached]
     for peer, one in fallbacks.items():
         if one["state"] == "copying":

@@ -68,3 +68,11 @@ def test_each_module_names_its_cause() -> None:
         "consensus": ("failed", "regional-0: no leader"),
         "placement": ("degraded", "jobs: no answer within 300 s"),
     }
+
+
+def test_a_peer_that_is_too_old_is_named_until_it_links():
+    closed = LINK | {"state": "down", "error": "LinkClosed"}
+    refused = {"peer": "us", "state": "refused", "error": "node us-1 of us is too old"}
+
+    assert "us-1 of us is too old" in health(links_out=[closed], links_in=[refused])["links"][1]
+    assert health(links_in=[refused]) == {}
