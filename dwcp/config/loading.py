@@ -9,10 +9,10 @@ from typing import Any, Final, Generic, TypeVar, get_origin
 from pydantic import ValidationError
 
 from dwcp.config.access import SecretConfig, Section, sections_of
-from dwcp.config.deprecated_keys import translate_config
 from dwcp.config.messages import Location, explain, section_type
 from dwcp.config.named_files import file_problems
 from dwcp.config.novacron import translate_novacron
+from dwcp.deprecated.config import translate_config
 from dwcp.inputs.files import read_text
 from schemas.errors import ConfigError
 from schemas.text.decoding import TextError

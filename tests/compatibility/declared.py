@@ -1,0 +1,132 @@
+"""The part of the public surface that can be read without a running node, one line an entry.
+
+This file also runs as a script inside earlier releases, so it imports nothing from `tests`.
+"""
+
+import ast
+import importlib
+import inspect
+import re
+import sys
+import typing
+from pathlib import Path
+
+import click
+from pydantic import BaseModel
+
+PACKAGES = ("dwcp", "dwcp_client", "streams", "connectors", "transport", "schemas", "benchmarks")
+_IMPORT = re.compile(r"from [\w.]+ import (?:\([^)]*\)|\w+(?:, \w+)*)")
+_ROUTE = re.compile(r'router\.add_(get|post|put|delete)\(\s*"([^"]+)"')
+
+
+def command_names(group, path="dwcp"):
+    context = click.Context(group)
+    for name in group.list_commands(context):
+        yield f"{path} {name}"
+        command = group.get_command(context, name)
+        if isinstance(command, click.Group):
+            yield from command_names(command, f"{path} {name}")
+
+
+def command_entries(name):
+    command = importlib.import_module("dwcp.cli").main
+    for word in name.split()[1:]:
+        command = command.get_command(click.Context(command), word)
+        if command is None:
+            return
+    yield f"command {name}"
+    arguments = [param for param in command.params if isinstance(param, click.Argument)]
+    for param in command.params:
+        if param in arguments:
+            spellings = [f"<{arguments.index(param)}>"]
+        else:
+            spellings = param.opts + param.secondary_opts
+        yield from (f"flag {name}: {spelling}" for spelling in spellings)
+        variables = [param.envvar] if isinstance(param.envvar, str) else param.envvar or ()
+        yield from (f"variable {name}: {variable}" for variable in variables)
+        if param.required:
+            yield f"required {name}: {spellings[0]}"
+
+
+def config_entries(annotation, prefix=""):
+    if typing.get_args(annotation):
+        for argument in typing.get_args(annotation):
+            yield from config_entries(argument, prefix)
+    elif inspect.isclass(annotation) and issubclass(annotation, BaseModel):
+        for name, field in annotation.model_fields.items():
+            key = prefix + (field.alias or name)
+            yield f"config {key}"
+            yield from config_entries(field.annotation, f"{key}.")
+
+
+def route_entries(root):
+    for path in (root / "streams").rglob("*.py"):
+        for method, route in _ROUTE.findall(path.read_text()):
+            yield f"route {method.upper()} {re.sub(r'{[^}]*}', '*', route)}"
+
+
+def documented_imports(root):
+    paths = [root / "README.md"]
+    for folder in ("docs", "examples", "clients"):
+        paths += [path for path in (root / folder).rglob("*") if path.suffix in (".md", ".py")]
+    for path in paths:
+        for text in _IMPORT.findall(path.read_text()):
+            statement = ast.parse(text).body[0]
+            if statement.module.split(".")[0] in PACKAGES:
+                yield from (f"{statement.module}.{alias.name}" for alias in statement.names)
+
+
+def import_entries(name):
+    module, _, attribute = name.rpartition(".")
+    try:
+        value = getattr(importlib.import_module(module), attribute)
+    except (ImportError, AttributeError):
+        return
+    yield f"import {name}"
+    if inspect.isfunction(value) or inspect.isclass(value):
+        yield from _parameter_entries(name, value)
+    if inspect.isclass(value):
+        for member_name, member in inspect.getmembers(value):
+            is_public = not member_name.startswith("_") or member_name.endswith("enter__")
+            if is_public and not inspect.ismethoddescriptor(member):
+                yield f"member {name}.{member_name}"
+                if inspect.isfunction(member) or inspect.ismethod(member):
+                    yield from _parameter_entries(f"{name}.{member_name}", member)
+
+
+def _parameter_entries(name, function):
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except ValueError:  # an exception class without a constructor of its own
+        return
+    if inspect.iscoroutinefunction(function):
+        yield f"async {name}"
+    for position, parameter in enumerate(parameters):
+        if parameter.name == "self":
+            continue
+        if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD):
+            yield f"parameter {name}: {parameter.kind.name}"
+            continue
+        if parameter.kind != parameter.KEYWORD_ONLY:
+            yield f"parameter {name}: {parameter.name}@{position}"
+        if parameter.kind != parameter.POSITIONAL_ONLY:
+            yield f"parameter {name}: {parameter.name}="
+        if parameter.default is parameter.empty:
+            yield f"required {name}: {parameter.name}"
+
+
+def declared_surface(root, commands, imports):
+    """Describe the named commands and imports, and all configuration keys and routes."""
+    module = "dwcp.config.region" if (root / "dwcp/config").is_dir() else "dwcp.config"
+    return {
+        *(entry for name in commands for entry in command_entries(name)),
+        *(entry for name in imports for entry in import_entries(name)),
+        *config_entries(importlib.import_module(module).RegionConfig),
+        *route_entries(root),
+    }
+
+
+if __name__ == "__main__":
+    release = Path(sys.argv[1])
+    names = command_names(importlib.import_module("dwcp.cli").main)
+    sys.stdout.write("\n".join(declared_surface(release, names, documented_imports(release))))
