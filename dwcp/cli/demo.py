@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import itertools
 import shutil
 import signal
@@ -98,7 +99,7 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
     console.print(render_result(result))
     if as_json:
         emit_json(result.to_json())
-    if not result.converged:
+    if not result.converged or (result.mirror and result.mirror.differences):
         raise SystemExit(FAILED)
 
 
@@ -106,6 +107,7 @@ async def _demo(folder: Path, options: dict[str, Any]) -> Any:
     from rich.live import Live  # noqa: PLC0415
 
     from dwcp.demo.live import snapshot_of  # noqa: PLC0415
+    from dwcp.demo.mirror import mirror_topic  # noqa: PLC0415
     from dwcp.demo.run import Progress, run_demo  # noqa: PLC0415
     from dwcp.demo.view import render_live  # noqa: PLC0415
 
@@ -116,7 +118,13 @@ async def _demo(folder: Path, options: dict[str, Any]) -> Any:
             def show(progress: Progress) -> None:
                 live.update(render_live(snapshot_of(progress)), refresh=True)
 
-            return await run_demo(plan, cluster, show)
+            result = await run_demo(plan, cluster, show)
+        if not node_config(options["settings"]).get("mirror", {}).get("enabled", True):
+            return result
+        # Afterwards, so that the link figures count state alone.
+        source, target, *_ = cluster.regions.values()
+        with progress_console.status(f"mirroring a topic from {source.name} to {target.name}"):
+            return dataclasses.replace(result, mirror=await mirror_topic(source, target))
 
 
 async def _keep(folder: Path, options: dict[str, Any]) -> None:

@@ -41,6 +41,19 @@ class LinkResult:
 
 
 @dataclass(frozen=True, slots=True)
+class MirrorResult:
+    """How a mirror topic compares with its source."""
+
+    source: str
+    target: str
+    topic: str
+    records: int
+    """Records in the source topic."""
+    differences: int
+    """Positions where the mirror topic lacks a record, has an extra one or a different one."""
+
+
+@dataclass(frozen=True, slots=True)
 class DemoResult:
     """The outcome of one run of the demo."""
 
@@ -80,6 +93,8 @@ class DemoResult:
     """Most resident memory of brokers, nodes and the demo itself together, MiB."""
     input_name: str
     """Where the changes came from."""
+    mirror: MirrorResult | None = None
+    """None if no topic was mirrored."""
 
     def to_json(self) -> dict[str, Any]:
         """Return what `dwcp demo --json` prints: keys are added freely and never renamed."""

@@ -63,6 +63,7 @@ def render_result(result: DemoResult) -> RenderableType:
         _summary(result),
         Text(),
         *_verdict(result),
+        *_mirror_verdict(result),
     )
 
 
@@ -165,6 +166,18 @@ def _verdict(result: DemoResult) -> list[RenderableType]:
     lines = [Text("NOT CONVERGED", style="bold white on red")]
     lines += [Text(f"- {difference}", overflow="fold") for difference in result.differences]
     return [Padding(line, (0, 1)) for line in lines]
+
+
+def _mirror_verdict(result: DemoResult) -> list[RenderableType]:
+    mirror = result.mirror
+    if mirror is None:
+        return []
+    route = f"{mirror.topic} mirrored from {mirror.source} to {mirror.target}"
+    if mirror.differences:
+        text = f"{route}: {mirror.differences:,} of {mirror.records:,} records DIFFER"
+    else:
+        text = f"{route}: all {mirror.records:,} records equal the source"
+    return [Padding(Text(text, style="bold red" if mirror.differences else "bold green"), (0, 1))]
 
 
 def _table(*texts: str, numbers: Iterable[str]) -> Table:
