@@ -11,7 +11,8 @@ PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
 
 # Capabilities that add no field to a message; the others are named in the schemas.
-BEHAVIOURS: Final[tuple[str, ...]] = ()
+MIRROR_WINDOW_RESTART: Final = "mirror-window-restart"
+BEHAVIOURS: Final[tuple[str, ...]] = (MIRROR_WINDOW_RESTART,)
 
 _NEGOTIATING: Final = frozenset({"capabilities"})
 _PROTOCOL_1: Final = b"\x02"  # the Avro int with which its WELCOME begins

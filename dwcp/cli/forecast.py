@@ -8,6 +8,7 @@ import click
 from rich.progress import track
 from rich.table import Table
 
+from dwcp.cli.forecast_train import train
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from schemas.errors import ConfigError
 
@@ -19,10 +20,14 @@ _PLOTTED_S: Final = 30
 Examples:
   dwcp forecast backtest --input traces.csv.gz
   dwcp forecast backtest --input traces.csv.gz --link a__b --plot forecast.svg
+  dwcp forecast train --input traces.csv.gz --output lstm.onnx
 """
 )
 def forecast() -> None:
-    """Test forecasts on recorded links."""
+    """Test and train forecasts on recorded links."""
+
+
+forecast.add_command(train)
 
 
 @forecast.command(
@@ -50,13 +55,22 @@ Example:
     type=click.Path(path_type=Path),
     help="SVG to write: what came in each 30 s, its forecast and interval; of the longest link.",
 )
+@click.option(
+    "--model",
+    type=click.Path(path_type=Path),
+    help="Also score this LSTM, written by `dwcp forecast train`.",
+)
 @json_option
-def backtest(path: Path, name: str | None, plot: Path | None, *, as_json: bool) -> None:
+def backtest(
+    path: Path, name: str | None, plot: Path | None, model: Path | None, *, as_json: bool
+) -> None:
     """Forecast each sample of recorded links before learning from it, and score the forecasts."""
-    from dwcp.inputs.traces import read_traces  # noqa: PLC0415 - `dwcp --help` stays fast
+    from dwcp.inputs.traces import read_observations  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.forecast import backtest as engine  # noqa: PLC0415
+    from streams.forecast.models import load_lstm, load_river  # noqa: PLC0415
 
-    links = read_traces(path)
+    lstm = [] if model is None else [load_lstm(model, "--model")]
+    links = read_observations(path)
     if name is not None:
         if name not in links:
             known = ", ".join(list(links)[:5])
@@ -64,7 +78,7 @@ def backtest(path: Path, name: str | None, plot: Path | None, *, as_json: bool) 
         links = {name: links[name]}
     rows: list[engine.Row] = []
     for link in track(links, "links", console=progress_console, transient=True):
-        rows += engine.backtest(link, links[link], time.thread_time_ns)
+        rows += engine.backtest(link, links[link], time.thread_time_ns, [load_river(), *lstm])
     if not rows:
         least = engine.UNSCORED_SAMPLES
         raise ConfigError(
@@ -83,9 +97,12 @@ def _draw(links: dict[str, Any], file: Path) -> None:
     from dwcp.plots.forecast import draw_forecasts  # noqa: PLC0415
     from streams.forecast.backtest import replay  # noqa: PLC0415
     from streams.forecast.forecaster import LinkForecaster  # noqa: PLC0415
+    from streams.forecast.models import load_river  # noqa: PLC0415
 
+    forecaster = LinkForecaster()
+    forecaster.add_expert(load_river()())
     link = max(links, key=lambda name: len(links[name]))
-    known, _ = replay(LinkForecaster(), links[link])
+    known, _ = replay(forecaster, links[link])
     title = f"{link}: mean of the next {_PLOTTED_S} s"
     try:
         file.write_text(draw_forecasts(known[_PLOTTED_S], title))
@@ -106,6 +123,6 @@ def _table(title: str, rows: list[dict[str, Any]]) -> Table:
             *(f"{row[key]:.2f}" for key in ("a", "b", "within_30", "coverage", "width")),
             f"{row['links_a_70']:.0%} of {row['links']}",
             f"{row['us_per_sample']:.0f}",
-            style="bold" if row["model"] == "pool" else "",
+            style="bold" if row["model"] == "river" else "",
         )
     return table

@@ -1,6 +1,7 @@
 """`dwcp move`: an image of a disk or of memory to another region."""
 
 import asyncio
+from datetime import timedelta
 from typing import Any
 
 import click
@@ -9,7 +10,6 @@ from rich.progress import (
     DownloadColumn,
     Progress,
     TextColumn,
-    TimeRemainingColumn,
     TransferSpeedColumn,
 )
 
@@ -45,17 +45,23 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str
         BarColumn(),
         DownloadColumn(),
         TransferSpeedColumn(),
-        TimeRemainingColumn(),
+        TextColumn("{task.fields[left]}"),
     )
     wanted = MoveOrder(path, **order)
     with Progress(*columns, console=progress_console, transient=True) as progress:
-        bar = progress.add_task(visible(path), total=None)
+        bar = progress.add_task(visible(path), total=None, left="")
 
         def show(found: dict[str, Any]) -> None:
             text = f"{path}: {found['reason'] or found['state']}"
             total = found["size_bytes"] or None
+            seconds = found.get("remaining_s")
+            left = "" if seconds is None else f"{timedelta(seconds=round(seconds))} left"
             progress.update(
-                bar, description=visible(text), total=total, completed=found["done_bytes"]
+                bar,
+                description=visible(text),
+                total=total,
+                completed=found["done_bytes"],
+                left=left,
             )
 
         found = asyncio.run(move_image(url, wanted, access, show))

@@ -1,14 +1,47 @@
 """The settings of forecasts and placement."""
 
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Literal
+
 from pydantic import Field
 
 from dwcp.config.access import Section
+from schemas.errors import ConfigError
+from streams.forecast.models import ExpertFactory, load_lstm
 
 
 class ForecastConfig(Section):
     """What links will carry in the next minute."""
 
     enabled: bool = Field(default=True, description="false: links are not forecast")
+    model: Literal["river", "lstm", "pool"] = Field(
+        "river",
+        description="river: moving averages corrected by online learning; lstm: corrected by a "
+        "trained network; pool: the averages alone",
+    )
+    model_path: Path | None = Field(
+        None, description="for lstm: the file that `dwcp forecast train` wrote"
+    )
+
+    def problems(self) -> Iterator[ConfigError]:
+        """See `Section`."""
+        if self.model == "lstm" and self.model_path is None:
+            remedy = "forecast.model: lstm needs the file that `dwcp forecast train` wrote"
+            yield ConfigError("forecast.model_path", None, remedy)
+        if self.model_path is not None and "model" not in self.model_fields_set:
+            remedy = "set forecast.model: lstm to use this file"
+            yield ConfigError("forecast.model_path", str(self.model_path), remedy)
+
+    def lstm(self) -> ExpertFactory | None:
+        """Load the LSTM, if it is selected.
+
+        Raises:
+            ConfigError: The extra `lstm` is missing, or the file is not a usable model.
+        """
+        if not self.enabled or self.model != "lstm" or self.model_path is None:
+            return None
+        return load_lstm(self.model_path, "forecast.model_path")
 
 
 class PlacementConfig(Section):

@@ -205,16 +205,28 @@ class HdeConfig(Section):
 
     enabled: bool = Field(default=True, description="false: everything travels raw")
     compression_level: int = Field(3, ge=0, le=19, description="zstd level; 0: as not enabled")
+    adaptive_level: bool = Field(
+        default=True,
+        description="a narrow link may raise the level to 9; the default is false if "
+        "compression_level or a preset is given",
+    )
     bandwidth_threshold: float = Field(
         0.6,
         ge=0,
         le=1,
-        description="share of the last minute in which a link was the limit, above which state "
-        "travels by typed differences; 0: always, 1: never",
+        description="share of a link's capacity above which state uses a stronger encoding; "
+        "0: always delta, 1: never",
     )
     memory_mib: int = Field(
         256, ge=1, le=65_536, description="what these may remember, all links of the node together"
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _keep_explicit_level(cls, content: Any) -> Any:
+        if isinstance(content, dict) and "compression_level" in content:
+            return {"adaptive_level": False, **content}
+        return content
 
 
 class RegionConfig(Section):

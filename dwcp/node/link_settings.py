@@ -44,5 +44,6 @@ def session_settings(link: LinkConfig, hde: HdeConfig) -> LinkSettings:
             level=hde.compression_level if hde.enabled else 0,
             bandwidth_threshold=hde.bandwidth_threshold,
             memory=NodeMemory(hde.memory_mib << 20),
+            adapts_level=hde.adaptive_level,
         ),
     )

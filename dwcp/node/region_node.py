@@ -32,6 +32,7 @@ from streams.faust_credentials import use_credentials
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import Peers
 from streams.forecast.agent import add_forecasts
+from streams.forecast.links import LinkForecasts
 from streams.gossip.io.exchange import Exchange
 from streams.gossip.io.kafka_fallback import FallbackSettings
 from streams.health import module_health
@@ -63,6 +64,7 @@ from streams.web.shaping import add_routes as add_shaping
 from streams.web.state.global_keys import GlobalKeys
 from streams.web.synchronising import SyncRoutes
 from streams.web.verify import add_routes as add_verify
+from transport.amst.capacity import Capacity
 from transport.session.events import Identity
 
 log = structlog.get_logger(__name__)
@@ -117,6 +119,10 @@ class RegionNode:
         self._senders = PeerSenders(
             self._peers, self._log, link_shape(config.link), self._make_sender, self._on_peers
         )
+        self._forecasts = LinkForecasts(
+            config.region, config.node_name, self._senders.links.keys(), config.forecast.model
+        )
+        self._forecasts.make_expert = config.forecast.lstm()
         self._baselines = Baselines(
             config.region,
             config.node_name,
@@ -249,10 +255,19 @@ class RegionNode:
         """Return the last minutes of every link that we opened, as JSON values."""
         return {"links": [steering.to_json() for steering in self._steerings if steering.samples]}
 
+    def _capacities(self) -> dict[str, Capacity]:
+        links = (sender.status for sender in self._senders.senders if sender.status.state == "up")
+        return {link.peer: link.control.capacity for link in links if link.control.capacity}
+
     def _steering(self, peer: str) -> LinkSteering:
         config = self._config
         steered = Steered(
-            config.region, config.node_name, peer, self._log, stream_limits(config.link)
+            config.region,
+            config.node_name,
+            peer,
+            self._log,
+            stream_limits(config.link),
+            self._forecasts.capacity,
         )
         self._steerings.append(LinkSteering(steered))
         return self._steerings[-1]
@@ -329,8 +344,7 @@ class RegionNode:
         else:
             add_off_routes(app.web.web_app, "placement.enabled", "/placements")
         if config.forecast.enabled:
-            ours = (config.region, config.node_name)
-            add_forecasts(app, ours, self._senders.links.keys(), self._log, self._fail)
+            add_forecasts(app, self._forecasts, self._capacities, self._log, self._fail)
         else:
             add_off_routes(app.web.web_app, "forecast.enabled", "/forecasts")
 

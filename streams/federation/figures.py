@@ -13,8 +13,8 @@ def figures(status: Mapping[str, Any]) -> Json:
         status: As the node gives it.
 
     Returns:
-        `counters`, and by cluster: `utilisation`, the share of the last minute that the link was
-        the limit; `compression_ratio`; `sync_success`, the share of units that were taken at once;
+        `counters`, and by cluster: `utilisation`, rate ÷ capacity (None while the link is down);
+        `compression_ratio`; `sync_success`, the share of units that were taken at once;
         `baselines_per_hour`, which go to all; `partition_events`, sessions that broke.
     """
     out: list[Json] = status["links_out"]
@@ -40,7 +40,14 @@ def figures(status: Mapping[str, Any]) -> Json:
         },
         "clusters": {
             peer: {
-                "utilisation": max(link["limited_share"] for link in links),
+                "utilisation": max(
+                    (link["utilisation"] for link in links if link.get("utilisation") is not None),
+                    default=None,
+                ),
+                "utilisation_is_upper_bound": any(
+                    link.get("capacity_is_lower_bound") for link in links
+                ),
+                "saturated_share": max(link["limited_share"] for link in links),
                 "compression_ratio": _ratio(links),
                 "sync_success": 1 - _sum(links, "rewinds") / max(1, _sum(links, "units")),
                 "baselines_per_hour": round(made * 3_600 / max(1, status["uptime_s"]), 2),

@@ -7,7 +7,8 @@ newest record of `dwcp.forecasts` (compacted): a node that starts goes on from t
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Collection, Iterator
+import time
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from typing import Any, Final
 
 import structlog
@@ -18,17 +19,22 @@ from connectors.records import records_until
 from schemas.errors import EventError, LogError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.forecast.links import LinkForecasts
+from streams.forecast.features import Observation
+from streams.forecast.links import LinkForecasts, observation_of
+from streams.forecast.models import load_river
+from transport.amst.capacity import Capacity
 
 log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 1.0
+RIVER_AFTER_SAMPLES: Final = 10  # a node whose links are never full has no use for the import
+HISTORY_RECORDS_MAX: Final = 1_000_000
 
 
 def add_forecasts(
     app: Any,
-    ours: tuple[str, str],
-    peers: Collection[str],
+    forecasts: LinkForecasts,
+    estimates: Callable[[], Mapping[str, Capacity]],
     log_: Log,
     fail: Callable[[BaseException], None],
 ) -> None:
@@ -36,12 +42,11 @@ def add_forecasts(
 
     Args:
         app: The app; not started.
-        ours: Our region and node.
-        peers: Regions that we send to; they may come and go.
+        forecasts: What the agent teaches.
+        estimates: Returns the links' own capacity estimates, by peer.
         log_: The region's log.
         fail: Told of errors that must end the node.
     """
-    forecasts = LinkForecasts(*ours, peers)
     samples = app.channel()
 
     async def predict_bandwidth(stream: Any) -> None:
@@ -56,7 +61,7 @@ def add_forecasts(
                     await samples.send(value=sample)
 
     async def show(_: web.Request) -> web.Response:
-        return web.json_response(forecasts.to_json())
+        return web.json_response(forecasts.to_json(estimates(), time.time_ns() // 1_000_000))
 
     app.agent(samples, name="predict_bandwidth")(predict_bandwidth)
     app.task(read_links)
@@ -73,6 +78,32 @@ async def learn(forecasts: LinkForecasts, sample: Record, log_: Log) -> None:
         await log_.append(topics.FORECASTS, 0, [NewRecord(_key(record), value)])
     except LogError as error:
         log.warning("forecast.lost", peer=record["peer"], error=str(error))
+    is_due = forecasts.model == "river" and record["sample_count"] >= RIVER_AFTER_SAMPLES
+    if is_due and forecasts.make_expert is None:
+        try:
+            forecasts.make_expert = await asyncio.to_thread(load_river)
+        except ImportError as error:  # replication must not stop for a forecast
+            log.error("forecast.model_missing", model="river", error=str(error))  # noqa: TRY400
+            forecasts.model = "pool"
+        else:
+            log.info("forecast.model_loaded", model="river")
+
+
+async def read_history(log_: Log) -> dict[str, list[Observation]]:
+    """Return the saturated seconds in `dwcp.links`, by `region/node/peer`.
+
+    Raises:
+        LogError: The topic cannot be read.
+    """
+    starts = await log_.start_offsets(topics.LINKS)
+    ends = await log_.end_offsets(topics.LINKS)
+    recent = {part: max(start, ends[part] - HISTORY_RECORDS_MAX) for part, start in starts.items()}
+    links: dict[str, list[Observation]] = {}
+    async for _, record in records_until(log_, topics.LINKS, recent, ends):
+        sample = _event("LinkSample", record.value)
+        if sample is not None and (observation := observation_of(sample)) is not None:
+            links.setdefault(_key(sample).decode(), []).append(observation)
+    return links
 
 
 async def new_samples(

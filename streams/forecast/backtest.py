@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Final
 
+from streams.forecast.expert import Expert
+from streams.forecast.features import Observation
 from streams.forecast.forecaster import HORIZONS_S, Forecast, LinkForecaster
 from streams.forecast.level import MEMORIES
 from streams.forecast.outcomes import TARGETS, Outcomes, Target
@@ -24,6 +26,7 @@ _LEAST_SHARE: Final = 0.05  # of the mean: a smaller outcome counts as this in `
 _WITHIN: Final = 0.3
 
 Samples = Sequence[tuple[float, float]]
+Observations = Sequence[tuple[float, ...]]  # the first fields of `Observation`
 Known = tuple[Forecast, float]  # and what came
 
 
@@ -64,17 +67,29 @@ class Row:
         return own | {"model": self.model} | _rounded(self.scores)
 
 
-def backtest(link: str, samples: Samples, clock_ns: Callable[[], int]) -> Iterator[Row]:
+def backtest(
+    link: str,
+    samples: Observations,
+    clock_ns: Callable[[], int],
+    experts: Sequence[Callable[[], Expert]] = (),
+    targets: Sequence[Target] = TARGETS,
+) -> Iterator[Row]:
     """Yield a row for each target, model and horizon that can be scored.
 
     Args:
         link: Its name.
         samples: (end in seconds, Mbit/s), in order.
         clock_ns: What time it is, to measure ourselves.
+        experts: Factories of learnt models. Each is scored inside a pool, as a node runs it.
+        targets: What is forecast.
     """
-    for target in TARGETS:
-        for model, memories in MODELS.items():
-            known, ns = replay(LinkForecaster(target, memories), samples, target, clock_ns)
+    for target in targets:
+        forecasters = {name: LinkForecaster(target, memories) for name, memories in MODELS.items()}
+        for expert in (make_expert() for make_expert in experts):
+            forecasters[expert.name] = LinkForecaster(target)
+            forecasters[expert.name].add_expert(expert)
+        for model, forecaster in forecasters.items():
+            known, ns = replay(forecaster, samples, target, clock_ns)
             for horizon_s, outcomes in known.items():
                 if len(outcomes) >= _SCORED_MIN and any(actual for _, actual in outcomes):
                     scores = _scores(outcomes, ns / 1_000 / len(samples))
@@ -108,7 +123,7 @@ def summary(rows: Iterable[Row]) -> list[dict[str, Any]]:
 
 def replay(
     forecaster: LinkForecaster,
-    samples: Samples,
+    samples: Observations,
     target: Target = "window",
     clock_ns: Callable[[], int] = lambda: 0,
 ) -> tuple[dict[int, list[Known]], int]:
@@ -116,9 +131,9 @@ def replay(
     outcomes = {horizon_s: Outcomes[Forecast](horizon_s, target) for horizon_s in HORIZONS_S}
     known: dict[int, list[Known]] = {horizon_s: [] for horizon_s in HORIZONS_S}
     spent_ns = 0
-    for number, (at_s, rate) in enumerate(samples):
+    for number, (at_s, rate, *details) in enumerate(samples):
         began_ns = clock_ns()
-        forecaster.observe(at_s, rate)
+        forecaster.learn(Observation(at_s, rate, *details))
         forecasts = [forecaster.predict(horizon_s) for horizon_s in HORIZONS_S]
         spent_ns += clock_ns() - began_ns
         for forecast in forecasts:
@@ -145,7 +160,7 @@ def _scores(known: Sequence[Known], us_per_sample: float) -> Scores:
 
 def _order(key: tuple[Target, int, str]) -> tuple[int, int, int]:
     target, horizon_s, model = key
-    return TARGETS.index(target), horizon_s, list(MODELS).index(model)
+    return TARGETS.index(target), horizon_s, [*MODELS, model].index(model)
 
 
 def _rounded(scores: Scores) -> dict[str, float]:

@@ -6,6 +6,9 @@ noise. The interval follows the quantiles of the errors that were made (online c
 prediction), so that four of five outcomes lie inside whatever the link does. When the link has
 moved to another level, as after a change of route, the long averages begin anew there.
 
+A learnt model (`Expert`) may join the pool. It corrects the mix of averages, and earns its weight
+against the uncorrected mix the same way, so a poor model does little harm.
+
 All of it learns from three forecasts per horizon: more of them overlap and say the same.
 """
 
@@ -16,6 +19,8 @@ from dataclasses import asdict, dataclass
 from operator import mul
 from typing import Any, Final, NamedTuple
 
+from streams.forecast.expert import Expert, Opinion
+from streams.forecast.features import Features, Observation
 from streams.forecast.level import MEMORIES, Level
 from streams.forecast.outcomes import Outcomes, Target
 
@@ -25,6 +30,7 @@ NOMINAL_COVERAGE: Final = 0.8
 _FORECASTS_PER_HORIZON: Final = 3
 _LEARNING_RATE: Final = 1.0
 _WEIGHT_SHARED: Final = 0.02  # so that no average is ever given up
+FEATURE_HORIZON_S: Final = 30
 _LOSS_MAX: Final = 1.5
 _QUANTILE_STEP: Final = 0.15  # of the interval's width, so that it finds any width soon
 _WIDTH_MIN: Final = 0.02
@@ -88,6 +94,9 @@ class _Asked(NamedTuple):
     forecast: Forecast
     averages_log: list[float]
     last_value: float
+    pool_log: float
+    features: list[float]
+    opinion: Opinion | None
 
 
 @dataclass(slots=True)
@@ -96,6 +105,8 @@ class _Horizon:
     learnt: _Learnt
     outcomes: Outcomes[_Asked]
     ask_at_s: float = -math.inf
+    expert_weight: float = 0.5
+    opinion: Opinion | None = None
 
 
 class LinkForecaster:
@@ -126,6 +137,31 @@ class LinkForecaster:
         self._level = Level([1 / memory for memory in memories])
         self._averages_log: list[float] = []
         self._at_s = -math.inf
+        self._features = Features()
+        self._expert: Expert | None = None
+        self._stored_experts: dict[str, Any] = {}  # by name; kept while their model is not loaded
+
+    def add_expert(self, expert: Expert) -> None:
+        """Let a model join the pool, with what `load` has read of it.
+
+        Raises:
+            ValueError: Its stored state is unusable. It has joined, and learns from scratch.
+        """
+        self._expert = expert
+        stored = self._stored_experts.pop(expert.name, None)
+        if stored is None:
+            return
+        try:
+            weights = dict(zip(HORIZONS_S, map(float, stored["weights"]), strict=True))
+            expert.load(stored["model"])
+        except (KeyError, TypeError) as error:
+            raise ValueError(f"this is no state of {expert.name}: {error!r}") from error
+        for horizon_s, weight in weights.items():
+            self._horizons[horizon_s].expert_weight = min(1.0, max(0.0, weight))
+
+    def expert_weight(self, horizon_s: int) -> float | None:
+        """Return the learnt model's share in a forecast; None without a model."""
+        return None if self._expert is None else self._horizons[horizon_s].expert_weight
 
     @property
     def sample_count(self) -> int:
@@ -139,6 +175,11 @@ class LinkForecaster:
             at_s: Its end. A clock that was set back costs only the forecasts under way.
             rate_mbit_s: What the link carried, 0 or more, while there was enough to send.
         """
+        self.learn(Observation(at_s, rate_mbit_s))
+
+    def learn(self, sample: Observation) -> None:
+        """Like `observe`, with the TCP details that a learnt model uses."""
+        at_s, rate_mbit_s = sample.at_s, sample.rate_mbit_s
         was_set_back, self._at_s = at_s < self._at_s, at_s
         floor = self._level.floor
         for horizon in self._horizons.values():
@@ -147,13 +188,46 @@ class LinkForecaster:
                 horizon.ask_at_s = at_s
             for asked, actual in horizon.outcomes.observe(at_s, rate_mbit_s):
                 _learn(horizon.learnt, asked, actual, floor)
+                self._teach_expert(horizon, asked, math.log(max(actual, floor)))
         self._level.observe(rate_mbit_s)
         self._averages_log = self._level.logarithms()
+        features = self._consult_expert(sample)
         for horizon in self._horizons.values():
             if at_s >= horizon.ask_at_s:
                 horizon.ask_at_s = at_s + horizon.horizon_s / _FORECASTS_PER_HORIZON
                 forecast = self.predict(horizon.horizon_s)
-                horizon.outcomes.ask(_Asked(forecast, self._averages_log, rate_mbit_s))
+                horizon.outcomes.ask(
+                    _Asked(
+                        forecast,
+                        self._averages_log,
+                        rate_mbit_s,
+                        self._pool_log(horizon.horizon_s),
+                        features,
+                        horizon.opinion,
+                    )
+                )
+
+    def _pool_log(self, horizon_s: int) -> float:
+        return float(sum(map(mul, self._horizons[horizon_s].learnt.weights, self._averages_log)))
+
+    def _consult_expert(self, sample: Observation) -> list[float]:
+        """Note the model's opinion for each horizon, and return the features it saw."""
+        if self._expert is None:
+            return []
+        features = self._features.observe(sample, math.exp(self._pool_log(FEATURE_HORIZON_S)))
+        self._expert.observe(features)
+        for horizon in self._horizons.values():
+            residual, interval = self._expert.predict(horizon.horizon_s)
+            horizon.opinion = Opinion(_clipped(residual), interval)
+        return features
+
+    def _teach_expert(self, horizon: _Horizon, asked: _Asked, actual_log: float) -> None:
+        if self._expert is None or asked.opinion is None:
+            return
+        residual = _clipped(actual_log - asked.pool_log)
+        self._expert.learn(horizon.horizon_s, asked.features, residual)
+        weights = [horizon.expert_weight, 1 - horizon.expert_weight]
+        horizon.expert_weight = _reweighted(weights, [asked.opinion.residual, 0.0], residual)[0]
 
     def predict(self, horizon_s: int) -> Forecast:
         """Forecast what follows the last sample.
@@ -166,11 +240,18 @@ class LinkForecaster:
         """
         if not self._averages_log:
             raise ValueError("nothing is known of the link yet: observe a sample first")
-        learnt = self._horizons[horizon_s].learnt
-        mixed = sum(map(mul, learnt.weights, self._averages_log))
+        horizon = self._horizons[horizon_s]
+        mixed = self._pool_log(horizon_s)
+        lower_log, upper_log = horizon.learnt.lower_log, horizon.learnt.upper_log
+        if horizon.opinion is not None:
+            residual, interval = horizon.opinion
+            mixed += horizon.expert_weight * residual
+            if interval is not None:
+                lower_log += horizon.expert_weight * (interval[0] - lower_log)
+                upper_log += horizon.expert_weight * (interval[1] - upper_log)
         predicted = math.exp(mixed)
-        upper = min(predicted * math.exp(learnt.upper_log), _UPPER_MAX * self._level.largest)
-        lower = predicted * math.exp(learnt.lower_log)
+        upper = min(predicted * math.exp(upper_log), _UPPER_MAX * self._level.largest)
+        lower = predicted * math.exp(lower_log)
         return Forecast(horizon_s, predicted, lower, max(predicted, upper))
 
     def quality(self, horizon_s: int) -> Quality | None:
@@ -188,11 +269,16 @@ class LinkForecaster:
     def dump(self) -> str:
         """Return all that was learnt, as JSON; `load` goes on from it."""
         learnt = [asdict(horizon.learnt) for horizon in self._horizons.values()]
-        state = {"level": asdict(self._level), "horizons": learnt}
+        experts = dict(self._stored_experts)
+        if self._expert is not None:
+            weights = [horizon.expert_weight for horizon in self._horizons.values()]
+            experts[self._expert.name] = {"weights": weights, "model": self._expert.dump()}
+        # Earlier releases refuse new fields in "level" and "horizons", but ignore other keys.
+        state = {"level": asdict(self._level), "horizons": learnt, "experts": experts}
         return json.dumps(_rounded(state), separators=(",", ":"))
 
     def load(self, text: str) -> None:
-        """Go on from what `dump` returned.
+        """Go on from what `dump` returned; call it before `add_expert`.
 
         Raises:
             ValueError: It is from a forecaster of another kind; nothing has changed.
@@ -201,6 +287,7 @@ class LinkForecaster:
             state = json.loads(text)
             level = Level(**state["level"])
             horizons = [_Learnt(**one) for one in state["horizons"]]
+            experts = dict(state.get("experts", {}))
         except (KeyError, TypeError) as error:
             raise ValueError(f"this is no state of a forecaster: {error!r}") from error
         averages = [level.averages, *(one.weights for one in horizons)]
@@ -210,7 +297,7 @@ class LinkForecaster:
             or any(len(one) != len(level.gains) for one in averages)
         ):
             raise ValueError("the state has other averages or horizons")
-        self._level = level
+        self._level, self._stored_experts = level, experts
         for horizon, learnt in zip(self._horizons.values(), horizons, strict=True):
             horizon.learnt = learnt
         self._averages_log = level.logarithms()
@@ -220,12 +307,7 @@ def _learn(learnt: _Learnt, asked: _Asked, actual: float, floor: float) -> None:
     """Learn from one forecast what its outcome says of weights, interval and quality."""
     forecast = asked.forecast
     actual_log = math.log(max(actual, floor))
-    kept = [
-        weight * math.exp(-_LEARNING_RATE * min(_LOSS_MAX, abs(average - actual_log)))
-        for weight, average in zip(learnt.weights, asked.averages_log, strict=True)
-    ]
-    whole, shared = sum(kept), _WEIGHT_SHARED / len(kept)
-    learnt.weights = [(1 - _WEIGHT_SHARED) * one / whole + shared for one in kept]
+    learnt.weights = _reweighted(learnt.weights, asked.averages_log, actual_log)
 
     miss = (1 - NOMINAL_COVERAGE) / 2
     is_below, is_above = actual < forecast.lower_mbit_s, actual > forecast.upper_mbit_s
@@ -241,6 +323,20 @@ def _learn(learnt: _Learnt, asked: _Asked, actual: float, floor: float) -> None:
     learnt.error += gain * (abs(actual - forecast.predicted_mbit_s) - learnt.error)
     learnt.last_value_error += gain * (abs(actual - asked.last_value) - learnt.last_value_error)
     learnt.covered += gain * (1 - is_below - is_above - learnt.covered)
+
+
+def _reweighted(weights: list[float], forecasts_log: list[float], actual_log: float) -> list[float]:
+    """Take one step of fixed-share exponential weights."""
+    kept = [
+        weight * math.exp(-_LEARNING_RATE * min(_LOSS_MAX, abs(forecast - actual_log)))
+        for weight, forecast in zip(weights, forecasts_log, strict=True)
+    ]
+    whole, shared = sum(kept), _WEIGHT_SHARED / len(kept)
+    return [(1 - _WEIGHT_SHARED) * weight / whole + shared for weight in kept]
+
+
+def _clipped(ratio_log: float) -> float:
+    return max(-_BOUND_MAX, min(_BOUND_MAX, ratio_log))
 
 
 def _rounded(value: Any) -> Any:

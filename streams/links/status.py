@@ -4,6 +4,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from streams import topics
+from streams.links.control import STATE, LinkControl
 from transport.hde.account import FlowAccount
 from transport.hde.unit import Encoding, read_unit_header
 
@@ -28,13 +29,13 @@ class SenderStatus:
         withheld: Records that were sent without what the peer must not have.
         wire_bytes: Units as written to sockets, frames' headers too, before TLS.
         rate_bytes_s: The most that the link carried in a second of the last minute.
-        limited_share: In how much of the last minute the link itself was the limit, and a core
-            could have encoded what it carried by `delta`.
+        limited_share: In how much of the last minute the link itself was the limit.
         flows: What the units of each topic's flow were.
         copied_bytes: Of topics' batches, as producers compressed them.
         cuts: Sessions that broke.
         repeated_share: Of the bytes of the last minute, how many TCP sent again.
         encoding: Of the newest unit.
+        control: The capacity estimate, and the encoding that each flow has chosen.
     """
 
     peer: str
@@ -61,6 +62,7 @@ class SenderStatus:
     cuts: int = 0
     repeated_share: float = 0.0
     encoding: str = ""
+    control: LinkControl = field(default_factory=LinkControl)
 
     def note(self, topic: str, unit: bytes, raw_bytes: int, cpu_ns: int) -> None:
         """Count a unit of a topic's flow, and the CPU that encoding it took."""
@@ -73,6 +75,7 @@ class SenderStatus:
     def to_json(self) -> dict[str, Any]:
         """Return all of it, with names as keys, and what kind of link it is."""
         return _to_json(self) | {
+            **self.control.to_json(is_up=self.state == "up"),
             "tier": tier(self.rtt_ms),
             "mode": self._mode(),
             "saved_share": self.saved_share,
@@ -86,8 +89,9 @@ class SenderStatus:
 
     def _mode(self) -> dict[str, str]:
         """Return how the newest unit travelled, and why."""
-        full = f"the link was full for {self.limited_share:.0%} of the last minute"
-        reasons = {"raw": "hde is off, or it does not shrink", "window": full, "delta": full}
+        controller = self.control.flows.get(STATE)
+        chosen = controller.reason if controller else "set by the configuration"
+        reasons = {"raw": "hde is off, or it does not shrink", "window": chosen, "delta": chosen}
         reason = reasons.get(self.encoding, "nothing was sent yet")
         return {"name": self.encoding or "idle", "reason": reason}
 

@@ -6,13 +6,15 @@ they are: less CPU, more bytes. What the window cannot make smaller travels so, 
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
 from connectors.record_batch import compressed, expanded, pieces, read_header
 from schemas.errors import EventError, LogError, MalformedMessageError
 from schemas.registry import decode_bare, encode_bare
+from transport.hde.controller import RAW, Mode, window_modes
 from transport.hde.window import LEVEL, WINDOW_LOG, WindowReader, WindowWriter
+from transport.messages import MIRROR_WINDOW_RESTART
 
 # Offsets with a meaning, in what the target asks for; the first two as in Kafka's own protocol.
 LATEST: Final = -1
@@ -21,6 +23,7 @@ NOTHING: Final = -3  # ship no more of a partition
 
 _RAW: Final = b"\0"
 _WINDOW: Final = b"\1"
+_NEW_WINDOW: Final = b"\2"  # begins the window again, at another level
 _SIZE_BYTES: Final = 4
 _SHRINKS: Final = 1.05  # below this ratio the window made a unit no smaller
 _UNSHRUNK_MAX: Final = 2  # such units in a row; then most go around the window
@@ -76,32 +79,46 @@ def fitted(ranges: Sequence[Range], bytes_max: int) -> list[Range]:
     return found
 
 
+def unit_modes(encoding: str, capabilities: Collection[str]) -> list[Mode]:
+    """Return the modes that `mirror.encoding` allows and the peer can read, cheapest first."""
+    if encoding == "auto":
+        return [RAW, *window_modes(LEVEL, adapts=MIRROR_WINDOW_RESTART in capabilities)]
+    return window_modes(LEVEL) if encoding == "window" else [RAW]
+
+
 class UnitWriter:
     """The sending end of one flow.
 
     Args:
-        has_window: Whether to encode by `window`, not `raw`.
+        has_window: Whether to encode by `window`, not `raw`, unless `write` is given a mode.
     """
 
     def __init__(self, *, has_window: bool) -> None:
-        self._window = WindowWriter(LEVEL, WINDOW_LOG) if has_window else None
+        self._default_mode = window_modes(LEVEL)[0] if has_window else RAW
+        self._window: WindowWriter | None = None
+        self._level = LEVEL
         self._unshrunk = Counter[str]()  # units in a row, by their first topic
 
-    def write(self, ranges: Sequence[Range]) -> bytes:
+    def write(self, ranges: Sequence[Range], mode: Mode | None = None) -> bytes:
         """Return a unit; all units of a flow are read in the order they were written."""
-        topic = ranges[0].topic
-        if self._window is None or self._goes_around(topic):
+        topic, mode = ranges[0].topic, mode or self._default_mode
+        if mode == RAW:
+            return _RAW + _pack(ranges)
+        if self._goes_around(topic):
             self._unshrunk[topic] += 1
             return _RAW + _pack(ranges)
         plain = _pack([one._replace(batches=[*map(expanded, one.batches)]) for one in ranges])
         if len(plain) > PLAIN_BYTES_MAX:  # a batch that compresses extremely well
             return _RAW + _pack(ranges)
+        kind = _WINDOW if mode.level == self._level else _NEW_WINDOW
+        if self._window is None or kind == _NEW_WINDOW:
+            self._window, self._level = WindowWriter(mode.level, WINDOW_LOG), mode.level
         body = self._window.write(plain)
         if len(body) * _SHRINKS < sum(one.size_bytes for one in ranges):
             self._unshrunk[topic] = 0
         elif any(one.batches for one in ranges):
             self._unshrunk[topic] += 1
-        return _WINDOW + len(plain).to_bytes(_SIZE_BYTES) + body
+        return kind + len(plain).to_bytes(_SIZE_BYTES) + body
 
     def _goes_around(self, topic: str) -> bool:
         count = self._unshrunk[topic]
@@ -129,11 +146,13 @@ class UnitReader:
         if kind == _RAW:
             return _unpack(unit[1:])
         plain_bytes = int.from_bytes(unit[1:start])
-        if kind != _WINDOW or plain_bytes > PLAIN_BYTES_MAX:
+        if kind not in (_WINDOW, _NEW_WINDOW) or plain_bytes > PLAIN_BYTES_MAX:
             raise MalformedMessageError(
                 f"a mirror unit of kind {kind!r} with {plain_bytes:,} bytes, "
                 f"{PLAIN_BYTES_MAX:,} are allowed"
             )
+        if kind == _NEW_WINDOW:
+            self._window = WindowReader(WINDOW_LOG)
         found = _unpack(self._window.read(unit[start:], plain_bytes))
         try:
             return [one._replace(batches=[*map(compressed, one.batches)]) for one in found]

@@ -44,6 +44,7 @@ class MoveStatus:
             back.
         sha256: Of the image, once it is done.
         duration_s: From its start, queue excluded.
+        remaining_s: Forecast time until an image has arrived; None if not known.
     """
 
     id: str
@@ -57,6 +58,7 @@ class MoveStatus:
     is_given: bool = False
     sha256: str = ""
     duration_s: float = 0.0
+    remaining_s: float | None = None
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""

@@ -11,6 +11,8 @@ from typing import Final
 
 SAMPLE_NS: Final = 1_000_000_000
 STARVED_SHARE_MAX: Final = 0.2
+_BACKLOG_S: Final = 0.1
+_BUSY_SHARE_MIN: Final = 0.95
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +60,8 @@ class LinkSample:
         starved_share: Of the streams' time, how much they waited for something to send.
         stream_count: Open data streams.
         queue_bytes: What waits in front of the streams.
+        delivered_bytes_per_s: TCP's best delivery rate among the streams that carried something.
+        is_backlogged: Data waited at both ends of the second, and TCP was busy throughout.
     """
 
     at_ns: int
@@ -74,6 +78,17 @@ class LinkSample:
     congestion_window_bytes: int
     unsent_bytes: int
     queue_bytes: int
+    delivered_bytes_per_s: int = 0
+    is_backlogged: bool = False
+
+    @property
+    def is_saturated(self) -> bool:
+        """Whether goodput shows the capacity.
+
+        On a narrow link the send buffers hold several seconds, so the link is saturated long
+        before `is_link_limited` sees a stream block.
+        """
+        return self.is_link_limited or self.is_backlogged
 
     @property
     def is_app_limited(self) -> bool:
@@ -101,6 +116,7 @@ class LinkSampler:
     def __init__(self, now_ns: int) -> None:
         self._from_ns = now_ns
         self._last: dict[int, StreamReading] = {}
+        self._waiting_bytes = 0
 
     def sample(
         self,
@@ -129,10 +145,15 @@ class LinkSampler:
         sent = sum(one.sent_bytes for one in growths)
         busy_us = sum(one.busy_us for one in growths)
         rtts = [one.rtt_us for one in readings.values() if one.rtt_us]
+        goodput = sum(growth.acked_bytes for growth in growths) * SAMPLE_NS / duration_ns
+        unsent_bytes = sum(reading.unsent_bytes for reading in readings.values())
+        standing_bytes = min(self._waiting_bytes, unsent_bytes + queue_bytes)
+        self._waiting_bytes = unsent_bytes + queue_bytes
+        was_busy = any(growth.busy_us * 1_000 > _BUSY_SHARE_MIN * duration_ns for growth in growths)
         return LinkSample(
             at_ns=now_ns,
             duration_ns=duration_ns,
-            goodput_bytes_per_s=sum(one.acked_bytes for one in growths) * SAMPLE_NS / duration_ns,
+            goodput_bytes_per_s=goodput,
             repeated_share=_share(sum(one.repeated_bytes for one in growths), sent),
             rtt_us=round(sum(rtts) / len(rtts)) if rtts else 0,
             min_rtt_us=min((r.min_rtt_us for r in readings.values() if r.min_rtt_us), default=0),
@@ -146,8 +167,13 @@ class LinkSampler:
             stream_count=len(readings) if stream_count is None else stream_count,
             congestion_control=_most_common(one.congestion_control for one in readings.values()),
             congestion_window_bytes=sum(one.congestion_window_bytes for one in readings.values()),
-            unsent_bytes=sum(one.unsent_bytes for one in readings.values()),
+            unsent_bytes=unsent_bytes,
             queue_bytes=queue_bytes,
+            delivered_bytes_per_s=max(
+                (growth.delivered_bytes_per_s for growth in growths if growth.acked_bytes),
+                default=0,
+            ),
+            is_backlogged=was_busy and standing_bytes > _BACKLOG_S * goodput,
         )
 
 
@@ -157,6 +183,7 @@ def _growth(now: StreamReading, before: StreamReading) -> StreamReading:
         acked_bytes=max(0, now.acked_bytes - before.acked_bytes),
         sent_bytes=max(0, now.sent_bytes - before.sent_bytes),
         repeated_bytes=max(0, now.repeated_bytes - before.repeated_bytes),
+        delivered_bytes_per_s=now.delivered_bytes_per_s,
         busy_us=max(0, now.busy_us - before.busy_us),
         send_buffer_limited_us=max(0, now.send_buffer_limited_us - before.send_buffer_limited_us),
         receive_window_limited_us=max(

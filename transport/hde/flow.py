@@ -13,6 +13,7 @@ from typing import Final
 import zstandard
 
 from schemas.errors import BadUnitError
+from transport.hde.controller import RAW, Mode, window_modes
 from transport.hde.delta import DeltaDecoder, DeltaEncoder
 from transport.hde.memory import MEMORY_BYTES, Memory
 from transport.hde.unit import (
@@ -70,16 +71,29 @@ class FlowSettings:
     Attributes:
         level: zstd level; 0 sends raw.
         window_log: Window size as a power of two; that of the decoding end has to be no smaller.
-        bandwidth_threshold: Share of the last minute in which the link itself was the limit, above
-            which `delta` is used; below half of it the flow goes back to `window`. 0: always
-            `delta`, 1: never.
+        bandwidth_threshold: Share of the link's capacity above which a stronger mode is used.
+            0: always `delta`, 1: never.
         memory: Of the node.
+        adapts_level: Whether the controller may raise the level of `window`.
     """
 
     level: int = LEVEL
     window_log: int = WINDOW_LOG
     bandwidth_threshold: float = 0.6
     memory: NodeMemory = field(default_factory=NodeMemory)
+    adapts_level: bool = False
+
+    @property
+    def modes(self) -> list[Mode]:
+        """What the controller may choose from, cheapest first."""
+        if not self.level:
+            return [RAW]
+        delta = Mode(Encoding.DELTA, self.level)
+        if not self.bandwidth_threshold:
+            return [delta]
+        if self.bandwidth_threshold >= 1:
+            return window_modes(self.level)
+        return [*window_modes(self.level, adapts=self.adapts_level), delta]
 
 
 class FlowEncoder:
@@ -98,6 +112,7 @@ class FlowEncoder:
         self._settings = settings or FlowSettings()
         self._delta: DeltaEncoder | None = None
         self._is_delta = False
+        self._level = self._settings.level
         self._refused = 0
         self._unshrunk = 0
         self.epoch = 0
@@ -109,14 +124,20 @@ class FlowEncoder:
         self.epoch = (self.epoch + 1) & EPOCH_MASK
         self._begin()
 
-    def encode(self, raw: bytes, limited_share: float = 0.0) -> bytes:
+    def encode(self, raw: bytes, limited_share: float = 0.0, mode: Mode | None = None) -> bytes:
         """Encode one unit; heavy, and zstd releases the GIL while it works.
 
         Args:
             raw: The unit.
-            limited_share: In how much of the last minute the link itself was the limit.
+            limited_share: Without a `mode`, the load that is compared with the threshold.
+            mode: One of `FlowSettings.modes`, as the flow's controller chose it.
         """
-        encoding, body = self._body(raw, limited_share)
+        mode = mode or self._mode_for(limited_share)
+        if mode.level != self._level:  # a zstd stream keeps the level that it began with
+            self._level = mode.level
+            self.epoch = (self.epoch + bool(self._number)) & EPOCH_MASK
+            self._begin(b"" if self._number else self._baseline)
+        encoding, body = self._body(raw, mode)
         if len(body) > body_bytes_max(len(raw)):  # what both ends remember is no longer alike
             self.reset()
             encoding, body = Encoding.RAW, raw
@@ -128,14 +149,15 @@ class FlowEncoder:
     def _begin(self, baseline: bytes = b"") -> None:
         one = self._settings
         self._number = 0
+        self._baseline = baseline
         self._base = content_hash(baseline) if baseline else 0
-        self._window = WindowWriter(max(one.level, 1), one.window_log, baseline)
+        self._window = WindowWriter(max(self._level, 1), one.window_log, baseline)
         self._delta = None
 
-    def _body(self, raw: bytes, limited_share: float) -> tuple[Encoding, bytes]:
-        if not self._settings.level or not self._shrinks(raw):
+    def _body(self, raw: bytes, mode: Mode) -> tuple[Encoding, bytes]:
+        if mode == RAW or not self._shrinks(raw):
             return Encoding.RAW, raw
-        if self._wants_delta(limited_share):
+        if mode.encoding is Encoding.DELTA and self._may_use_delta():
             if self._delta is None:
                 self._delta = DeltaEncoder()
                 self._settings.memory.add(self._delta.memory)
@@ -151,13 +173,13 @@ class FlowEncoder:
             self._unshrunk = 0 if has_shrunk else self._unshrunk + 1
         return Encoding.WINDOW, body
 
-    def _wants_delta(self, limited_share: float) -> bool:
+    def _mode_for(self, limited_share: float) -> Mode:
         threshold = self._settings.bandwidth_threshold
-        least = threshold / 2 if self._is_delta else threshold
-        is_narrow = limited_share > least or not threshold
-        may_be = self._refused < _REFUSED_MAX and not self._settings.memory.is_full
-        self._is_delta = is_narrow and may_be
-        return self._is_delta
+        self._is_delta = limited_share > (threshold / 2 if self._is_delta else threshold)
+        return self._settings.modes[-1 if self._is_delta else 0]
+
+    def _may_use_delta(self) -> bool:
+        return self._refused < _REFUSED_MAX and not self._settings.memory.is_full
 
     def _shrinks(self, raw: bytes) -> bool:
         """Tell whether a unit is worth the window; once some were not, by looking at a sample."""

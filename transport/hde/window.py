@@ -4,17 +4,28 @@ Each body refers to all that went before it in its epoch, so bodies are decoded 
 them. Whoever cannot goes back: the sender begins a new epoch with a key unit.
 """
 
+import sys
 from typing import Final
 
 import zstandard
 
 from schemas.errors import BadUnitError
 
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
 LEVEL: Final = 3
 WINDOW_LOG: Final = 23  # 8 MiB: some 3,000 documents of 2.6 KB; memory for it on both sides
 # Four input bytes can stand for a 128 KiB run, so input goes in by small pieces and the output
 # is counted after each: a unit that lies about its length is stopped within 16 MiB.
 _PIECE_BYTES: Final = 512
+# By default zstd sizes its match tables for the dictionary and keeps them for the whole stream, so
+# a small baseline cripples the window. ZSTD_c_forceAttachDict = ZSTD_dictForceLoad sizes them for
+# the window instead. The `zstandard` package cannot set this parameter.
+_LOAD_DICTIONARY: Final = {1_001: 3}
+_DICTIONARY_BYTES_MIN: Final = 8  # zstd ignores a shorter one, and this binding refuses it
 
 
 class WindowWriter:
@@ -27,17 +38,17 @@ class WindowWriter:
     """
 
     def __init__(self, level: int, window_log: int, baseline: bytes = b"") -> None:
-        parameters = zstandard.ZstdCompressionParameters.from_level(
-            level, window_log=window_log, write_checksum=False
-        )
-        held = zstandard.ZstdCompressionDict(baseline) if baseline else None
-        compressor = zstandard.ZstdCompressor(dict_data=held, compression_params=parameters)
-        self._stream = compressor.compressobj()
+        options = _LOAD_DICTIONARY | {
+            zstd.CompressionParameter.compression_level: level,
+            zstd.CompressionParameter.window_log: window_log,
+        }
+        is_usable = len(baseline) >= _DICTIONARY_BYTES_MIN
+        dictionary = zstd.ZstdDict(baseline, is_raw=True) if is_usable else None
+        self._stream = zstd.ZstdCompressor(options=options, zstd_dict=dictionary)
 
     def write(self, content: bytes) -> bytes:
         """Compress the next bytes; releases the GIL while zstd works."""
-        flush = zstandard.COMPRESSOBJ_FLUSH_BLOCK
-        return self._stream.compress(content) + self._stream.flush(flush)
+        return self._stream.compress(content, zstd.ZstdCompressor.FLUSH_BLOCK)
 
 
 class WindowReader:

@@ -7,6 +7,7 @@ from schemas.errors import PeerRefusedError, UnexpectedMessageError
 from schemas.registry import Record
 from transport.amst.reassembly import FlowReport
 from transport.frame import Frame, FrameType, encode_frame
+from transport.hde.controller import Mode
 from transport.hde.flow import FlowEncoder
 from transport.messages import (
     LONG_SCHEMAS,
@@ -96,19 +97,22 @@ class OutboundSession(ControlConnection):
         record = {"session_token": self.token, "stream": stream}
         return encode_frame(message_frame(FrameType.ATTACH, record))
 
-    def encode_unit(self, raw: bytes, limited_share: float = 0.0) -> bytes:
+    def encode_unit(
+        self, raw: bytes, limited_share: float = 0.0, mode: Mode | None = None
+    ) -> bytes:
         """Encode the next unit of the state flow; heavy, thread-safe alone.
 
         Args:
             raw: The unit.
-            limited_share: In how much of the last minute the link itself was the limit.
+            limited_share: See `FlowEncoder.encode`.
+            mode: What the controller chose.
 
         Raises:
             AssertionError: There is no credit, or the unit is too large: ask before.
         """
         assert self.has_credit, "no credit"
         assert len(raw) <= self.settings.unit_bytes_max, f"a unit of {len(raw):,} bytes"
-        unit = self._encoder.encode(raw, limited_share)
+        unit = self._encoder.encode(raw, limited_share, mode)
         self.raw_bytes += len(raw)
         self.encoded_bytes += len(unit)
         return unit

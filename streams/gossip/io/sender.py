@@ -18,6 +18,7 @@ from streams.gossip.io.exchange import Exchange
 from streams.gossip.io.relay import RelaySource
 from streams.gossip.io.timed_encoding import encode_timed
 from streams.links.channel import Channel, OutboundPort
+from streams.links.control import STATE
 from streams.replication import encode_batch
 from streams.state.io.transfer import StateGiver
 from streams.state.store import Digest
@@ -52,6 +53,10 @@ class StateSender(Channel):
         self._log = log_
         self._port = port
         self._status = port.status
+        flow = port.session.settings.flow
+        self._controller = port.status.control.controller(
+            STATE, flow.modes, flow.bandwidth_threshold
+        )
         answer = partial(port.send, FrameType.RELAY)
         self._relay = RelaySource(log_, port.peer, settings.residency, answer)
         submit = partial(port.submit, BUCKET_FLOW, Traffic.CATCH_UP)
@@ -193,8 +198,11 @@ class StateSender(Channel):
         raw = encode_batch(ranges, topics.SHIPPED_BYTES_MAX)
         is_behind = any(r.to_offset < self._end_offsets.get(r.partition, 0) for r in ranges)
         async with self._encoding:
-            unit, cpu_ns = await asyncio.to_thread(encode_timed, session, raw, status.limited_share)
+            unit, cpu_ns = await asyncio.to_thread(
+                encode_timed, session, raw, self._controller.mode
+            )
             self._port.submit(STATE_FLOW, Traffic.CATCH_UP if is_behind else Traffic.STATE, unit)
         status.note(topics.STATE, unit, len(raw), cpu_ns)
+        self._controller.note(len(raw), len(unit), cpu_ns)
         if len(raw) < FULL_BYTES:
             await asyncio.sleep(due - time.monotonic())

@@ -2,15 +2,16 @@
 
 import time
 
+from transport.hde.controller import Mode
 from transport.session.events import Unit
 from transport.session.inbound import InboundSession
 from transport.session.outbound import OutboundSession
 
 
-def encode_timed(session: OutboundSession, raw: bytes, limited_share: float) -> tuple[bytes, int]:
+def encode_timed(session: OutboundSession, raw: bytes, mode: Mode) -> tuple[bytes, int]:
     """Encode a unit, not on the loop; returns it and the CPU that it took, ns."""
     began_ns = time.thread_time_ns()
-    unit = session.encode_unit(raw, limited_share)
+    unit = session.encode_unit(raw, mode=mode)
     return unit, time.thread_time_ns() - began_ns
 
 

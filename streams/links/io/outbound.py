@@ -96,9 +96,11 @@ class OutboundLink:
         return self._opened.is_set()
 
     def offer_baseline(self) -> None:
-        """Ship `PeerLinks.baseline`, unless this session does so."""
+        """Ship `PeerLinks.baseline`, unless it is in flight or the link has no room for it."""
         found = self._outgoing.links.baseline
-        if found is not None and found[0] != self._baseline:
+        if found is None or found[0] == self._baseline:
+            return
+        if self.status.control.has_room(len(found[1])):
             self._baseline, record = found
             self._streams.submit(BASELINE_FLOW, Traffic.BULK, record)
             self.flush()

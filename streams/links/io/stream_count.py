@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections import deque
+from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Protocol
 
@@ -15,6 +16,7 @@ from streams import topics
 from streams.links.status import SenderStatus
 from transport.aio.stream_pool import StreamPool
 from transport.aio.tcp_info import read_tcp_info
+from transport.amst.capacity import Capacity
 from transport.amst.samples import SAMPLE_NS, LinkSample, LinkSampler, StreamReading
 from transport.amst.stream_count import StreamCount, StreamLimits
 from transport.amst.traffic import Traffic
@@ -23,7 +25,6 @@ log = structlog.get_logger(__name__)
 
 SAMPLES_MAX: Final = 900  # a quarter of an hour
 _MINUTE: Final = 60  # samples
-_DELTA_CPU: Final = 50  # times that of `window`, at most: `make bench-hde` prints both speeds
 
 
 class Steerable(Protocol):
@@ -31,6 +32,9 @@ class Steerable(Protocol):
 
     keeper: StreamPool
     status: SenderStatus
+
+    def offer_baseline(self) -> None:
+        """Send a waiting baseline, if the link has room."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +45,7 @@ class Steered:
         region: Ours; `node` likewise, `peer` is the other region.
         log: Where samples are written.
         limits: Of the count of data streams.
+        forecast: Returns the forecast for a peer, if there is one.
     """
 
     region: str
@@ -48,6 +53,7 @@ class Steered:
     peer: str
     log: Log
     limits: StreamLimits
+    forecast: Callable[[str], Capacity | None] = lambda _: None
 
 
 class LinkSteering:
@@ -71,7 +77,6 @@ class LinkSteering:
         self.peer_node = ""
         self._class_bytes = dict.fromkeys(Traffic, 0)
         self._limited: deque[bool] = deque(maxlen=_MINUTE)
-        self._window_cpu_s = 0.0
         self._writing: asyncio.Future[None] | None = None
 
     async def run(self, session: Steerable) -> None:
@@ -88,6 +93,7 @@ class LinkSteering:
             sample = self._sample(session, sampler)
             self.samples.append(sample)
             self._steer(session, sample)
+            session.offer_baseline()
             self._publish(sample, self._sent_by_class(session))
 
     def newest(self) -> dict[str, dict[str, Any]]:
@@ -113,10 +119,8 @@ class LinkSteering:
         last = [*self.samples][-_MINUTE:]
         status.rate_bytes_s = max(one.goodput_bytes_per_s for one in last)
         status.repeated_share = sum(one.repeated_share for one in last) / len(last)
-        cpu_s = status.flows[topics.STATE].cpu_s("window")
-        grown_s, self._window_cpu_s = cpu_s - self._window_cpu_s, cpu_s
-        could_follow = _DELTA_CPU * grown_s * 1e9 < sample.duration_ns
-        self._limited.append(sample.is_link_limited and could_follow)
+        status.control.observe(sample, self._steered.forecast(self._steered.peer))
+        self._limited.append(sample.is_saturated)
         status.limited_share = sum(self._limited) / _MINUTE
         limits = self._steered.limits
         path_count = len(session.keeper.paths)  # each of them has a stream
@@ -174,4 +178,5 @@ class LinkSteering:
 
 def _sample_json(sample: LinkSample) -> dict[str, Any]:
     own = asdict(sample)
-    return own | {"at_s": sample.at_ns / 1e9, "is_app_limited": sample.is_app_limited}
+    is_app_limited = sample.is_app_limited and not sample.is_backlogged
+    return own | {"at_s": sample.at_ns / 1e9, "is_app_limited": is_app_limited}

@@ -25,6 +25,7 @@ class ImageSender(Channel):
         """See `Channel`."""
         submit = partial(self._port.submit, MOVE_FLOW, Traffic.BULK)
         self._link = self._mover.open_link(self._port.peer, self._port.peer_node, submit)
+        self._link.transfer_s = self._port.status.control.transfer_s
 
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""

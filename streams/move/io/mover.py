@@ -41,6 +41,7 @@ class Mover:
         self._came = asyncio.Event()
         self._moves: dict[str, MoveStatus] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._sending: dict[str, SendingMove] = {}
         self._turn = asyncio.Lock()
 
     def start(self, order: MoveOrder) -> MoveStatus:
@@ -96,6 +97,8 @@ class Mover:
 
     def to_json(self) -> list[dict[str, Any]]:
         """Return the moves that are remembered, the oldest first."""
+        for move_id, sending in self._sending.items():
+            self._moves[move_id].remaining_s = sending.remaining_s()
         return [move.to_json() for move in self._moves.values()]
 
     def open_link(self, peer: str, node: str, submit: Callable[[bytes], None]) -> MoveLink:
@@ -137,11 +140,13 @@ class Mover:
         finally:
             work.close()  # where its turn never came
             move.duration_s = round(time.monotonic() - began_s, 3)
+            move.remaining_s = 0.0 if move.state == status.DONE else None
+            self._sending.pop(move.id, None)
             del self._tasks[move.id]
 
     async def _move_image(self, move: MoveStatus, path: Path) -> None:
         with contextlib.closing(SourceImage(path)) as image:
-            sending = SendingMove(move, image)
+            sending = self._sending[move.id] = SendingMove(move, image)
             while not await sending.ship(await self._link(move)):
                 move.breaks += 1
 

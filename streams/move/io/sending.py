@@ -2,7 +2,10 @@
 
 import asyncio
 import hashlib
+import time
+from collections import deque
 from collections.abc import Callable
+from statistics import fmean
 from typing import Any, Final, TypeVar
 
 from schemas.errors import MoveError
@@ -15,6 +18,8 @@ from streams.move.status import MoveStatus
 T = TypeVar("T")
 
 _SUMS_MAX: Final = 32  # states of the hash; more than the target is ever behind
+_RECENT_EXTENTS: Final = 256
+_PACE_KNOWN_S: Final = 4.0  # before that, extents only fill the queue
 _EMPTY: Final[Record] = {
     "path": "",
     "size_bytes": 0,
@@ -41,10 +46,14 @@ class MoveLink:
     Args:
         node: Who answers.
         submit: Queues a unit.
+
+    Attributes:
+        transfer_s: Forecasts how long so many more bytes take, while the link is the limit.
     """
 
     def __init__(self, node: str, submit: Callable[[bytes], None]) -> None:
         self.node = node
+        self.transfer_s: Callable[[float], float | None] = lambda _: None
         self._submit = submit
         self._answers: dict[str, asyncio.Queue[Record | None]] = {}
         self._is_open = True
@@ -94,6 +103,19 @@ class SendingMove:
         self._count = extent_count(image.size_bytes)
         self._sums = {0: hashlib.sha256()}  # of all before an extent
         move.size_bytes = image.size_bytes
+        self._link: MoveLink | None = None
+        self._extents: deque[tuple[float, int]] = deque(maxlen=_RECENT_EXTENTS)  # time, size sent
+
+    def remaining_s(self) -> float | None:
+        """Forecast the time left: by the link if it is the limit, else by the pace so far."""
+        if self._link is None or not self._extents:
+            return None
+        extents_left = (self._move.size_bytes - self._move.done_bytes) / EXTENT_BYTES
+        seconds = self._link.transfer_s(extents_left * fmean(size for _, size in self._extents))
+        elapsed_s = time.monotonic() - self._extents[0][0]
+        if seconds is None and extents_left and elapsed_s >= _PACE_KNOWN_S:
+            seconds = extents_left * elapsed_s / len(self._extents)
+        return None if seconds is None else round(seconds, 1)
 
     async def ship(self, link: MoveLink) -> bool:
         """Send what the target asks for; False when the session ends before the move.
@@ -103,6 +125,7 @@ class SendingMove:
         """
         move, image = self._move, self._image
         answers = link.begin(move.id)
+        self._link = link
         move.state, is_done = status.MOVING, False
         sizes = {"size_bytes": image.size_bytes, "disk_bytes": image.disk_bytes}
         link.send(move.id, self._kind, path=move.order.target_path or move.order.path, **sizes)
@@ -116,6 +139,8 @@ class SendingMove:
             raise
         finally:
             link.forget(move.id)
+            self._link = None
+            self._extents.clear()
         return is_done
 
     async def _send_extent(self, link: MoveLink, answer: Record) -> None:
@@ -127,6 +152,7 @@ class SendingMove:
         move = self._move
         body = await in_thread(self._encode, index, answer["held"])
         move.sent_bytes += link.send(move.id, "extent", index=index, body=body)
+        self._extents.append((time.monotonic(), len(body)))
         move.done_bytes = min((index + 1) * EXTENT_BYTES, move.size_bytes)
         if index + 1 == self._count:
             sha256 = self._sums[self._count]

@@ -1,22 +1,11 @@
-"""Train the LSTM of DWCP's first design: 20 inputs, layers of 128, 64 and 32, three outputs.
+"""Trains the LSTM with JAX and exports it as ONNX. Needs the extra `train`.
 
-    pip install '.[learners]'
-    python -m benchmarks.forecast.lstm --output lstm.onnx [--input FOLDER] [--horizon S]
-    python -m benchmarks.forecast.learners --lstm lstm.onnx
-
-It sees the last 20 samples of a link and gives the median and two bounds of the logarithm of
-outcome / level. It learns from two thirds of the links; the others are for `learners`, which runs
-it beside all other models. The manifest `lstm.json` says what it was made of. Half a minute of CPU.
+The network has 20 inputs, LSTM layers of 128 and 64 units, a dense layer of 32, and three outputs
+per horizon: the median of the pool's residual, and its distances to the 10 % and 90 % quantiles.
 """
 
-import argparse
-import hashlib
-import json
 import math
-import sys
 from collections.abc import Sequence
-from importlib.metadata import version
-from pathlib import Path
 from typing import Any, Final
 
 import jax
@@ -24,15 +13,15 @@ import jax.numpy as jnp
 import numpy as np
 from onnx import TensorProto, checker, helper, numpy_helper
 
-from benchmarks.forecast.examples import STEPS, Example, examples, split, windows
-from benchmarks.forecast.features import CLOUD, FEATURES, read_links
-from streams.forecast.forecaster import HORIZONS_S
+from streams.forecast.examples import Examples
+from streams.forecast.features import FEATURES
+from streams.forecast.lstm import METADATA_KEY, OUTPUT_SHAPE, SIGNATURE, STEPS
 
 UNITS: Final = (128, 64)
 DENSE: Final = 32
 QUANTILES: Final = (0.5, 0.1, 0.9)
-_CLIP: Final = 3.0
-_BATCH: Final = 256
+_BATCH: Final = 64
+_DEVIATION_MIN: Final = 0.1
 _RATE: Final = 1e-3
 _OPSET: Final = 18
 _IR_VERSION: Final = 9
@@ -40,12 +29,43 @@ _IR_VERSION: Final = 9
 Weights = dict[str, Any]
 
 
-def batch_of(links: Sequence[Sequence[Example]]) -> tuple[Any, Any]:
-    """Return inputs and targets of all samples whose outcome is known."""
-    inputs = np.concatenate([windows(link) for link in links])
-    targets = np.array([one.outcome - one.level for link in links for one in link], np.float32)
-    known = ~np.isnan(targets)
-    return inputs[known], np.clip(targets[known], -_CLIP, _CLIP)
+class Training:
+    """One training run. The caller takes the steps, so that it can show progress."""
+
+    def __init__(self, examples: Examples, seed: int) -> None:
+        self._examples = examples
+        self._random = np.random.default_rng(seed)
+        self._mean = examples.features.mean(axis=0)
+        # A feature that the recording lacks gets no weight: a node will supply it all the same.
+        is_recorded = np.ptp(examples.features, axis=0) > 0
+        self._scale = is_recorded / np.maximum(examples.features.std(axis=0), _DEVIATION_MIN)
+        self._weights = new_weights(self._random)
+        self._means = self._squares = jax.tree.map(np.zeros_like, self._weights)
+        self._update = jax.jit(update)
+        self._step_count = 0
+
+    def batches(self, epochs: int) -> list[Any]:
+        """Return the example numbers of each step."""
+        count = len(self._examples.windows)
+        orders = (self._random.permutation(count) for _ in range(epochs))
+        starts = range(0, count - _BATCH + 1, _BATCH)
+        return [order[start : start + _BATCH] for order in orders for start in starts]
+
+    def step(self, batch: Any) -> None:
+        """Learn from one of `batches`."""
+        features, windows, residuals = self._examples
+        inputs = (features[windows[batch]] - self._mean) * self._scale
+        self._step_count += 1
+        state = (self._weights, self._means, self._squares)
+        updated = self._update(*state, self._step_count, (inputs, residuals[batch]))
+        self._weights, self._means, self._squares = jax.block_until_ready(updated)
+
+    def to_onnx(self) -> bytes:
+        """Return the model file, with the scaling of the features folded into the first layer."""
+        weights = {name: np.asarray(value) for name, value in self._weights.items()}
+        weights["w0"] = weights["w0"] * self._scale
+        weights["b0"] = weights["b0"] - weights["w0"] @ self._mean
+        return _to_onnx(weights)
 
 
 def new_weights(dice: np.random.Generator) -> Weights:
@@ -61,7 +81,8 @@ def new_weights(dice: np.random.Generator) -> Weights:
         weights[f"b{number}"] = np.repeat(np.array([0, 0, 1, 0], np.float32), units)
         size = units
     weights |= {"w2": layer(DENSE, size), "b2": np.zeros(DENSE, np.float32)}
-    return weights | {"w3": layer(3, DENSE) / 10, "b3": np.array([0, -2, -2], np.float32)}
+    bias = np.tile(np.array([0, -2, -2], np.float32), OUTPUT_SHAPE[0])
+    return weights | {"w3": layer(len(bias), DENSE) / 10, "b3": bias}
 
 
 def lstm(inputs: Any, weights: Any, recurrent: Any, bias: Any) -> Any:
@@ -84,10 +105,14 @@ def loss(weights: Any, inputs: Any, targets: Any) -> Any:
     for number in range(len(UNITS)):
         layers = lstm(layers, *(weights[f"{kind}{number}"] for kind in "wrb"))
     dense = jax.nn.relu(layers[-1] @ weights["w2"].T + weights["b2"])
-    middle, below, above = (dense @ weights["w3"].T + weights["b3"]).T
+    outputs = (dense @ weights["w3"].T + weights["b3"]).reshape(-1, *OUTPUT_SHAPE)
+    middle, below, above = jnp.moveaxis(outputs, -1, 0)
+    is_known, targets = ~jnp.isnan(targets), jnp.nan_to_num(targets)
     bounds = (middle, middle - jax.nn.softplus(below), middle + jax.nn.softplus(above))
     return sum(
-        jnp.maximum(quantile * (targets - bound), (quantile - 1) * (targets - bound)).mean()
+        jnp.maximum(quantile * (targets - bound), (quantile - 1) * (targets - bound)).mean(
+            where=is_known
+        )
         for quantile, bound in zip(QUANTILES, bounds, strict=True)
     )
 
@@ -107,27 +132,7 @@ def update(weights: Any, means: Any, squares: Any, count: Any, batch: Any) -> An
     return weights, means, squares
 
 
-def train(inputs: Any, targets: Any, epochs: int, seed: int) -> Weights:
-    """Return weights for features as they are."""
-    dice = np.random.default_rng(seed)
-    mean, deviation = inputs.mean((0, 1)), inputs.std((0, 1)) + 1e-3
-    inputs = (inputs - mean) / deviation
-    weights, fast_update, count = new_weights(dice), jax.jit(update), 0
-    means = squares = jax.tree.map(np.zeros_like, weights)
-    for epoch in range(epochs):
-        order = dice.permutation(len(inputs))
-        for start in range(0, len(order) - _BATCH + 1, _BATCH):
-            own, count = order[start : start + _BATCH], count + 1
-            batch = inputs[own], targets[own]
-            weights, means, squares = fast_update(weights, means, squares, count, batch)
-        sys.stderr.write(f"epoch {epoch + 1} of {epochs}\n")
-    found = {name: np.asarray(value) for name, value in weights.items()}
-    found["w0"] = found["w0"] / deviation
-    found["b0"] = found["b0"] - found["w0"] @ mean
-    return found
-
-
-def to_onnx(weights: Weights) -> bytes:
+def _to_onnx(weights: Weights) -> bytes:
     """Return the model; its weights have half precision, which no forecast notices."""
     nodes, stored = [], [numpy_helper.from_array(np.array([n]), f"axis{n}") for n in (0, 1)]
 
@@ -150,53 +155,20 @@ def to_onnx(weights: Weights) -> bytes:
     dense = [weight(name, weights[name]) for name in ("w2", "b2", "w3", "b3")]
     add("Gemm", ["last", *dense[:2]], "dense", transB=1)
     add("Relu", ["dense"], "relu")
-    add("Gemm", ["relu", *dense[2:]], "three", transB=1)
-    add("Split", ["three"], "middle", "below", "above", axis=1, num_outputs=3)
+    add("Gemm", ["relu", *dense[2:]], "flat", transB=1)
+    stored.append(numpy_helper.from_array(np.array([-1, *OUTPUT_SHAPE]), "output_shape"))
+    add("Reshape", ["flat", "output_shape"], "three")
+    add("Split", ["three"], "middle", "below", "above", axis=2, num_outputs=3)
     add("Softplus", ["below"], "down")
     add("Softplus", ["above"], "up")
-    add("Sub", ["middle", "down"], "lower")
-    add("Add", ["middle", "up"], "upper")
-    add("Concat", ["middle", "lower", "upper"], "bounds", axis=1)
+    add("Concat", ["middle", "down", "up"], "bounds", axis=2)
     shape = ["n", STEPS, len(FEATURES)]
     inputs = [helper.make_tensor_value_info("features", TensorProto.FLOAT, shape)]
-    outputs = [helper.make_tensor_value_info("bounds", TensorProto.FLOAT, ["n", 3])]
+    outputs = [helper.make_tensor_value_info("bounds", TensorProto.FLOAT, ["n", *OUTPUT_SHAPE])]
     graph = helper.make_graph(nodes, "lstm", inputs, outputs, stored)
     opsets = [helper.make_opsetid("", _OPSET)]
     model = helper.make_model(graph, opset_imports=opsets, ir_version=_IR_VERSION)
+    helper.set_model_props(model, {METADATA_KEY: SIGNATURE})
     checker.check_model(model, full_check=True)
     data: bytes = model.SerializeToString()
     return data
-
-
-def main() -> None:
-    """Train, and write model and manifest."""
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
-    )
-    parser.add_argument("--output", type=Path, required=True, help="ends with .onnx")
-    parser.add_argument("--input", type=Path, default=CLOUD, help="folder with traces.csv.gz")
-    parser.add_argument("--horizon", type=int, choices=HORIZONS_S, default=30, help="seconds")
-    parser.add_argument("--epochs", type=int, default=1, help="more learn the links by heart")
-    parser.add_argument("--seed", type=int, default=1)
-    chosen = parser.parse_args()
-    links = [examples(link, chosen.horizon) for link in read_links(chosen.input).values()]
-    taught, _ = split(links)
-    model = to_onnx(train(*batch_of(taught), chosen.epochs, chosen.seed))
-    manifest = {
-        "sha256": hashlib.sha256(model).hexdigest(),
-        "features": list(FEATURES),
-        "horizon_s": chosen.horizon,
-        "trained_on": chosen.input.name,
-        "links": len(taught),
-        "seed": chosen.seed,
-        "epochs": chosen.epochs,
-        "versions": {name: version(name) for name in ("jax", "numpy", "onnx")},
-    }
-    chosen.output.write_bytes(model)
-    text = json.dumps(manifest, indent=2) + "\n"
-    chosen.output.with_suffix(".json").write_text(text)
-    sys.stdout.write(text)
-
-
-if __name__ == "__main__":
-    main()
