@@ -22,7 +22,6 @@ from schemas.errors import (
     LogError,
     PlannerError,
     TaskGraphError,
-    WrongEventTypeError,
 )
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
@@ -31,6 +30,7 @@ from streams.placement.graph import Links, check_regions
 from streams.placement.placements import Placements
 from streams.placement.readers import from_record
 from streams.placement.rebalance import START_OVERHEAD, Rebalance, rebalance, resume
+from streams.placement.submitted import submitted_graph
 from streams.state.dead_letters import Place
 from streams.state.io.dead_letter_writer import DeadLetterWriter
 
@@ -115,18 +115,21 @@ async def follow(log_: Log, take: Callable[[LogRecord], Awaitable[None]]) -> Non
 async def take_graph(placements: Placements, placing: Placing, record: LogRecord) -> None:
     """Keep a graph; what cannot be placed goes to the dead letters, by the node that places."""
     try:
-        name, graph = decode_event(record.value) if record.value is not None else ("", None)
-        if graph is not None:
-            if name != "TaskGraph":
-                raise WrongEventTypeError(f"{name} in {topics.TASKS}: produce TaskGraph")
-            checked = await asyncio.to_thread(from_record, graph)
-            check_regions(checked, regions_of(checked, placing.regions))
         key = (record.key or b"").decode(errors="replace")
+        graph = None if record.value is None else await checked_graph(placing, record.value, key)
         placements.learn(graph["name"] if graph else key, graph)
     except (EventError, TaskGraphError) as error:
         if placing.is_ours():
             place = Place(topics.TASKS, 0, record.offset)
             await placing.letters.write_dead_letter(placing.regions[0], place, record, error)
+
+
+async def checked_graph(placing: Placing, value: bytes, key: str = "") -> Record:
+    """Return a submitted graph if it can be placed; raises as `submitted_graph` does."""
+    record = await asyncio.to_thread(submitted_graph, value, key)
+    graph = await asyncio.to_thread(from_record, record)
+    check_regions(graph, regions_of(graph, placing.regions))
+    return record
 
 
 async def look_at_due(placements: Placements, placing: Placing) -> None:
@@ -264,8 +267,12 @@ async def link_rates(log_: Log) -> list[tuple[str, str, float]]:
 def _event(record: LogRecord, name: str) -> Record | None:
     """Return an event of this kind; whatever else may stand there is passed over."""
     try:
+        if name == "TaskGraph":
+            return submitted_graph(
+                record.value or b"", (record.key or b"").decode(errors="replace")
+            )
         found, event = decode_event(record.value or b"")
-    except EventError:
+    except (EventError, TaskGraphError):
         return None
     return event if found == name else None
 

@@ -166,5 +166,7 @@ def check_regions(graph: TaskGraph, regions: Sequence[Region]) -> None:
 
 
 def _check_number(field: str, value: object) -> None:
-    if not (isinstance(value, int | float) and 0 <= value <= BYTES_MAX):
+    if not (
+        isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value <= BYTES_MAX
+    ):
         raise TaskGraphError(field, value, "give a number from 0 up, below 2^63")

@@ -39,11 +39,15 @@ class Placements:
                 known.pop(name, None)
             self._moving.discard(name)
             return
+        self.check_room(name)
+        self.graphs[name] = graph
+        self._due_s[name] = 0.0
+
+    def check_room(self, name: str) -> None:
+        """Raise `TaskGraphError` if this graph would be one too many."""
         if name not in self.graphs and len(self.graphs) >= GRAPHS_MAX:
             remedy = f"a region keeps {GRAPHS_MAX:,}: delete one, by a record without value"
             raise TaskGraphError("graph", name, remedy)
-        self.graphs[name] = graph
-        self._due_s[name] = 0.0
 
     def due(self, now_s: float) -> list[str]:
         """Return the graphs to look at: those that changed, and each after the interval."""

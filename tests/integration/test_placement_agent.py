@@ -2,13 +2,17 @@
 
 import asyncio
 import contextlib
+import json
 from collections import Counter
 from collections.abc import AsyncIterator
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
 
 from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
+from connectors.records import records_until
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.placement.agent import (
@@ -23,6 +27,7 @@ from streams.placement.placements import Placements
 from streams.state.dead_letters import read_dead_letter
 from streams.state.io.dead_letter_writer import DeadLetterWriter
 from streams.topics import TopicSettings, topic_specs
+from streams.web.placements import add_routes
 from tests.support.repository import ROOT
 from tests.support.waiting import until
 
@@ -49,15 +54,15 @@ class Node:
         self.is_first = True
         self.placements = Placements()
         letters = DeadLetterWriter("eu", log)
-        self._placing = Placing(("eu", "us"), log, letters, lambda: self.is_first, self._fail)
+        self.placing = Placing(("eu", "us"), log, letters, lambda: self.is_first, self._fail)
 
     @staticmethod
     def _fail(error: BaseException) -> None:
         raise error
 
     async def take(self, record: LogRecord) -> None:
-        await take_graph(self.placements, self._placing, record)
-        await look_at_due(self.placements, self._placing)
+        await take_graph(self.placements, self.placing, record)
+        await look_at_due(self.placements, self.placing)
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -142,7 +147,7 @@ async def test_what_is_no_graph_is_a_dead_letter_and_the_next_is_placed(node: No
         await until(lambda: "shop" in node.placements.newest, 30, "a placement")
         (letter,) = (await node.log.read(topics.DEADLETTER, 0, 0, 1)).records
 
-    assert read_dead_letter(letter.value or b"")["reason"] == "MalformedEvent"
+    assert read_dead_letter(letter.value or b"")["reason"] == "TaskGraph"
 
 
 async def test_a_graph_that_cannot_be_placed_is_a_dead_letter(node: Node) -> None:
@@ -169,3 +174,39 @@ async def test_links_are_judged_when_they_were_full(node: Node) -> None:
     await node.log.append(topics.LINKS, 0, [NewRecord(b"us-east", value) for value in values])
 
     assert await link_rates(node.log) == [("eu-west", "us-east", 5e6)]
+
+
+async def test_a_json_graph_in_the_topic_is_placed(node):
+    graph = task_graph(state_bytes=7e9)
+    await node.log.append(topics.TASKS, 0, [NewRecord(b"shop", json.dumps(graph).encode())])
+
+    async with node.running():
+        await until(lambda: "shop" in node.placements.newest, 60, "a placement")
+
+    assert Counter((await node.placed())["assignment"].values()) == {"eu": 20, "us": 20}
+    assert "shop" in await newest_events(node.log, topics.TASKS, "TaskGraph")
+
+
+async def test_a_posted_graph_is_checked_and_stored_as_avro(node):
+    app = web.Application()
+    add_routes(app, node.placements, node.placing)
+    refused = {
+        "name the graph": {"tasks": [{"name": "a"}]},
+        "choose one of eu, us": {"name": "g", "tasks": [{"name": "a", "region": "mars"}]},
+        "work_s = True": {"name": "g", "tasks": [{"name": "a", "work_s": True}]},
+        "not a task graph": 7,
+    }
+
+    async with TestClient(TestServer(app)) as client:
+        for cause, body in refused.items():
+            answer = await client.post("/placements", json=body)
+            assert answer.status == 400
+            assert cause in (await answer.json())["error"]["message"]
+        assert (await client.post("/placements?dry_run=true", json=task_graph())).status == 200
+        answer = await client.post("/placements", json=task_graph(state_bytes=7e9))
+        assert (answer.status, await answer.json()) == (202, {"graph": "shop", "tasks": 40})
+
+    ends = await node.log.end_offsets(topics.TASKS)
+    ((_, record),) = [item async for item in records_until(node.log, topics.TASKS, {0: 0}, ends)]
+    assert record.key == b"shop"
+    assert decode_event(record.value)[1]["tasks"][0]["state_bytes"] == 7_000_000_000
