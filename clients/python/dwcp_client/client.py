@@ -141,13 +141,13 @@ class Client:
         self, entity: str, members: Mapping[str, Iterable[Any]], *, token: str | None = None
     ) -> str:
         """Insert members into sets. An insert wins over a discard at the same time."""
-        return await self._write({"entity": entity, "insert": _lists(members)}, token)
+        return await self._write({"entity": entity, "insert": member_lists(members)}, token)
 
     async def discard(
         self, entity: str, members: Mapping[str, Iterable[Any]], *, token: str | None = None
     ) -> str:
         """Discard members of sets; with the token of a read, only what that read has shown."""
-        return await self._write({"entity": entity, "discard": _lists(members)}, token)
+        return await self._write({"entity": entity, "discard": member_lists(members)}, token)
 
     async def concurrent(
         self, entity: str, fields: Mapping[str, Any], *, token: str | None = None
@@ -326,5 +326,9 @@ class Client:
         return self._session
 
 
-def _lists(members: Mapping[str, Iterable[Any]]) -> dict[str, list[Any]]:
+def member_lists(members: Mapping[str, Iterable[Any]]) -> dict[str, list[Any]]:
+    """Return each set's members as a list. Raises `TypeError` for text, which is not a list."""
+    for path, given in members.items():
+        if isinstance(given, (str, bytes)):
+            raise TypeError(f"{path} = {given!r}: give a list of members, such as [{given!r}]")
     return {path: list(found) for path, found in members.items()}

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from types import TracebackType
 from typing import Any, Self
 
-from dwcp_client.client import Document, Entity, OnStale
+from dwcp_client.client import Document, Entity, OnStale, member_lists
 
 
 class FakeClient:
@@ -92,7 +92,7 @@ class FakeClient:
         """See `Client.insert`."""
         del token
         sets = {}
-        for path, new in members.items():
+        for path, new in member_lists(members).items():
             known = self._merged.get(entity, {}).get(path, [])
             sets[path] = known + [member for member in new if member not in known]
         return self._merge(entity, sets)
@@ -103,7 +103,7 @@ class FakeClient:
         """See `Client.discard`."""
         del token
         sets = {}
-        for path, gone in members.items():
+        for path, gone in member_lists(members).items():
             known, lost = self._merged.get(entity, {}).get(path, []), list(gone)
             sets[path] = [member for member in known if member not in lost]
         return self._merge(entity, sets)
