@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
@@ -19,10 +19,15 @@ from dwcp.cli.output import (
 )
 from schemas.errors import InvalidChangeError
 
+if TYPE_CHECKING:
+    from connectors.producer import StateProducer
+    from dwcp.inputs.documents import EntityDocument
+    from streams.state.io.dump_restorer import DumpRestorer
+
 
 @click.command(
     epilog="""\b
-Each line is {"entity", "type", "document"}; document null deletes.
+Each line is {"entity", "type", "document"}; type is optional, document null deletes.
 Examples:
   dwcp produce --input vms.jsonl --bootstrap kafka.eu:9092
   generate | dwcp produce --region eu-west --input - --json
@@ -37,13 +42,24 @@ Examples:
     show_default=True,
     help="Documents to remember, so that only what changed is written; 0: all is whole.",
 )
+@click.option(
+    "--plain-values",
+    is_flag=True,
+    help="Write a dump's counters and sets as plain values; needs no right to read the state.",
+)
 @json_option
 @kafka_options
 def produce(
-    region: str, path: str, client: dict[str, Any], diff_mib: int, *, as_json: bool
+    region: str,
+    path: str,
+    client: dict[str, Any],
+    diff_mib: int,
+    *,
+    plain_values: bool,
+    as_json: bool,
 ) -> None:
     """Write entity documents (JSONL) into a region; done when all are durable."""
-    result = asyncio.run(_produce(region, path, client, diff_mib))
+    result = asyncio.run(_produce(region, path, client, diff_mib, plain_values=plain_values))
     if as_json:
         emit_json(result)
     else:
@@ -57,7 +73,9 @@ def produce(
         raise SystemExit(FAILED)
 
 
-async def _produce(region: str, path: str, client: dict[str, Any], diff_mib: int) -> dict[str, Any]:
+async def _produce(
+    region: str, path: str, client: dict[str, Any], diff_mib: int, *, plain_values: bool = False
+) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from connectors.producer import (  # noqa: PLC0415
         ProducerSettings,
@@ -66,6 +84,7 @@ async def _produce(region: str, path: str, client: dict[str, Any], diff_mib: int
     from dwcp.config.region import load_config  # noqa: PLC0415
     from dwcp.inputs.documents import read_jsonl  # noqa: PLC0415
     from schemas.ids import check_region  # noqa: PLC0415
+    from streams.state.io.dump_restorer import DumpRestorer  # noqa: PLC0415
 
     if region:
         check_region("--region", region)
@@ -82,32 +101,50 @@ async def _produce(region: str, path: str, client: dict[str, Any], diff_mib: int
             settings=ProducerSettings(diff_bytes=diff_mib << 20),
             encryption=encryption,
         )
+        restorer = None if plain_values else DumpRestorer(log, producer, region)
         async with encryption or contextlib.nullcontext(), producer:
             with outcome.noting_bad_lines():
                 for item in outcome.bar(read_jsonl(path)):
-                    if item.document is None:
-                        stored = await producer.delete(item.entity, entity_type=item.entity_type)
-                    else:
-                        stored = await producer.put(
-                            item.entity, item.document, entity_type=item.entity_type
-                        )
-                    stored.add_done_callback(outcome.settle)
-            await producer.flush()
+                    stored = await _write(item, producer, restorer)
+                    outcome.track(stored)
+            await asyncio.gather(*outcome.pending, return_exceptions=True)
     finally:
         await log.close()
     return outcome.to_json(time.monotonic() - began)
+
+
+async def _write(
+    item: "EntityDocument", producer: "StateProducer", restorer: "DumpRestorer | None"
+) -> "asyncio.Future[Any]":
+    """Write one line; the future is done when all of it is durable."""
+    try:
+        if item.document is None:
+            return await producer.delete(item.entity, entity_type=item.entity_type)
+        stored = await producer.put(item.entity, item.document, entity_type=item.entity_type)
+        if restorer is None or not item.typed_fields:
+            return stored
+        return asyncio.gather(stored, await restorer.restore(item.entity, item.typed_fields))
+    except InvalidChangeError as error:
+        raise InvalidChangeError("entity", item.entity, str(error)) from error
 
 
 class _Outcome:
     """Counts what became of the changes and draws the bar."""
 
     def __init__(self) -> None:
+        self.pending: set[asyncio.Future[Any]] = set()
         self.stored = 0
         self.failed = 0
         self.errors: list[str] = []
 
+    def track(self, stored: "asyncio.Future[Any]") -> None:
+        """Count a change when it ends."""
+        self.pending.add(stored)
+        stored.add_done_callback(self.settle)
+
     def settle(self, stored: "asyncio.Future[Any]") -> None:
         """Note one change's end."""
+        self.pending.discard(stored)
         error = stored.exception()
         if error is None:
             self.stored += 1

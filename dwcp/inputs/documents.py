@@ -20,6 +20,7 @@ from dwcp.inputs.files import open_unpacked
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.text.decoding import TextError, decode_lines
 from schemas.text.strict_json import NumberError, parse_json
+from streams.state.backup import TypedField, parse_typed_field
 
 ENTITY_BYTES_MAX = 1024
 AWAY_EVERY = 10  # each tenth change of an entity is written in the region after its home
@@ -48,6 +49,8 @@ class EntityDocument:
     """Where the change is written; None leaves it to `spread`."""
     patch: dict[str, Any] | None = None
     """JSON pointer (RFC 6901) to new value; only the generator makes patches."""
+    typed_fields: tuple[TypedField, ...] = ()
+    """Counters, sets and concurrent fields, as `dwcp state dump` writes them."""
 
 
 def read_jsonl(source: str | os.PathLike[str] | Iterable[str | bytes]) -> Iterator[EntityDocument]:
@@ -148,7 +151,17 @@ def _change_of(line: str, line_number: int) -> EntityDocument:
         _refuse("document", document, line_number, "give an object, or null for a delete")
     if region is not None and (not isinstance(region, str) or not region):
         _refuse("region", region, line_number, "give a region's name, or leave the field out")
-    return EntityDocument(time_ms, fields["entity"], fields["type"], document, region)
+    typed = _typed_fields(fields.get("typed_fields", []), line_number)
+    return EntityDocument(time_ms, fields["entity"], fields["type"], document, region, None, typed)
+
+
+def _typed_fields(written: object, line_number: int) -> tuple[TypedField, ...]:
+    if not isinstance(written, list):
+        _refuse("typed_fields", written, line_number, "give a list, or leave the field out")
+    try:
+        return tuple(map(parse_typed_field, written))
+    except InvalidChangeError as error:
+        _refuse("typed_fields", written, line_number, error.remedy)
 
 
 def _object_of(line: str, line_number: int) -> dict[str, Any]:

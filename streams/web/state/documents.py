@@ -4,6 +4,7 @@ import json
 from typing import Any, Final
 
 from schemas.patching import plain_value
+from streams.state.backup import typed_fields
 from streams.state.entity import Entity
 from streams.state.field_types import Merged
 from streams.state.io.folding import Folding
@@ -12,10 +13,11 @@ from streams.state.io.last_writes import LastWrite
 _EMPTY: Final[tuple[Any, ...]] = (0, [], [None])
 
 
-def entity_json(entity: Entity, store: Folding) -> str | None:
+def entity_json(entity: Entity, store: Folding, *, with_types: bool = True) -> str | None:
     """Return one line of a dump: entity, type and document; None when readers see nothing.
 
-    The text of a document without field writes is passed on as it is, not parsed.
+    The text of a document without field writes is passed on as it is, not parsed. `with_types`
+    adds `typed_fields` where the entity has counters, sets or concurrent fields.
     """
     if not entity.is_visible:
         return None
@@ -26,7 +28,9 @@ def entity_json(entity: Entity, store: Folding) -> str | None:
         document = entity.document
     name = json.dumps(entity.entity_id, ensure_ascii=False)
     kind = json.dumps(entity.entity_type, ensure_ascii=False)
-    return f'{{"entity":{name},"type":{kind},"document":{document}}}'
+    typed = [field._asdict() for field in typed_fields(entity)] if with_types else []
+    extra = f',"typed_fields":{json.dumps(typed, ensure_ascii=False)}' if typed else ""
+    return f'{{"entity":{name},"type":{kind},"document":{document}{extra}}}'
 
 
 def merged_json(entity: Entity) -> str | None:
@@ -44,7 +48,7 @@ def merged_json(entity: Entity) -> str | None:
 
 def change_json(entity: Entity, store: Folding) -> str:
     """Return one line of a watch: as `entity_json`, document null when it was deleted."""
-    return entity_json(entity, store) or json.dumps(
+    return entity_json(entity, store, with_types=False) or json.dumps(
         {"entity": entity.entity_id, "type": entity.entity_type, "document": None}
     )
 

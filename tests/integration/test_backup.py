@@ -1,0 +1,116 @@
+"""A dump restores counters, sets and concurrent fields as such, however often it is loaded."""
+
+import json
+import time
+
+import pytest
+
+from connectors.log import RecordRange
+from connectors.memory import MemoryCluster, MemoryLog
+from connectors.producer import StateProducer
+from connectors.records import records_until
+from dwcp.inputs.documents import read_jsonl
+from schemas.errors import InvalidChangeError
+from streams import topics
+from streams.state.io.dump_restorer import DumpRestorer
+from streams.state.io.replica import Replica
+from streams.web.state.documents import entity_json
+
+WRITES = ({"add": {"/n": 41}}, {"insert": {"/tags": ["a"]}}, {"patch": {"/power": "on"}})
+
+
+class Region:
+    """A log with one partition and one entity."""
+
+    @classmethod
+    async def holding(cls, name, *changes):
+        region = cls()
+        region.name, region.log = name, MemoryLog(MemoryCluster(lambda: time.time_ns() // 10**6))
+        await region.log.create_topics(topics.topic_specs(topics.TopicSettings(partition_count=1)))
+        await region.write(*changes)
+        return region
+
+    async def write(self, *changes):
+        async with StateProducer(self.log, region=self.name, name="service") as producer:
+            for change in changes:
+                await producer.write_fields("vm", change)
+
+    async def replica(self):
+        replica = Replica(self.name, 1, self.log)
+        await replica.restore()
+        return replica
+
+    async def receive(self, other):
+        ends = await other.log.end_offsets(topics.STATE)
+        records = [r async for _, r in records_until(other.log, topics.STATE, {0: 0}, ends)]
+        await (await self.replica()).take_in(other.name, RecordRange(0, 0, ends[0], records))
+
+    async def dump(self):
+        replica = await self.replica()
+        return entity_json(replica.store.partitions[0].entities["vm"], replica)
+
+    async def document(self):
+        return json.loads(await self.dump())["document"]
+
+    async def load(self, *lines):
+        async with StateProducer(self.log, region=self.name, name="restore") as producer:
+            restorer = DumpRestorer(self.log, producer, self.name)
+            for item in read_jsonl(lines):
+                await producer.put(item.entity, item.document)
+                await (await restorer.restore(item.entity, item.typed_fields))
+
+
+async def test_restored_counters_and_sets_go_on():
+    dump = await (await Region.holding("eu", *WRITES)).dump()
+    target = await Region.holding("us")
+
+    await target.load(dump, dump)
+    await target.load(dump)
+    await target.write({"add": {"/n": 1}, "insert": {"/tags": ["b"]}})
+
+    assert await target.document() == {"n": 42, "tags": ["a", "b"], "power": "on"}
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot):
+    region = await Region.holding("eu", *WRITES)
+    dump = await region.dump()
+    await region.receive(await Region.holding("us", {"add": {"/n": 5}, "insert": {"/tags": [1]}}))
+    if has_snapshot:
+        await (await region.replica()).snapshot()
+    await region.write({"add": {"/n": 2}, "insert": {"/tags": [2]}, "discard": {"/tags": ["a"]}})
+
+    await region.load(dump)
+
+    assert await region.dump() == dump
+
+
+async def test_unusual_fields_survive():
+    source = await Region.holding(
+        "eu",
+        *[{"add": {"/big": 2**53}}] * 3,
+        {"add": {"/zero": 0, "/hidden": 1, "/gone/n": 1, "/a~1b": -0.5}},
+        {"patch": {"/hidden": "text"}, "remove": ["/gone"]},
+        {"discard": {"/empty": ["x"]}, "insert": {"/mixed": [1, True, None, {"a": []}]}},
+        {"concurrent": {"/owner": "ann"}},
+    )
+    await source.receive(await Region.holding("us", {"concurrent": {"/owner": "bob"}}))
+    target = await Region.holding("ap", {"concurrent": {"/owner": "eve"}})
+
+    await target.load(await source.dump())
+
+    assert (await target.document())["owner"] == ["ann", "bob"]
+    assert await target.dump() == await source.dump()
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        7,
+        [{"path": "/n", "type": "counter", "value": "1"}],
+        [{"path": "n", "type": "set", "value": []}],
+    ],
+)
+def test_a_damaged_dump_is_refused_by_line(typed):
+    with pytest.raises(InvalidChangeError, match=r"typed_fields.*line 1"):
+        list(read_jsonl([json.dumps({"entity": "vm", "document": {}, "typed_fields": typed})]))
