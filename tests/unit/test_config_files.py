@@ -1,0 +1,160 @@
+"""Slips in a configuration file are refused or read as meant; none turns a safeguard off."""
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from dwcp.cli import main
+from dwcp.config.region import config_problems, flat_settings, load_config
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def saved(text, region="eu"):
+    path = Path("region.yaml")
+    path.write_text(f"region: {region}\n{text}\n")
+    return path
+
+
+def messages(text, region="eu"):
+    return [str(problem) for problem in config_problems(saved(text, region))]
+
+
+def dwcp(*words):
+    result = CliRunner().invoke(main, [*map(str, words), "--json"])
+    assert result.exit_code == 0, result.output
+    return json.loads(result.stdout)
+
+
+@pytest.mark.parametrize(
+    "name", ["hr/", "/hr", "hr/*", "hr/1", "h*", "hr,pay", "hr ", "h\u200br", "“hr”", ""]
+)
+def test_a_key_space_that_cannot_match_is_refused_in_every_rule(name):
+    dwcp("keys", "new", "keys.json")
+    quoted = json.dumps(name)
+    text = f"""
+residency: {{key_spaces: {{{quoted}: []}}}}
+encryption: {{keys: keys.json, key_spaces: [{quoted}]}}
+consensus: {{scopes: {{{quoted}: local}}}}"""
+
+    assert [problem.value for problem in config_problems(saved(text))] == [name] * 3
+
+
+@pytest.mark.parametrize(
+    "name", ["a,b", "a b", "a|b", "^a", "a/", ".*", "a[", "é", "a" * 250, "dwcp.state"]
+)
+def test_a_topic_rule_that_cannot_match_is_refused(name):
+    (message,) = messages(f"residency: {{topics: {{'{name}': []}}}}")
+
+    assert message.startswith(f"residency.topics = '{name}'")
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        (
+            "residency: {topics: {a: []}}\nresidency: {}",
+            "line 3: 'residency' is also set on line 2",
+        ),
+        ("residency:\n topics:\n  1: []\n  '1': [us]", "line 5: '1' is also set on line 4"),
+        ("residency: {topics: {a: }}", "or [] for none"),
+        ("---\nresidency: {}", "line 3: a second document"),
+        ("node: 2031-13-01", "line 2: not a valid timestamp"),
+        ("node: &a [*a]", "line 2: this alias"),
+        ("web:\n\tport: 1", "line 3: YAML takes spaces"),
+        ("kafak: {client: {password: hunter2}}", "{'password': '***'}"),
+        ("dwcp: {data_stream: 4}", "did you mean 'data_streams'"),
+        ("dwcp: {baseline_interval: 5}", "with its unit"),
+        ("dwcp: {compression_level: 99}", "set by dwcp.compression_level"),
+        ("dwcp: {tls_enabled: true}\nlink: {plain: true}", "contradicts link.plain"),
+    ],
+)
+def test_a_slip_gives_one_message(text, cause):
+    (message,) = messages(text)
+
+    assert cause in message
+
+
+@pytest.mark.parametrize(
+    ("text", "setting", "value"),
+    [
+        ("peers:\nlink:\n  tls:\npreset: production", "link.data_streams_max", 8),
+        ("kafka: {bootstrap: 'a:1, b:2'}", "kafka.bootstrap", "a:1,b:2"),
+        ("kafka: {bootstrap: ['a:1', 'b:2']}", "kafka.bootstrap", "a:1,b:2"),
+        ("web: {port: 07000}\n---", "web.port", 7000),
+        ("node: a\nnode: a", "node", "a"),
+        ("web: {<<: {port: 1}, port: 2}", "web.port", 2),
+        (
+            "residency: {topics: {no: &n [], 'a[0-9]*': *n}}",
+            "residency.topics",
+            {"no": [], "a[0-9]*": []},
+        ),
+        ("dwcp: {dictionary_size: 65536}", "baselines.size_kib", 64),
+        ("dwcp: {baseline_interval: 1m30s}", "baselines.interval_s", 90),
+        ("dwcp: {data_streams: 8, amst_enabled: false}", "link.data_streams_max", 1),
+        ("dwcp: {transport: {max_streams: 256}}", "link.data_streams_max", 16),
+        ("dwcp:\ncompression: {level: 3}", "hde.compression_level", 9),
+        ("dwcp: {compression_level: 9}\nhde: {compression_level: 1}", "hde.compression_level", 1),
+    ],
+)
+def test_a_plain_meaning_is_taken(text, setting, value):
+    assert flat_settings(load_config(saved(text)))[setting] == value
+
+
+def test_an_invalid_value_hides_no_other_error_and_causes_none():
+    text = """node: a
+node: b
+peers: {us: nowhere, ap: 'h:1'}
+link: {flush_ms: soon, heartbeat_ms: 9000}
+mirror: {topics: [{from: us, topic: a}, {topic: b}], schema_registry: {url: x}}"""
+
+    assert {problem.field for problem in config_problems(saved(text, "EU"))} == {
+        *("--config", "region", "peers.us", "link.flush_ms", "link.silence_ms", "link.tls"),
+        *("mirror.topics.1.from", "mirror.schema_registry.url"),
+    }
+
+
+def test_keys_without_effect_and_doubtful_patterns_are_warnings():
+    text = "dwcp: {max_retries: 3}\ngroup: {exactly_once: true}\nmirror: {groups: {'.*': eu}}"
+
+    warnings = dwcp("config", "check", saved(text))["warnings"]
+
+    assert [text.split()[0] for text in warnings] == [
+        "group.exactly_once",
+        "mirror:",
+        "dwcp.max_retries",
+    ]
+
+
+def test_certificates_and_keys_are_opened():
+    dwcp("certs", "init")
+    for region in ("eu", "us"):
+        dwcp("certs", "issue", "--region", region)
+    Path("certs/junk").write_text("junk")
+
+    def link(cert, key):
+        return messages(
+            f"link: {{tls: {{ca: certs/ca.pem, cert: certs/{cert}, key: certs/{key}}}}}"
+        )
+
+    assert link("eu.pem", "eu.key") == []
+    assert "not a certificate" in link("junk", "eu.key")[0]
+    assert "not a usable private key" in link("eu.pem", "junk")[0]
+    assert "give the key of" in link("eu.pem", "us.key")[0]
+    assert "`dwcp certs issue`" in link("us.pem", "us.key")[0]
+    text = """encryption: {keys: certs/junk}
+web: {read_token: {file: certs/junk}}
+fallback: {kafka: {us: {bootstrap: 'h:1', client: {security_protocol: SSL, ca: certs/junk}}}}"""
+    fields = {problem.field for problem in config_problems(saved(text))}
+    assert fields == {"encryption.keys", "web.read_token", "fallback.kafka.us.client.ca"}
+
+
+def test_a_secret_saved_on_windows_is_the_same_secret():
+    Path("token").write_text("t" * 32 + "\r\n", "utf-16")
+
+    assert load_config(saved("web: {read_token: {file: token}}")).web.token("read") == "t" * 32
