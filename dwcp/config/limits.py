@@ -212,6 +212,55 @@ _PLACES: Final = {
         "streams.web.server.site:WAITING_MAX",
         "connections that have shown no rights yet; the oldest is closed",
     ),
+    "file.settings_bytes": (
+        "dwcp.inputs.files:SETTINGS_BYTES_MAX",
+        "of a configuration, key or secret file, unpacked",
+    ),
+    "file.data_bytes": ("dwcp.inputs.files:DATA_BYTES_MAX", "of a trace or task graph, unpacked"),
+    "file.avro_bytes": (
+        "streams.placement.avro_graphs:AVRO_BYTES_MAX",
+        "of a task graph in Avro, unpacked",
+    ),
+    "file.yaml_depth": ("schemas.text.strict_yaml:DEPTH_MAX", "levels of nesting in YAML"),
+    "file.yaml_values": (
+        "schemas.text.strict_yaml:VALUES_MAX",
+        "keys and values in YAML, aliases expanded; 100 characters of text count as one more",
+    ),
+    "file.config_errors": (
+        "dwcp.config.loading:PROBLEMS_MAX",
+        "errors that `dwcp config check` lists at once",
+    ),
+    "file.json_depth": ("schemas.text.strict_json:DEPTH_MAX", "levels of nesting in JSON"),
+    "file.json_containers": (
+        "schemas.text.strict_json:CONTAINERS_MAX",
+        "objects and arrays in a JSON file or line, counted by opening brackets",
+    ),
+    "file.json_values": (
+        "schemas.text.strict_json:VALUES_MAX",
+        "values in a JSON file or line, counted by commas",
+    ),
+    "file.document_line_chars": (
+        "schemas.text.decoding:LINE_CHARS_MAX",
+        "of a line of documents; lines are streamed, so there may be any number",
+    ),
+    "file.blank_chars": (
+        "dwcp.inputs.documents:BLANK_CHARS_MAX",
+        "of blank lines between two documents",
+    ),
+    "file.table_lines": (
+        "schemas.text.tables:LINES_MAX",
+        "lines of a trace, edge list or METIS file",
+    ),
+    "file.table_line_chars": (
+        "schemas.text.tables:LINE_CHARS_MAX",
+        "of a line in a trace or edge list",
+    ),
+    "file.metis_line_chars": (
+        "streams.placement.metis:LINE_CHARS_MAX",
+        "of a line in a METIS file",
+    ),
+    "file.metis_edges": ("streams.placement.metis:EDGES_MAX", "edges in a METIS file"),
+    "file.tasks": ("streams.placement.graph:TASKS_MAX", "tasks in a graph"),
 }
 
 LIMITS: Final = {name: Limit(*entry) for name, entry in _PLACES.items()}

@@ -129,3 +129,9 @@ async def test_a_node_that_is_gone_is_named(node: Node) -> None:
         with pytest.raises(DwcpError, match=r"127\.0\.0\.1") as gone:
             await dwcp.get("vm")
     assert (gone.value.reason, gone.value.status) == ("Unreachable", 0)
+
+
+async def test_text_is_not_taken_for_a_list_of_members(dwcp):
+    for write in (dwcp.insert, dwcp.discard):
+        with pytest.raises(TypeError, match="give a list of members"):
+            await write("vm", {"/tags": "blue"})
