@@ -339,7 +339,7 @@ class RegionNode:
         config = self._config
         if config.placement.enabled:
             placements = add_placement(app, self._placing())
-            add_placements(app.web.web_app, placements)
+            add_placements(app.web.web_app, placements, self._placing())
             self._parts["placement_troubles"] = lambda: placements.troubles
         else:
             add_off_routes(app.web.web_app, "placement.enabled", "/placements")

@@ -249,6 +249,11 @@ paths:
     get:
       summary: Where the tasks of each graph run, and what crosses between regions
       responses: {"200": {$ref: "#/components/responses/Object"}}
+    post:
+      summary: Submit a task graph; it replaces the graph of the same name
+      parameters: [{$ref: "#/components/parameters/dry_run"}]
+      requestBody: {required: true, content: {application/json: {schema: {type: object}, example: {name: shop, tasks: [{name: db}, {name: web}]}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "202": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /kv/{key}:
     get:
       summary: A linearizable key
@@ -342,7 +347,11 @@ components:
   schemas:
     Entity:
       type: object
-      properties: {entity: {type: string}, type: {type: string}, document: {type: [object, "null"]}}
+      properties:
+        entity: {type: string}
+        type: {type: string}
+        document: {type: [object, "null"]}
+        typed_fields: {type: array, items: {type: object}, description: "In a dump: path, type and value of counters, sets and concurrent fields"}
     Change:
       description: A whole document (null deletes), or fields by JSON Pointer
       type: object
