@@ -63,6 +63,7 @@ def _read(path: Path, columns: tuple[str, ...]) -> dict[str, list[Any]]:
 
 def _traces(table: Table, columns: tuple[str, ...]) -> dict[str, list[Any]]:
     traces: dict[str, list[Any]] = {}
+    step_back = None
     for row in table.rows():
         if _is_omitted(row):
             continue
@@ -71,9 +72,12 @@ def _traces(table: Table, columns: tuple[str, ...]) -> dict[str, list[Any]]:
         samples = traces.setdefault(name, [])
         if "" in traces and len(traces) > 1:
             raise TextError(row.line, "only some rows have a trace_id; give it in every row")
-        if not name and samples and samples[0][0] == sample[0] < samples[-1][0]:
-            raise TextError(row.line, "t_s starts again; name each trace in a column trace_id")
+        if not name and samples and sample[0] < samples[-1][0]:
+            step_back = step_back or row.line
         samples.append(sample)
+    # Rows may be in any order, but times that also repeat belong to different traces.
+    if step_back and len({sample[0] for sample in traces[""]}) < len(set(traces[""])):
+        raise TextError(step_back, "t_s starts again; name each trace in a column trace_id")
     return traces
 
 

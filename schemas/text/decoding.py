@@ -91,5 +91,7 @@ codecs.register_error("dwcp.mark", _mark)
 def _checked(text: str, first_line: int, encoding: str) -> str:
     if ("\0" in text or not text.isascii()) and (bad := _NOT_TEXT.search(text)):
         line = first_line + text.count("\n", 0, bad.start())
+        if bad[0] == "\0":
+            raise TextError(line, "a NUL character; remove it, or give a text file")
         raise TextError(line, f"not {encoding.upper()} text; save the file as UTF-8")
     return text.lstrip(_BOM).removesuffix(_DOS_END)

@@ -31,6 +31,9 @@ def parse_yaml(text: str) -> tuple[Any, list[TextError]]:
             cause = "YAML takes spaces here, not tabs"
         elif error.context_mark is not None:
             cause += f" ({error.context} on line {error.context_mark.line + 1})"
+        if "\u00a0" in text:
+            first = text.count("\n", 0, text.index("\u00a0")) + 1
+            cause += f"; line {first} has a no-break space, which YAML does not take for a space"
         line = error.problem_mark.line + 1 if error.problem_mark else None
         raise TextError(line, cause) from error
     except yaml.reader.ReaderError as error:

@@ -1,5 +1,6 @@
 """Task graphs from edge lists: `from to [bytes]` on each line, with or without a header."""
 
+import unicodedata
 from dataclasses import replace
 from itertools import islice, takewhile
 from typing import Final
@@ -62,10 +63,20 @@ def from_edges(data: bytes, name: str) -> TaskGraph:
     table = replace(_with_header(data, head) or _without_header(data, head), comments=_SKIPPED)
     index: dict[str, int] = {}
     sizes: dict[tuple[int, int], int] = {}
+    spellings: dict[str, str] = {}
     for row in table.rows():
         source, target = row.cells["from"], row.cells["to"]
         if not (source and target):
             raise TextError(row.line, f"an edge needs two tasks; {_FORMAT}")
+        for task in (source, target):
+            if (
+                not task.isascii()
+                and spellings.setdefault(unicodedata.normalize("NFC", task), task) != task
+            ):
+                raise TextError(
+                    row.line,
+                    f"{task[:80]!r} is also spelt with other Unicode accents; use one form",
+                )
         pair = index.setdefault(source, len(index)), index.setdefault(target, len(index))
         sizes[pair] = sizes.get(pair, 0) + _size(table, row)
         check_task_count(len(index))
@@ -78,11 +89,12 @@ def from_edges(data: bytes, name: str) -> TaskGraph:
 
 
 def _size(table: Table, row: Row) -> int:
-    cell = row.cells.get("bytes")
-    if not cell:
+    cell = row.cells.get("bytes", "")
+    if not cell and not (table.header_line and "bytes" in table.columns):
         return 1
     if decimal_marks(cell):
-        size = table.number(row, "bytes")
+        is_grouped = table.separator in (",", WORDS) and "," in cell  # "70,000"
+        size = table.number(row, "bytes", usual_mark="." if is_grouped else "")
         if 0 <= size <= BYTES_MAX and size.is_integer():
             return int(size)
     edge = f"from {row.cells['from'][:80]!r} to {row.cells['to'][:80]!r} = {cell[:40]!r}"
@@ -91,7 +103,7 @@ def _size(table: Table, row: Row) -> int:
 
 def _with_header(data: bytes, head: dict[int, str]) -> Table | None:
     """Return the table below a header. Tasks may be called `source` and `target`, too."""
-    table = find_header(data, _HEADINGS, ("from", "to"))
+    table = find_header(data, _HEADINGS, ("from", "to")) or _header_by_size_column(data, head)
     if table is None or table.header_line not in head or any(map(decimal_marks, table.header)):
         return None
     rows = {number: split_line(line, table.separator) for number, line in head.items()}
@@ -108,6 +120,19 @@ def _with_header(data: bytes, head: dict[int, str]) -> Table | None:
         cause = f"call the column {unread[0][:40]!r} `bytes` if it holds bytes, or remove it"
         raise TextError(table.header_line, cause)
     return table
+
+
+def _header_by_size_column(data: bytes, head: dict[int, str]) -> Table | None:
+    """Find a header with other words for the tasks, such as `producer,consumer,bytes`."""
+    table = find_header(data, {"bytes": _HEADINGS["bytes"]}, ["bytes"])
+    if table is None or table.header_line != min(head, default=0):
+        return None
+    columns = {name: at for at, name in enumerate(_HEADINGS)}
+    if table.columns["bytes"] == columns["bytes"]:
+        return replace(table, columns=columns)
+    if table.header[-1].lower() == "bytes":
+        raise TextError(table.header_line, "name the columns `from`, `to` and `bytes`")
+    return None
 
 
 def _without_header(data: bytes, head: dict[int, str]) -> Table:

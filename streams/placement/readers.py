@@ -17,7 +17,7 @@ from streams.placement.graph import DataFile, Region, Task, TaskGraph, check_tas
 from streams.placement.metis import from_metis, is_metis
 
 # In any encoding: byte-order marks and the zero bytes of wide characters are passed over.
-_JSON_START: Final = re.compile(rb'[\s\0\xef\xbb\xbf\xfe\xff]*+(\{|\[[\s\0]*+[\[{"])')
+_JSON_START: Final = re.compile(rb'[\s\0\xef\xbb\xbf\xfe\xff]*+(\{|// |/\*|\[[\s\0]*+[\[{"])')
 
 
 def read_graph(data: bytes, name: str = "") -> TaskGraph:
