@@ -102,6 +102,17 @@ def test_lighter_load_returns_only_after_the_hold_time():
     assert feed(control, 20, written=DEMAND / 10, start=25) == WINDOW
 
 
+def test_starved_encoder_leaves_delta_when_window_carries_more():
+    result = run([424] * 120, costs=COSTS | {DELTA: Cost(0.017, 4_000)})
+
+    assert DELTA in result.modes
+    assert result.modes[-1] == STRONG
+
+
+def test_slow_encoder_on_a_wide_link_tries_no_costlier_mode():
+    assert run([100_000] * 60, costs=COSTS | {WINDOW: Cost(0.12, 2_000)}).switches == 0
+
+
 def test_small_flow_ignores_a_link_that_others_fill():
     full = {"goodput_bytes_per_s": 12e6, "is_backlogged": True}
 

@@ -99,7 +99,10 @@ class EncodingController:
         self._hold_s = HOLD_S
 
     def note(self, raw_bytes: float, encoded_bytes: float, cpu_ns: float) -> None:
-        """Count a unit that was encoded in the current mode."""
+        """Count a unit that was encoded in the current mode.
+
+        Give elapsed time as `cpu_ns`: a throttled or busy host has less than a core to offer.
+        """
         self._pending.raw_bytes += raw_bytes
         self._pending.encoded_bytes += encoded_bytes
         self._pending.cpu_ns += cpu_ns
@@ -158,7 +161,11 @@ class EncodingController:
 
     def _throughput(self, mode: Mode, room: float) -> float:
         cost = self._cost(mode)
-        return min(room / cost.size, _CORE_SHARE * 1e9 / max(cost.cpu_ns, 1e-3))
+        # Times vary with unit size and host load, but the order of the modes does not.
+        if self.modes.index(mode) < self.modes.index(self.mode):
+            return room / cost.size
+        cpu_ns = max(cost.cpu_ns, self._cost(self.mode).cpu_ns, 1e-3)
+        return min(room / cost.size, _CORE_SHARE * 1e9 / cpu_ns)
 
     def _cost(self, mode: Mode) -> Cost:
         if (totals := self._measured.get(mode)) is not None:

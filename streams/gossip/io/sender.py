@@ -198,11 +198,12 @@ class StateSender(Channel):
         raw = encode_batch(ranges, topics.SHIPPED_BYTES_MAX)
         is_behind = any(r.to_offset < self._end_offsets.get(r.partition, 0) for r in ranges)
         async with self._encoding:
+            began_ns = time.monotonic_ns()
             unit, cpu_ns = await asyncio.to_thread(
                 encode_timed, session, raw, self._controller.mode
             )
             self._port.submit(STATE_FLOW, Traffic.CATCH_UP if is_behind else Traffic.STATE, unit)
         status.note(topics.STATE, unit, len(raw), cpu_ns)
-        self._controller.note(len(raw), len(unit), cpu_ns)
+        self._controller.note(len(raw), len(unit), time.monotonic_ns() - began_ns)
         if len(raw) < FULL_BYTES:
             await asyncio.sleep(due - time.monotonic())
