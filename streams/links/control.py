@@ -45,6 +45,10 @@ class LinkControl:
             elapsed_s = sample.duration_ns / SAMPLE_NS
             controller.decide(elapsed_s, room, is_behind=self._estimator.is_saturated)
 
+    def forget_limit(self) -> None:
+        """Measure anew, because an operator has changed the link's rate limit."""
+        self._estimator.forget_limit()
+
     def has_room(self, size_bytes: int) -> bool:
         """Tell whether an optional transfer, such as a baseline, fits beside the traffic."""
         if self._estimator.is_saturated:

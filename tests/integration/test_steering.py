@@ -114,7 +114,7 @@ async def test_a_link_that_is_too_narrow_gets_typed_differences() -> None:
             return "delta" in flow.encodings
 
         await until(write_until_it_changes, 40, "the other encoding")
-        assert status.limited_share > 0.3  # below half of 0.6 it would go back
+        assert not status.control.capacity.is_lower_bound
         links.keep_to(Shape())
         await until(has_all(target, source), 20, "the records to arrive")
         assert status.rewinds == 0

@@ -61,6 +61,10 @@ class CapacityEstimator:
         """Whether data has been waiting for the link for more than a moment."""
         return self._saturated_run >= _SATURATED_RUN
 
+    def forget_limit(self) -> None:
+        """Measure anew, because the link has changed."""
+        self._limit_seen_s = -math.inf
+
     def observe(self, sample: LinkSample, forecast: Capacity | None = None) -> None:
         """Take a sample, and the forecast that was learnt from saturated seconds, if any."""
         now_s = sample.at_ns / 1e9
@@ -72,7 +76,7 @@ class CapacityEstimator:
         else:
             self._saturated.clear()
             if self.capacity and sample.goodput_bytes_per_s > _RECOVERED * self.capacity.bytes_s:
-                self._limit_seen_s = -math.inf
+                self.forget_limit()
         if self.is_saturated and sample.goodput_bytes_per_s:  # a cut link is not a narrow one
             self._limit_seen_s = now_s
             self.capacity = _checked(forecast, statistics.fmean(self._saturated))

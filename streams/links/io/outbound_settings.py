@@ -70,6 +70,9 @@ class PeerLinks:
 
     def keep_to(self, shape: Shape) -> None:
         """Give each session an equal part of the rate, and its classes their shares."""
+        if shape.bytes_per_s != self.shape.bytes_per_s:
+            for session in self._sessions:
+                session.status.control.forget_limit()
         self.shape = shape
         rate = shape.bytes_per_s
         for shipping in self._sessions:

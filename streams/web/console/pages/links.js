@@ -97,6 +97,8 @@ function aligned(times, part, name) {
 
 function carries(forecast) {
   const next = forecast.horizons.find((one) => one.horizon_s === 30) ?? forecast.horizons[0];
+  if (forecast.is_lower_bound) return `at least ${mbit(bytesPerS(next.lower_mbit_s))} Mbit/s`;
+  if (!forecast.sample_count) return `about ${mbit(bytesPerS(next.lower_mbit_s))} Mbit/s`;
   return `${mbit(bytesPerS(next.lower_mbit_s))} to ${mbit(bytesPerS(next.upper_mbit_s))} Mbit/s`;
 }
 
@@ -126,7 +128,7 @@ function useForecast(from, to, overview) {
 /** Throughput under what the link can carry: x goes on into the future. */
 function withForecast(x, sent, forecast) {
   const line = { label: "sent", values: sent, fill: "blue-ground" };
-  if (!forecast || !x.length) return { x, lines: [line], bands: [] };
+  if (!forecast?.sample_count || !x.length) return { x, lines: [line], bands: [] };
   const known = new Map(forecast.history.map((one) => [Math.round(one.at_ms / 1000), one]));
   const nowS = x.at(-1);
   const all = [...x.map((atS) => known.get(atS)), ...forecast.horizons];
