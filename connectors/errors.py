@@ -1,6 +1,16 @@
 """Errors that concern one partition and carry what a caller needs to go on."""
 
+from typing import TypeVar
+
 from schemas.errors import LogError, OffsetOutOfRangeError
+
+_E = TypeVar("_E", bound=LogError)
+
+
+def for_partition(error: _E, tp: tuple[str, int]) -> _E:
+    """Give an error the attributes `topic` and `partition`, so that other partitions can go on."""
+    vars(error).update(topic=tp[0], partition=tp[1])
+    return error
 
 
 class LogDivergedError(OffsetOutOfRangeError):

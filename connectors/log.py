@@ -48,6 +48,12 @@ class LogRecord(NamedTuple):
         return _size_bytes(self.key, self.value, self.headers)
 
 
+def claim_record(key: bytes, generation: bytes) -> NewRecord:
+    """Return what `AtomicWriter.claim` writes."""
+    # With a value: compaction would remove a tombstone before an idle writer has seen it.
+    return NewRecord(key, b"", (("dwcp.generation", generation),) if generation else ())
+
+
 def plain_headers(headers: Iterable[tuple[str, bytes | None]] | None) -> Headers:
     """Return headers as a client gave them; null values, which others may write, read as empty."""
     return tuple((name, value or b"") for name, value in headers or ())
@@ -352,11 +358,13 @@ class AtomicWriter(FencedWriter, Protocol):
         """
         ...
 
-    async def claim(self, topic: str, partition: int, key: bytes) -> int:
+    async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """Fence all writers that claimed this key in this partition before, whatever their names.
 
         From now on each append has to write to this partition, too. It fails rather than wait for
         a partition that takes no writes.
+
+        Writers that claim the same `generation`, if it is not empty, do not fence each other.
 
         Returns:
             The offset of the claim, a record with this key and an empty value. All that the others
@@ -518,6 +526,8 @@ class Log(Protocol):
 
         Raises:
             OffsetOutOfRangeError: A position is no longer in the log.
+            LogDivergedError, TopicIdChangedError: What was read before is no longer in it.
+            CorruptBatchError: After all records before the batch.
         """
         ...
 

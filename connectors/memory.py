@@ -19,6 +19,7 @@ from collections.abc import (
 from dataclasses import replace
 from itertools import accumulate
 
+from connectors.errors import for_partition
 from connectors.log import (
     Append,
     Checkpoint,
@@ -36,6 +37,7 @@ from connectors.log import (
     TopicPartition,
     TopicSpec,
     Written,
+    claim_record,
 )
 from connectors.memory_cluster import RECORD_BYTES_MAX, MemoryCluster
 from connectors.memory_reader import MemoryBatchReader
@@ -399,10 +401,10 @@ class MemoryWriter:
         """Fail for good if a partition is no longer the one that was written to."""
         try:
             self._cluster.check_topic_id(append.topic, append.topic_id)
-            if end := self._ends.get(self._log_id(append)):
+            if append.batches and (end := self._ends.get(self._log_id(append))):
                 self._cluster.check_position(append[:2], end)
         except LogError as error:
-            self._failure = error
+            self._failure = for_partition(error, append[:2])
             raise
 
     async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
@@ -411,11 +413,13 @@ class MemoryWriter:
         self._cluster.bounds((topic, partition))
         return self._cluster.size_limit(topic)
 
-    async def claim(self, topic: str, partition: int, key: bytes) -> int:
+    async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """See `AtomicWriter`."""
         name = f"the writer of {key!r} in {topic}/{partition}"
-        self._epochs[name] = self._cluster.fence(name)
-        ((offset,),) = await self.append_all([Append(topic, partition, [NewRecord(key, b"")])])
+        self._epochs[name] = self._cluster.fence(name, generation)
+        ((offset,),) = await self.append_all(
+            [Append(topic, partition, [claim_record(key, generation)])]
+        )
         return offset
 
     async def close(self) -> None:

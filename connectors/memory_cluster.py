@@ -13,6 +13,7 @@ from connectors.errors import (
     LogDivergedError,
     RecordRefusedError,
     TopicIdChangedError,
+    for_partition,
 )
 from connectors.log import (
     KEPT_AS_SHIPPED,
@@ -73,6 +74,7 @@ class MemoryCluster:
         self._specs: dict[str, TopicSpec] = {}
         self._topics: dict[str, list[_Partition]] = {}
         self._epochs: dict[str, int] = {}
+        self._generations: dict[str, bytes] = {}
         self._ids: dict[str, int] = {}
         self._last_id = 0
         self.appended = asyncio.Event()
@@ -131,7 +133,7 @@ class MemoryCluster:
         """Return a partition's offsets; raises `UnknownPartitionError` and `NoLeaderError`."""
         part = self._partition(*tp)
         if tp in self.leaderless:
-            raise NoLeaderError(f"no broker leads {tp[0]}/{tp[1]}")
+            raise for_partition(NoLeaderError(f"no broker leads {tp[0]}/{tp[1]}"), tp)
         stable = self.open_transactions.get(tp, part.end)
         return PartitionOffsets(part.start, stable, part.end, len(part.epoch_starts) - 1)
 
@@ -191,8 +193,14 @@ class MemoryCluster:
         parts = self._topics[topic]
         parts += [_Partition() for _ in range(partition_count - len(parts))]
 
-    def fence(self, writer: str) -> int:
-        """Let a new writer of this name in, and all older ones out; returns its epoch."""
+    def fence(self, writer: str, generation: bytes = b"") -> int:
+        """Let a new writer of this name in, and all older ones out; returns its epoch.
+
+        Consecutive writers of one generation share an epoch.
+        """
+        if generation and generation == self._generations.get(writer):
+            return self._epochs[writer]
+        self._generations[writer] = generation
         self._epochs[writer] = self._epochs.get(writer, 0) + 1
         return self._epochs[writer]
 

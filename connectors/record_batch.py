@@ -176,22 +176,29 @@ def committed_batches(
 
 
 def scan_fetch(
-    data: bytes, from_offset: int, aborted: Iterable[tuple[int, int]], end_offset: int = 1 << 63
+    data: bytes,
+    from_offset: int,
+    aborted: Iterable[tuple[int, int]],
+    *,
+    is_for_producing: bool = True,
 ) -> Scan:
-    """As `committed_batches`, but keep what precedes an error; the log ends at `end_offset`."""
+    """As `committed_batches`, but keep what precedes an error.
+
+    Unless `is_for_producing`, no batch is rebuilt, and the first may begin before `from_offset`.
+    """
     waiting = sorted(aborted, key=lambda one: one[1])
     is_aborted: set[int] = set()
     batches: list[bytes] = []
     next_offset, leader_epoch = from_offset, None
     try:
-        for header, batch in _intact_batches(data, from_offset, end_offset):
+        for header, batch in _intact_batches(data, from_offset):
             while waiting and waiting[0][1] < header.next_offset:
                 is_aborted.add(waiting.pop(0)[0])
             is_dropped = header.attributes & _TRANSACTIONAL and header.producer_id in is_aborted
             if header.attributes & _CONTROL:
                 is_aborted.discard(header.producer_id)
             elif header.next_offset > from_offset and header.record_count and not is_dropped:
-                batches += _portable(header, batch, from_offset)
+                batches += _portable(header, batch, from_offset) if is_for_producing else [batch]
             next_offset = max(next_offset, header.next_offset)
             leader_epoch = header.leader_epoch if header.leader_epoch >= 0 else None
     except LogError as error:
@@ -199,14 +206,12 @@ def scan_fetch(
     return Scan(batches, next_offset, leader_epoch)
 
 
-def _intact_batches(
-    data: bytes, from_offset: int, end_offset: int
-) -> Iterator[tuple[BatchHeader, bytes]]:
+def _intact_batches(data: bytes, from_offset: int) -> Iterator[tuple[BatchHeader, bytes]]:
     """As `split_batches`, but raise `CorruptBatchError` at the first damaged one."""
     previous_end = 0
     for header, batch in split_batches(data):
         # The checksum does not cover the base offset.
-        is_in_order = previous_end <= header.base_offset and header.next_offset <= end_offset
+        is_in_order = previous_end <= header.base_offset
         is_intact = _has_valid_crc(header, batch)
         if not (is_in_order and is_intact):
             first = header.base_offset if is_in_order else previous_end

@@ -7,16 +7,15 @@ it does not, so those are found out by the first writer.
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 from aiokafka import errors
-from aiokafka.admin import AIOKafkaAdminClient
-from aiokafka.conn import create_conn
+from aiokafka.client import CoordinationType
 
-from connectors.kafka.errors import mapped
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.error_codes import broker_error
 from connectors.kafka.operations import GroupOperations
 from connectors.kafka.topic_ids import TopicQuestion
-from schemas.errors import LogUnavailableError
 
 Operation = Literal["READ", "WRITE", "CREATE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS"]
 # Codes of org.apache.kafka.common.acl.AclOperation: bits in what the broker answers.
@@ -34,14 +33,6 @@ _NO_COORDINATOR_YET: Final = (
     errors.GroupCoordinatorNotAvailableError,
     errors.GroupLoadInProgressError,
     errors.NotCoordinatorForGroupError,
-)
-_CONNECTION: Final = (
-    "request_timeout_ms",
-    "ssl_context",
-    "security_protocol",
-    "sasl_mechanism",
-    "sasl_plain_username",
-    "sasl_plain_password",
 )
 
 
@@ -65,41 +56,17 @@ class Access:
         return f"{', '.join(self.operations)} on {self.kind} {self.name}{'*' * self.is_prefix}"
 
 
-async def probe(client: Mapping[str, Any]) -> None:
-    """Connect to a broker once, to hear why it may not let us in; clients would only try again.
-
-    Raises:
-        KafkaAccessError: It does not: certificate, mechanism, name or password.
-        LogUnavailableError: None is there.
-    """
-    settings = {name: client[name] for name in _CONNECTION if name in client}
-    addresses = client["bootstrap_servers"].split(",")
-    for number, address in enumerate(addresses, 1):
-        try:
-            with mapped(f"connect to {address}"):
-                await _connect(address, settings)
-        except LogUnavailableError:
-            if number == len(addresses):
-                raise
-        else:
-            return
-
-
-async def _connect(address: str, settings: Mapping[str, Any]) -> None:
-    host, _, port = address.rpartition(":")
-    connection = await create_conn(host.strip("[]"), int(port), client_id="dwcp", **settings)
-    connection.close()
-
-
-async def missing_access(admin: AIOKafkaAdminClient, wanted: Sequence[Access]) -> list[Access]:
+async def missing_access(cluster: Cluster, wanted: Sequence[Access]) -> list[Access]:
     """Return what of the wanted we may not do; transactional ids are not looked at."""
     topics = [one for one in wanted if one.kind == "topic" and not one.is_prefix]
     groups = [one for one in wanted if one.kind == "group"]
-    return [*await _missing_topics(admin, topics), *await _missing_groups(admin, groups)]
+    return [*await _missing_topics(cluster, topics), *await _missing_groups(cluster, groups)]
 
 
-async def _missing_topics(admin: AIOKafkaAdminClient, wanted: Sequence[Access]) -> list[Access]:
-    answer = await admin._send_request(TopicQuestion([one.name for one in wanted]))  # noqa: SLF001 - its own asks an older version
+async def _missing_topics(cluster: Cluster, wanted: Sequence[Access]) -> list[Access]:
+    answer = await cluster.ask_any(
+        TopicQuestion([one.name for one in wanted], with_operations=True)
+    )
     found = {topic[1]: (topic[0], topic[-2]) for topic in answer.topics}
     missing: list[Access] = []
     for one in wanted:
@@ -112,28 +79,28 @@ async def _missing_topics(admin: AIOKafkaAdminClient, wanted: Sequence[Access]) 
     return missing
 
 
-async def _missing_groups(admin: AIOKafkaAdminClient, wanted: Sequence[Access]) -> list[Access]:
+async def _missing_groups(cluster: Cluster, wanted: Sequence[Access]) -> list[Access]:
     missing: list[Access] = []
     for one in wanted:
         try:
             async with asyncio.timeout(COORDINATOR_S):
-                allowed = await _group_operations(admin, one.name)
+                allowed = await _group_operations(cluster, one.name)
         except errors.GroupAuthorizationFailedError:
             allowed = 0
         missing += _lacking(one, allowed)
     return missing
 
 
-async def _group_operations(admin: AIOKafkaAdminClient, group: str) -> int:
+async def _group_operations(cluster: Cluster, group: str) -> int:
     """Ask the group's coordinator; a new cluster makes one at the first question."""
     while True:
         try:
-            node = await admin.find_coordinator(group)
-            answer = await admin._send_request(GroupOperations(group), node)  # noqa: SLF001 - its own reads no answer to that
+            coordinator = await cluster.coordinator(CoordinationType.GROUP, group)
+            answer = await cluster.ask(coordinator, GroupOperations(group))
             code, *_, allowed = answer.groups[0]
             if not code:
                 return int(allowed)
-            raise errors.for_code(code)(group)
+            raise broker_error(code, group)
         except _NO_COORDINATOR_YET:
             await asyncio.sleep(COORDINATOR_POLL_S)
 

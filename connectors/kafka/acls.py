@@ -8,7 +8,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from aiokafka import errors
-from aiokafka.admin import AIOKafkaAdminClient
 from aiokafka.protocol.admin import (
     CreateAclsRequest_v1,
     DeleteAclsRequest_v1,
@@ -16,6 +15,8 @@ from aiokafka.protocol.admin import (
 )
 from aiokafka.protocol.api import Request
 
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.error_codes import broker_error
 from connectors.log import TopicAcl
 
 _OPERATIONS: Final[Mapping[int, str]] = {2: "ALL", 3: "READ", 8: "DESCRIBE"}
@@ -52,9 +53,9 @@ class _Delete(Request[DeleteAclsRequest_v1]):  # type: ignore[misc] # aiokafka i
         return request_struct_class(self._acls)
 
 
-async def topic_acls(admin: AIOKafkaAdminClient) -> list[TopicAcl]:
+async def topic_acls(cluster: Cluster) -> list[TopicAcl]:
     """Return who may read topics; nothing where the cluster has no authorizer."""
-    answer = await admin._send_request(_Describe())  # noqa: SLF001 - the admin client cannot
+    answer = await cluster.ask_any(_Describe())
     if answer.error_code == errors.SecurityDisabled.errno:
         return []
     _check(answer.error_code, answer.error_message)
@@ -67,15 +68,15 @@ async def topic_acls(admin: AIOKafkaAdminClient) -> list[TopicAcl]:
 
 
 async def change_topic_acls(
-    admin: AIOKafkaAdminClient, added: Iterable[TopicAcl], removed: Iterable[TopicAcl]
+    cluster: Cluster, added: Iterable[TopicAcl], removed: Iterable[TopicAcl]
 ) -> None:
     """Add some bindings and remove others."""
     if added := [*added]:
-        answer: Any = await admin._send_request(_Create(added))  # noqa: SLF001 - likewise
+        answer: Any = await cluster.administer(_Create(added))
         for code, message in answer.creation_responses:
             _check(code, message)
     if removed := [*removed]:
-        answer = await admin._send_request(_Delete(removed))  # noqa: SLF001 - likewise
+        answer = await cluster.administer(_Delete(removed))
         for code, message, _ in answer.filter_responses:
             _check(code, message)
 
@@ -88,4 +89,4 @@ def _packed(acl: TopicAcl) -> tuple[Any, ...]:
 
 def _check(code: int, message: str | None) -> None:
     if code:
-        raise errors.for_code(code)(message or "ACLs of topics")
+        raise broker_error(code, message or "ACLs of topics")

@@ -1,36 +1,84 @@
 """Follows partitions of Kafka and hands over their record batches unopened.
 
-One request per broker is under way at a time. After a small answer the next one is asked for when
-that has been read: what comes meanwhile arrives together. A partition is left out while
-`RESULTS_MAX` results of it wait to be read: that bounds memory.
+One fetch per broker is in flight at a time. After a small response the next one is sent when that
+has been read: what comes meanwhile arrives together. A partition is left out while `RESULTS_MAX`
+results of it wait to be read: that bounds memory.
+
+Each fetch names the topic's id and the leader epoch of the last batch read, so the broker never
+returns records of a recreated topic, or of a log that was truncated and has grown again.
 """
 
 import asyncio
-from collections import Counter, deque
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Container, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
 
-import structlog
-from aiokafka import TopicPartition, errors
-from aiokafka.client import AIOKafkaClient
-from aiokafka.protocol.fetch import FetchRequest
+from aiokafka import errors
 
-from connectors.kafka.errors import mapped, our_error
-from connectors.log import FetchedBatches
-from connectors.record_batch import committed_batches, first_batch_bytes
-from schemas.errors import LogError
+from connectors.errors import (
+    CorruptBatchError,
+    LogDivergedError,
+    TopicIdChangedError,
+    for_partition,
+)
+from connectors.kafka.cluster import Cluster, Leader
+from connectors.kafka.connections import FAILURES, Address, Lane
+from connectors.kafka.error_codes import broker_error, raise_for
+from connectors.kafka.errors import leader_error
+from connectors.kafka.fetch import Fetch, PartitionData, PartitionFetch
+from connectors.kafka.offsets import outdated_leader
+from connectors.log import FetchedBatches, ReadStatus, TopicPartition
+from connectors.record_batch import first_batch_bytes, scan_fetch
+from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
 
-log = structlog.get_logger(__name__)
-
-FETCH_WAIT_MS: Final = 500  # a newly followed partition waits for the request under way
-SOME_WAIT_MS: Final = 100  # if some are left out, which may be asked for soon
-SMALL_BYTES: Final = 65_536  # of an answer
+SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
+SMALL_BYTES: Final = 65_536  # of a response
 FETCH_BYTES: Final = 1 << 20  # of one partition; one larger batch still passes
 RESPONSE_BYTES: Final = 16 << 20
 RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
 WAITING_BYTES_MAX: Final = 32 << 20  # of all results that wait to be read
 RETRY_S: Final = 0.2
-_COMMITTED: Final = 1  # isolation level
+
+
+class ReaderOptions(NamedTuple):
+    """How a reader fetches.
+
+    Attributes:
+        wait_ms: How long the broker holds a fetch; a newly followed partition waits for that.
+        partition_bytes: Of one partition in a response, if not `FETCH_BYTES`.
+        missing_s: After how long a partition that Kafka does not know counts as deleted.
+        is_for_producing: Whether to rebuild the batches that Kafka would not accept as they are.
+    """
+
+    wait_ms: int = 500
+    partition_bytes: int | None = None
+    missing_s: float = 3.0
+    is_for_producing: bool = True
+
+
+@dataclass(slots=True)
+class _Followed:
+    """One partition.
+
+    Attributes:
+        leader: None until it is looked up, and after an error.
+        large_bytes: Size of the next batch, if it did not fit into a response.
+        results: Each with the leader epoch from before it, to go back there.
+    """
+
+    offset: int
+    topic_id: str
+    leader_epoch: int | None
+    leader: Leader | None = None
+    status: ReadStatus = field(default_factory=ReadStatus)
+    is_paused: bool = False
+    has_ended: bool = False
+    large_bytes: int = 0
+    missing_since_s: float | None = None
+    results: list[tuple[FetchedBatches, int | None]] = field(default_factory=list)
+
+
+_Fetches = dict[TopicPartition, tuple[_Followed, PartitionFetch]]
 
 
 class KafkaBatchReader:
@@ -38,205 +86,269 @@ class KafkaBatchReader:
 
     Args:
         client: aiokafka's connection settings.
+        options: How it fetches.
     """
 
-    def __init__(self, client: Mapping[str, Any]) -> None:
-        self._client = AIOKafkaClient(**client, metadata_max_age_ms=30_000)
-        self._positions: dict[TopicPartition, int] = {}
-        self._paused: set[TopicPartition] = set()
-        self._large: dict[TopicPartition, int] = {}  # size of a batch that did not fit
-        self._results: deque[FetchedBatches] = deque()
+    def __init__(self, client: Mapping[str, Any], options: ReaderOptions | None = None) -> None:
+        self._cluster = Cluster(client)
+        self._options = options or ReaderOptions()
+        self._followed: dict[TopicPartition, _Followed] = {}
+        self._unread: dict[TopicPartition, _Followed] = {}  # those with results
         self._is_wanted = self._is_behind = False
-        self._wait_ms = FETCH_WAIT_MS
-        self._refreshing: asyncio.TimerHandle | None = None
+        self._needs_leaders = asyncio.Event()
         self._changed = asyncio.Event()
         self._came = asyncio.Event()
-        self._running: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
 
-    async def start(self) -> None:
-        """Connect; raises `LogError`."""
-        with mapped("connect"):
-            await self._client.bootstrap()
-        self._running = asyncio.ensure_future(self._run())
-        self._running.add_done_callback(lambda _: self._came.set())  # `read` raises its error
+    def start(self) -> None:
+        """Begin to fetch in the background."""
+        self._tasks = [
+            asyncio.create_task(self._fetch_all()),
+            asyncio.create_task(self._find_leaders()),
+        ]
+        for task in self._tasks:
+            task.add_done_callback(lambda _: self._came.set())  # `read` raises its error
 
-    def follow(self, topic: str, partition: int, offset: int) -> None:
+    def follow(
+        self,
+        topic: str,
+        partition: int,
+        offset: int,
+        *,
+        topic_id: str = "",
+        leader_epoch: int | None = None,
+    ) -> None:
         """See `BatchReader`."""
         self.unfollow(topic, partition)
-        self._positions[TopicPartition(topic, partition)] = offset
-        self._changed.set()
+        self._followed[topic, partition] = _Followed(offset, topic_id, leader_epoch)
+        self._needs_leaders.set()
 
     def unfollow(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
-        place = TopicPartition(topic, partition)
-        self._positions.pop(place, None)
-        self._paused.discard(place)
-        self._results = deque(one for one in self._results if one[:2] != place)
+        self._followed.pop((topic, partition), None)
+        self._unread.pop((topic, partition), None)
+
+    def status(self, topic: str, partition: int) -> ReadStatus:
+        """See `BatchReader`."""
+        followed = self._followed.get((topic, partition))
+        return followed.status if followed else ReadStatus()
 
     def pause(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
-        self._paused.add(TopicPartition(topic, partition))
+        if followed := self._followed.get((topic, partition)):
+            followed.is_paused = True
 
     def resume(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
-        self._paused.discard(TopicPartition(topic, partition))
-        self._came.set()
-        self._changed.set()
+        if followed := self._followed.get((topic, partition)):
+            followed.is_paused = False
+            self._came.set()
+            self._changed.set()
 
     async def read(self) -> list[FetchedBatches]:
         """See `BatchReader`."""
         while True:
-            found = [one for one in self._results if one[:2] not in self._paused]
-            if found:
-                self._results = deque(one for one in self._results if one[:2] in self._paused)
-                self._changed.set()
-                return found
-            assert self._running is not None, "start first"
-            if self._running.done():
-                self._running.result()
-            self._is_wanted = True
             self._changed.set()
+            results: list[FetchedBatches] = []
+            for tp in [tp for tp, followed in self._unread.items() if not followed.is_paused]:
+                followed = self._unread.pop(tp)
+                results += (result for result, _ in followed.results)
+                followed.results.clear()
+                if followed.has_ended:
+                    del self._followed[tp]
+            if results:
+                return results
+            for task in self._tasks:
+                if task.done():
+                    task.result()
+            self._is_wanted = True
             self._came.clear()
             await self._came.wait()
 
     async def close(self) -> None:
         """See `BatchReader`."""
-        if self._running is not None:
-            self._running.cancel()
-            await asyncio.gather(self._running, return_exceptions=True)
-        with mapped("close the reader"):
-            await self._client.close()
+        for task in self._tasks:
+            task.cancel()
+        try:
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+        finally:
+            await self._cluster.close()
 
-    async def _run(self) -> None:
-        """Keep one request under way at every broker that leads a partition we can take more of."""
-        asking: dict[int, asyncio.Task[None]] = {}
-        changed = asyncio.ensure_future(self._changed.wait())
+    async def _find_leaders(self) -> None:
+        """Look up the partitions that have no leader, while the others are fetched."""
+        while True:
+            await self._needs_leaders.wait()
+            self._needs_leaders.clear()
+            lost = {tp: f for tp, f in self._followed.items() if not (f.leader or f.has_ended)}
+            is_retry = any(followed.status.error for followed in lost.values())
+            try:
+                await self._cluster.refresh(topic for topic, _ in lost)
+            except FAILURES as error:
+                for tp, followed in lost.items():
+                    self._retry(followed, leader_error(tp, error))
+            else:
+                for tp, followed in lost.items():
+                    if self._followed.get(tp) is followed:
+                        self._assign_leader(tp, followed)
+                self._changed.set()
+            if is_retry:
+                await asyncio.sleep(RETRY_S)
+
+    def _assign_leader(self, tp: TopicPartition, followed: _Followed) -> None:
+        leader, topic = self._cluster.leader(tp), self._cluster.topics.get(tp[0])
+        now_s = asyncio.get_running_loop().time()
+        is_missing = isinstance(leader, UnknownPartitionError)
+        followed.missing_since_s = (followed.missing_since_s or now_s) if is_missing else None
+        if topic and not topic.error_code and followed.topic_id not in ("", topic.topic_id):
+            self._end(tp, followed, TopicIdChangedError(tp[0], followed.topic_id, topic.topic_id))
+        elif isinstance(leader, LogError):
+            if now_s - (followed.missing_since_s or now_s) > self._options.missing_s:
+                self._end(tp, followed, leader)
+            else:
+                self._fail(tp, followed, leader)
+        elif followed.leader_epoch is not None and leader.epoch < followed.leader_epoch:
+            self._retry(followed, outdated_leader(tp, followed.leader_epoch))
+        else:
+            followed.leader, followed.topic_id = leader, leader.topic_id
+
+    async def _fetch_all(self) -> None:
+        """Keep one fetch in flight at every broker that leads a partition we can take more of."""
+        in_flight: dict[Address, asyncio.Task[None]] = {}
         try:
             while True:
+                await self._changed.wait()
                 self._changed.clear()
+                for address in [address for address, task in in_flight.items() if task.done()]:
+                    in_flight.pop(address).result()
                 if self._is_wanted or self._is_behind:
-                    for node, places in (await self._by_leader()).items():
-                        if node not in asking:
-                            asking[node] = asyncio.ensure_future(self._ask(node, places))
-                if changed.done():
-                    changed = asyncio.ensure_future(self._changed.wait())
-                done, _ = await asyncio.wait(
-                    (*asking.values(), changed), return_when=asyncio.FIRST_COMPLETED
-                )
-                for node in [node for node, task in asking.items() if task in done]:
-                    asking.pop(node).result()
+                    self._make_room()
+                    by_broker, wait_ms = self._next_fetches(in_flight)
+                    for address, fetches in by_broker.items():
+                        task = in_flight[address] = asyncio.create_task(
+                            self._fetch(address, fetches, wait_ms)
+                        )
+                        task.add_done_callback(lambda _: self._changed.set())
         finally:
-            tasks = (*asking.values(), changed)
-            for task in tasks:
+            for task in in_flight.values():
                 task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await asyncio.gather(*in_flight.values(), return_exceptions=True)
 
-    async def _by_leader(self) -> dict[int, dict[TopicPartition, int]]:
-        """Return the positions to ask for, by broker."""
-        found: dict[int, dict[TopicPartition, int]] = {}
-        topics = {place.topic for place in self._positions}
-        if topics:
-            await self._client.set_topics(topics)
-        enough = self._make_room()
-        self._wait_ms = SOME_WAIT_MS if enough or self._paused else FETCH_WAIT_MS
-        for place, offset in self._positions.items():
-            if place in enough or place in self._paused:
-                continue
-            leader = self._client.cluster.leader_for_partition(place)
-            if leader in (None, -1):
-                self._refresh_soon()
-            else:
-                found.setdefault(leader, {})[place] = offset
-        return found
+    def _next_fetches(self, busy: Container[Address]) -> tuple[dict[Address, _Fetches], int]:
+        """Return what to ask each idle broker for, and how long it may wait for records."""
+        by_broker: dict[Address, _Fetches] = {}
+        wait_ms = min(self._options.wait_ms, int(self._cluster.timeout_s * 500))
+        usual_bytes = self._options.partition_bytes or FETCH_BYTES
+        for tp, followed in self._followed.items():
+            leader = followed.leader
+            if leader is None or followed.is_paused or len(followed.results) >= RESULTS_MAX:
+                wait_ms = SOME_WAIT_MS
+            elif leader.address not in busy:
+                position = (followed.offset, followed.leader_epoch)
+                size = max(usual_bytes, followed.large_bytes)
+                fetch = PartitionFetch(leader.topic_id, tp[1], leader.epoch, *position, size)
+                by_broker.setdefault(leader.address, {})[tp] = (followed, fetch)
+        return by_broker, wait_ms
 
-    def _make_room(self) -> set[TopicPartition]:
-        """Return the partitions with enough results; drop those of paused ones if they fill up.
+    def _make_room(self) -> None:
+        """Drop the results of paused partitions if too much waits; they are fetched again."""
+        results = (result for followed in self._unread.values() for result, _ in followed.results)
+        if sum(sum(map(len, result.batches)) for result in results) <= WAITING_BYTES_MAX:
+            return
+        for tp, followed in [*self._unread.items()]:
+            if followed.is_paused and not followed.has_ended:
+                oldest, followed.leader_epoch = followed.results[0]
+                followed.offset = oldest.from_offset
+                followed.results.clear()
+                del self._unread[tp]
 
-        Else a few partitions that nobody reads for long would keep all others waiting.
-        """
-        waiting = sum(len(batch) for one in self._results for batch in one.batches)
-        if waiting > WAITING_BYTES_MAX:
-            for one in reversed([*self._results]):
-                place = TopicPartition(one.topic, one.partition)
-                if place in self._paused and one.error is None:
-                    self._results.remove(one)
-                    self._positions[place] = one.from_offset
-        counts = Counter(TopicPartition(one.topic, one.partition) for one in self._results)
-        return {place for place, count in counts.items() if count >= RESULTS_MAX}
-
-    def _refresh_soon(self) -> None:
-        """Ask for the leaders again in a moment."""
-        if self._refreshing is None:
-            self._client.force_metadata_update()
-            self._refreshing = asyncio.get_running_loop().call_later(RETRY_S, self._refresh)
-
-    def _refresh(self) -> None:
-        self._refreshing = None
-        self._changed.set()
-
-    async def _ask(self, node: int, places: Mapping[TopicPartition, int]) -> None:
-        by_topic: dict[str, list[tuple[int, int, int]]] = {}
-        for place in sorted(places, key=lambda one: -self._large.get(one, 0)):
-            size = max(FETCH_BYTES, self._large.get(place, 0))
-            by_topic.setdefault(place.topic, []).append((place.partition, places[place], size))
-        wanted = list(by_topic.items())
-        request = FetchRequest(self._wait_ms, 1, RESPONSE_BYTES, _COMMITTED, wanted)
+    async def _fetch(self, address: Address, fetches: _Fetches, wait_ms: int) -> None:
+        # Only the first batch of a response may exceed the limits.
+        ordered = sorted((fetch for _, fetch in fetches.values()), key=lambda f: -f.bytes_max)
+        request = Fetch(ordered, wait_ms, RESPONSE_BYTES)
         try:
-            response = await self._client.send(node, request)
-        except (errors.KafkaError, OSError, TimeoutError) as error:
-            log.info("fetch.failed", broker=node, error=str(error))
-            self._client.force_metadata_update()
-            await asyncio.sleep(RETRY_S)
+            response = await self._cluster.connections.send(address, request, Lane.RECORDS)
+            raise_for(response.error_code)
+        except FAILURES as error:
+            for tp, (followed, _) in fetches.items():
+                self._retry(followed, leader_error(tp, error))
             return
         size = 0
-        for topic, partitions in response.topics:
-            for partition, code, _, stable_end, *_, aborted, data in _without_replica(
-                response.API_VERSION, partitions
-            ):
-                size += len(data)
-                place = TopicPartition(topic, partition)
-                if self._positions.get(place) == places[place]:  # else it was moved meanwhile
-                    self._take(place, code, stable_end, (aborted or (), data))
+        for tp, (followed, fetch) in fetches.items():
+            data = response.partitions.get((fetch.topic_id, fetch.partition))
+            if data and self._followed.get(tp) is followed and followed.offset == fetch.offset:
+                size += len(data.records)
+                self._take(tp, followed, data, is_first=fetch is ordered[0])
         self._is_behind = size > SMALL_BYTES
 
-    def _take(self, place: TopicPartition, code: int, end: int, content: tuple[Any, bytes]) -> None:
+    def _take(
+        self, tp: TopicPartition, followed: _Followed, data: PartitionData, *, is_first: bool
+    ) -> None:
         """Queue what came of a partition."""
-        at = self._positions.pop(place)
-        self._positions[place] = at  # behind the others: a broker fills its answer in our order
-        kind = errors.for_code(code)
-        if kind is not errors.NoError and kind.retriable:  # mostly: another broker leads it now
-            self._refresh_soon()
+        at = followed.offset
+        if error := _fetch_error(tp, at, data):
+            self._fail(tp, followed, error)
             return
-        error: BaseException | None = None
-        batches: list[bytes] = []
-        to_offset = at
-        if kind is not errors.NoError:
-            error = our_error(f"read {place.topic}/{place.partition}", kind(f"from offset {at}"))
-        else:
-            aborted, data = content
-            try:
-                batches, to_offset = committed_batches(data, at, aborted)
-            except LogError as found:
-                error = found
-            if error is None and to_offset == at:
-                if data:
-                    self._large[place] = first_batch_bytes(data)
-                return
-            self._large.pop(place, None)
-        if error is not None:
-            assert isinstance(error, LogError), error
-            self._positions.pop(place)
-        else:
-            self._positions[place] = to_offset
-        self._is_wanted = False
-        self._results.append(
-            FetchedBatches(place.topic, place.partition, at, to_offset, end, batches, error)
+        stable, high_watermark = data.last_stable_offset, data.high_watermark
+        followed.status = ReadStatus(high_watermark, stable, asyncio.get_running_loop().time())
+        if not data.records:
+            return
+        self._followed[tp] = self._followed.pop(tp)  # the others come first in the next fetch
+        scan = scan_fetch(
+            data.records, at, data.aborted, is_for_producing=self._options.is_for_producing
         )
+        error = scan.error
+        if scan.next_offset > at:
+            # The broker notes its offsets before it reads, so the records may reach further.
+            stable, high_watermark = (
+                max(end, scan.next_offset) for end in (stable, high_watermark)
+            )
+            result = FetchedBatches(
+                *tp,
+                at,
+                scan.next_offset,
+                stable,
+                scan.batches,
+                None,
+                high_watermark,
+                scan.leader_epoch,
+            )
+            self._queue(tp, followed, result)
+            followed.offset, followed.leader_epoch = scan.next_offset, scan.leader_epoch
+            followed.large_bytes = 0
+        elif is_first and followed.large_bytes:
+            error = error or CorruptBatchError(at, at + 1, "the broker returns only a part of it")
+        else:
+            followed.large_bytes = min(first_batch_bytes(data.records), (1 << 31) - 1)
+        if error:
+            self._end(tp, followed, error)
+
+    def _fail(self, tp: TopicPartition, followed: _Followed, error: LogError) -> None:
+        if isinstance(error, LogUnavailableError):
+            self._retry(followed, error)
+        else:
+            self._end(tp, followed, error)
+
+    def _retry(self, followed: _Followed, error: LogError) -> None:
+        followed.leader, followed.status = None, followed.status._replace(error=error)
+        self._needs_leaders.set()
+
+    def _end(self, tp: TopicPartition, followed: _Followed, error: LogError) -> None:
+        followed.leader, followed.has_ended = None, True
+        at = followed.offset
+        self._queue(tp, followed, FetchedBatches(*tp, at, at, at, [], for_partition(error, tp)))
+
+    def _queue(self, tp: TopicPartition, followed: _Followed, result: FetchedBatches) -> None:
+        followed.results.append((result, followed.leader_epoch))
+        self._unread[tp] = followed
+        self._is_wanted = False
         self._came.set()
 
 
-def _without_replica(version: int, partitions: Any) -> Any:
-    """Return the answers of partitions without the preferred replica that version 11 adds."""
-    if version < 11:  # noqa: PLR2004
-        return partitions
-    return [(*one[:-2], one[-1]) for one in partitions]
+def _fetch_error(tp: TopicPartition, offset: int, data: PartitionData) -> LogError | None:
+    if data.error_code == errors.CorruptRecordException.errno:
+        return CorruptBatchError(offset, offset + 1, "the broker cannot read it (CORRUPT_MESSAGE)")
+    if data.error_code:
+        return leader_error(tp, broker_error(data.error_code, f"fetch from offset {offset}"))
+    if data.diverged_at is not None:
+        return LogDivergedError(*tp, offset, min(data.diverged_at, offset))
+    return None

@@ -1,17 +1,12 @@
-"""Life and death of aiokafka's consumers; what is private there is touched here only.
+"""Corrections of aiokafka 0.14 (pinned), applied on import; they reach Faust's clients, too.
 
 A consumer asks a broker for all of its partitions at once, and again when what came has been taken.
 So the broker may hold a request for long, and answers it when any partition has a record.
 aiokafka asks for the idle partitions alone after 100 ms, and then a record of another one is not
 seen until the broker answers: `TAKE_S` is more patient.
 
-Four faults of aiokafka 0.14 (pinned), all met under kills, are mended here and in `mapped`:
-
-- Its `stop()` and others suppress cancellations, also those of whoever waits: see `mapped`.
-- A fetcher that ended by an error it did not expect says so in the program's log only: `getmany`
-  then returns nothing for ever.
-- Closing a fetcher cancels its fetches; one that waits before it tries again, as while the broker
-  is away, ends cancelled, and so does `stop()`: a cancellation that nobody asked for.
+- A client asks only the brokers that it knows, even if all of them have moved. Here it goes back
+  to the bootstrap servers (KIP-899).
 - uvloop refuses a write on a transport that has just been closed with a RuntimeError; aiokafka
   expects an OSError, and its fetcher or sender ends by it.
 
@@ -21,64 +16,18 @@ topic that an operator has deleted would come back, and ours would be there with
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Mapping
+import copy
 from typing import Any, Final
 
-from aiokafka import AIOKafkaConsumer, errors
+from aiokafka import errors
+from aiokafka.client import AIOKafkaClient
+from aiokafka.cluster import ClusterMetadata
 from aiokafka.conn import AIOKafkaConnection, CloseReason
 from aiokafka.consumer.fetcher import FetchResult
 from aiokafka.protocol.metadata import MetadataRequest
 
-from connectors.kafka.errors import mapped
-from schemas.errors import LogUnavailableError
-
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
-
-
-@contextlib.asynccontextmanager
-async def running_consumer(
-    client: Mapping[str, Any], settings: Mapping[str, Any], doing: str
-) -> AsyncIterator[AIOKafkaConsumer]:
-    """Run a consumer outside every group that reads committed records only.
-
-    Args:
-        client: aiokafka's connection settings.
-        settings: More settings of the consumer.
-        doing: For errors.
-    """
-    consumer = AIOKafkaConsumer(
-        **client,
-        **settings,
-        enable_auto_commit=False,
-        fetch_max_wait_ms=FETCH_WAIT_MS,
-        isolation_level="read_committed",
-    )
-    try:
-        with mapped(doing):
-            await consumer.start()
-        yield consumer
-    finally:
-        with mapped(doing):
-            await _stop(consumer)
-
-
-def check_fetching(consumer: AIOKafkaConsumer) -> None:
-    """Make sure that a consumer still asks for records.
-
-    Raises:
-        LogUnavailableError: It does not: open another one.
-    """
-    if consumer._fetcher._fetch_task.done():  # noqa: SLF001 - nothing public tells
-        raise LogUnavailableError("the consumer's fetcher has ended: a new one is needed")
-
-
-async def _stop(consumer: AIOKafkaConsumer) -> None:
-    try:
-        await consumer.stop()
-    except (errors.KafkaError, asyncio.CancelledError):  # see above; `mapped` raises real ones
-        # The connections are still open, and stop() does nothing a second time.
-        await consumer._client.close()  # noqa: SLF001
 
 
 _send: Final = AIOKafkaConnection.send
@@ -97,6 +46,29 @@ def _send_or_close(self: AIOKafkaConnection, request: Any, expect_response: bool
 
 
 AIOKafkaConnection.send = _send_or_close
+
+
+_metadata_update: Final = AIOKafkaClient._metadata_update  # noqa: SLF001 - there is no public hook
+
+
+async def _update_or_bootstrap(self: AIOKafkaClient, metadata: Any, topics: Any) -> bool:
+    if await _metadata_update(self, metadata, topics):
+        return True
+    # A copy looks for the brokers: bootstrapping would make this client forget its topics.
+    scout = copy.copy(self)
+    scout.cluster, scout._conns = ClusterMetadata(), {}  # noqa: SLF001
+    scout._sync_task = asyncio.current_task()  # noqa: SLF001 - so that it starts none
+    with contextlib.suppress(errors.KafkaError):
+        await scout.bootstrap()
+    for connection in scout._conns.values():  # noqa: SLF001
+        connection.close()
+    if not scout.cluster.brokers() - self.cluster.brokers():
+        return False
+    self.cluster._brokers = scout.cluster._brokers  # noqa: SLF001
+    return bool(await _metadata_update(self, metadata, topics))
+
+
+AIOKafkaClient._metadata_update = _update_or_bootstrap  # noqa: SLF001
 
 
 _init: Final = FetchResult.__init__

@@ -8,23 +8,25 @@ from typing import Final
 
 from aiokafka import errors
 
+from connectors.errors import for_partition
+from connectors.kafka.error_codes import explain
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import (
     DwcpError,
     LogError,
     LogUnavailableError,
+    NoLeaderError,
     OffsetOutOfRangeError,
     OutcomeUnknownError,
     RecordTooLargeError,
 )
 
+_TOO_LARGE: Final = frozenset({"MESSAGE_TOO_LARGE", "RECORD_LIST_TOO_LARGE"})
+_RECORD_REFUSALS: Final = _TOO_LARGE | {"INVALID_RECORD", "INVALID_TIMESTAMP", "POLICY_VIOLATION"}
+
 # The broker's word that a batch was not written.
 _REFUSALS: Final = (
-    errors.MessageSizeTooLargeError,
-    errors.RecordListTooLargeError,
-    errors.InvalidTimestampError,
     errors.OutOfOrderSequenceNumber,
-    errors.PolicyViolationError,
     errors.TopicAuthorizationFailedError,
 )
 
@@ -58,7 +60,24 @@ _MAPPING: Final = (
 
 def is_refusal(error: BaseException) -> bool:
     """Tell whether an error is the broker's word that a batch was not written."""
-    return isinstance(error, _REFUSALS)
+    return isinstance(error, _REFUSALS) or is_record_refusal(error)
+
+
+def is_record_refusal(error: BaseException) -> bool:
+    """Tell whether a batch was refused for what its records are."""
+    return isinstance(error, errors.BrokerResponseError) and error.message in _RECORD_REFUSALS
+
+
+def is_too_large(error: BaseException) -> bool:
+    """Tell whether a batch was refused for its size."""
+    return isinstance(error, errors.BrokerResponseError) and error.message in _TOO_LARGE
+
+
+def is_transient(error: BaseException) -> bool:
+    """Tell whether the same request may succeed in a moment, perhaps at another broker."""
+    if isinstance(error, errors.KafkaError):
+        return error.retriable or isinstance(error, errors.ConcurrentTransactions)
+    return isinstance(error, OSError) and not isinstance(error, ssl.SSLError)
 
 
 def our_error(doing: str, error: BaseException, *, is_definite: bool = True) -> BaseException:
@@ -67,12 +86,34 @@ def our_error(doing: str, error: BaseException, *, is_definite: bool = True) -> 
     kind = next(kinds, None)
     if kind is None:
         return error
+    if kind is LogError and is_transient(error):
+        kind = LogUnavailableError
     if not is_definite:
         kind = OutcomeUnknownError
-    text = f"{doing}: {type(error).__name__} {error}"
+    text = f"{doing}: {explain(error)}"
+    if kind is KafkaAccessError:
+        text = f"{doing}: {type(error).__name__} {error}"
     if isinstance(error, errors.NodeNotReadyError):
         text += "; can it be reached where it says, by its advertised.listeners?"
     return kind(text)
+
+
+def log_error(doing: str, error: Exception) -> LogError:
+    """As `our_error`, for what is known to be Kafka's or the network's."""
+    ours = our_error(doing, error)
+    assert isinstance(ours, LogError), error
+    return ours
+
+
+def leader_error(tp: tuple[str, int], error: Exception) -> LogError:
+    """Return our error for a request to a partition's leader."""
+    name = f"{tp[0]}/{tp[1]}"
+    if not is_transient(error):
+        return for_partition(log_error(name, error), tp)
+    text = f"the leader of {name} does not answer: {explain(error)}"
+    if isinstance(error, errors.KafkaConnectionError):
+        text += "; check the broker and its advertised.listeners"
+    return for_partition(NoLeaderError(text), tp)
 
 
 @contextlib.contextmanager

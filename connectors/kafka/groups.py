@@ -4,16 +4,17 @@ aiokafka 0.14 asks for groups without their states; those come with version 4, w
 from the protocol guide of Apache Kafka.
 """
 
-import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from aiokafka import errors
-from aiokafka.admin import AIOKafkaAdminClient
+from aiokafka.client import CoordinationType
 from aiokafka.protocol.api import Request, RequestStruct, Response
 from aiokafka.protocol.commit import OffsetCommitRequest, OffsetFetchRequest
 from aiokafka.protocol.types import CompactArray, CompactString, Int16, Int32, Schema, TaggedFields
 
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.connections import Lane, gather_or_cancel
+from connectors.kafka.error_codes import broker_error
 from connectors.kafka.errors import mapped
 from connectors.log import GroupCommit, GroupOffsets, TopicPartition
 
@@ -60,17 +61,17 @@ class KafkaGroups:
     """See `ConsumerGroups`; raises aiokafka's errors.
 
     Args:
-        admin: Started.
+        cluster: Its connections.
     """
 
-    def __init__(self, admin: AIOKafkaAdminClient) -> None:
-        self._admin = admin
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
 
     async def active(self) -> dict[str, bool]:
         """See `ConsumerGroups`."""
-        client = self._admin._client  # noqa: SLF001 - its own question has no states
-        nodes = [broker.nodeId for broker in client.cluster.brokers()]
-        answers = await asyncio.gather(*(client.send(node, _ListGroups()) for node in nodes))
+        await self._cluster.refresh([])
+        brokers = self._cluster.brokers.values()
+        answers = await gather_or_cancel(self._cluster.ask(at, _ListGroups()) for at in brokers)
         for answer in answers:
             _check([answer.error_code], "list consumer groups")
         return {
@@ -87,9 +88,9 @@ class KafkaGroups:
         """See `ConsumerGroups`."""
         doing = f"read offsets of {group}"
         with mapped(doing):
-            node = await self._admin.find_coordinator(group)
+            coordinator = await self._cluster.coordinator(CoordinationType.GROUP, group)
             request = OffsetFetchRequest(group, None)
-            answer = await self._admin._client.send(node, request)  # noqa: SLF001 - its own hides errors
+            answer = await self._cluster.ask(coordinator, request)
             rows = [(topic, *one) for topic, partitions in answer.topics for one in partitions]
             _check([answer.error_code, *(code for *_, code in rows)], doing)
         return {
@@ -112,8 +113,8 @@ class KafkaGroups:
         request = OffsetCommitRequest(group, -1, "", -1, [*topics.items()])
         doing = f"commit offsets of {group}"
         with mapped(doing):
-            node = await self._admin.find_coordinator(group)
-            answer = await self._admin._client.send(node, request)  # noqa: SLF001 - it has no such request
+            coordinator = await self._cluster.coordinator(CoordinationType.GROUP, group)
+            answer = await self._cluster.connections.send(coordinator, request, Lane.ADMIN)
             codes = {code for _, partitions in answer.topics for _, code in partitions}
             if codes & _HAS_MEMBERS:
                 return False
@@ -124,4 +125,4 @@ class KafkaGroups:
 def _check(codes: Iterable[int], doing: str) -> None:
     for code in codes:
         if code:
-            raise errors.for_code(code)(doing)
+            raise broker_error(code, doing)

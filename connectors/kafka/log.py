@@ -9,6 +9,8 @@ unknown and its producer is given up, so that nothing of it is sent later.
 
 import asyncio
 import contextlib
+import math
+import weakref
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -21,50 +23,53 @@ from collections.abc import (
 )
 from typing import Any, ClassVar, Final, Self
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition, errors
-from aiokafka.admin import AIOKafkaAdminClient
-from aiokafka.client import AIOKafkaClient
+from aiokafka import AIOKafkaProducer, TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
+from aiokafka.protocol.metadata import MetadataRequest
 
-from connectors.kafka.access import Access, missing_access, named, probe
+from connectors.kafka import offsets as leaders
+from connectors.kafka import topics as admin
+from connectors.kafka.access import Access, missing_access, named
 from connectors.kafka.acls import change_topic_acls, topic_acls
-from connectors.kafka.batch_reader import KafkaBatchReader
+from connectors.kafka.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, make_batches, offsets_of
-from connectors.kafka.consumers import check_fetching, running_consumer
+from connectors.kafka.cluster import RETRY_S, Cluster
+from connectors.kafka.consumers import FETCH_WAIT_MS
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
 from connectors.kafka.producers import start_producer, stop_producer
 from connectors.kafka.quotas import quotas, set_quota
-from connectors.kafka.topic_ids import topic_ids
-from connectors.kafka.topics import (
-    create_and_check,
-    describe_topics,
-    grow_topic,
-    set_topic_settings,
-    topic_settings,
-    usual_replication_factor,
+from connectors.kafka.topic_settings import (
+    alter_settings,
+    describe_settings,
+    replace_settings,
+    topic_error,
 )
 from connectors.kafka.transactions import Transactions
-from connectors.kafka.writer import KafkaWriter
+from connectors.kafka.writer import KafkaWriter, SizeLimit
 from connectors.log import (
+    EpochOffset,
+    FetchedBatches,
     LogRecord,
     NewRecord,
+    PartitionOffsets,
     RecordRange,
+    RefusedSettings,
     TopicAcl,
+    TopicDescription,
     TopicInfo,
     TopicSpec,
     plain_headers,
 )
 from connectors.memory import group_ranges
+from connectors.record_batch import read_records
 from schemas.access_errors import KafkaAccessError
-from schemas.errors import LogUnavailableError, OffsetOutOfRangeError
+from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
 
 REQUEST_TIMEOUT_MS: Final = 10_000  # aiokafka's 40 s would make every fault last that long
 APPEND_TIMEOUT_S: Final = 60.0
 # A killed owner's open transaction holds readers back for this long if nobody takes its place.
 TRANSACTION_TIMEOUT_MS: Final = 10_000
-POLL_MS: Final = 500
-RECORDS_PER_POLL: Final = 2_000
 
 
 class KafkaLog:
@@ -95,6 +100,9 @@ class KafkaLog:
         self._transaction_timeout_ms = transaction_timeout_ms
         self._producer: AIOKafkaProducer | None = None
         self._limits: dict[str, int] = {}
+        self._cluster = Cluster(self._client)
+        weakref.finalize(self, self._cluster.connections.abandon)
+        self._size_limits: dict[str, SizeLimit] = {}  # by writer name: they outlive a failed one
         self._starting = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -107,8 +115,8 @@ class KafkaLog:
         """See `Log`."""
         if not specs:
             return []
-        async with self._admin("create topics") as admin:
-            return await create_and_check(admin, specs)
+        with mapped("create topics"):
+            return await admin.create_and_check(self._cluster, specs)
 
     async def require_access(self, wanted: Sequence[Access]) -> None:
         """Check that the cluster lets us in and do what is wanted; topics may be missing yet.
@@ -117,9 +125,8 @@ class KafkaLog:
             KafkaAccessError: It does not: says all that is missing.
             LogUnavailableError: It is not there.
         """
-        await probe(self._client)
-        async with self._admin("ask what we may do") as admin:
-            if missing := await missing_access(admin, wanted):
+        with mapped("ask what we may do"):
+            if missing := await missing_access(self._cluster, wanted):
                 raise KafkaAccessError(
                     f"Kafka does not allow us {named(missing)}: `dwcp kafka acls` lists all we need"
                 )
@@ -141,7 +148,7 @@ class KafkaLog:
     async def open_writer(self, name: str, *spare_names: str) -> KafkaWriter:
         """See `Log`; names are transactional ids."""
         await self._say_so()
-        producer = Transactions(AIOKafkaClient(**self._client), self._transaction_timeout_ms)
+        producer = Transactions(Cluster(self._client), self._transaction_timeout_ms)
         with mapped(f"take {name}"):
             try:
                 async with asyncio.timeout(2 * self._client["request_timeout_ms"] / 1_000):
@@ -153,19 +160,24 @@ class KafkaLog:
             except BaseException:
                 await producer.close()
                 raise
-        return KafkaWriter(producer, self._append_timeout_s)
+        return KafkaWriter(
+            producer, self._append_timeout_s, self._size_limits.setdefault(name, SizeLimit())
+        )
 
     async def open_batches(self) -> KafkaBatchReader:
         """See `Log`."""
+        with mapped("connect"):
+            await self._cluster.refresh([])
         reader = KafkaBatchReader(self._client)
-        await reader.start()
+        reader.start()
         return reader
 
     async def read(
         self, topic: str, partition: int, from_offset: int, to_offset: int
     ) -> RecordRange:
         """See `Log`."""
-        start, end = await self._bounds(TopicPartition(topic, partition))
+        start = (await self.start_offsets(topic, [partition]))[partition]
+        end = (await self.end_offsets(topic, [partition]))[partition]
         if not start <= from_offset <= to_offset <= end:
             raise OffsetOutOfRangeError(
                 f"{topic}/{partition}: [{from_offset}, {to_offset}) is not within [{start}, {end})"
@@ -183,117 +195,149 @@ class KafkaLog:
         self, topic: str, positions: Mapping[int, int], *, bytes_max: int = 524_288
     ) -> AsyncGenerator[list[RecordRange], None]:
         """See `Log`."""
-        at = {TopicPartition(topic, p): offset for p, offset in positions.items()}
-        settings = {
-            "auto_offset_reset": "none",
-            "max_partition_fetch_bytes": bytes_max,
-            "fetch_max_bytes": 4 * bytes_max,
-        }
-        doing = f"tail {topic}"
-        async with running_consumer(self._client, settings, doing) as consumer:
-            with mapped(doing):
-                _check_places(at, await _partitions(consumer, topic))
-                consumer.assign(list(at))
-                for place, offset in at.items():
-                    consumer.seek(place, offset)
+        at = dict(positions)
+        with mapped(f"tail {topic}"):
+            await self._partitions(topic, at)
+        options = ReaderOptions(FETCH_WAIT_MS, bytes_max, math.inf, is_for_producing=False)
+        reader = KafkaBatchReader(self._client, options)
+        try:
+            reader.start()
+            for partition, offset in at.items():
+                reader.follow(topic, partition, offset)
             while True:
-                with mapped(doing):
-                    ranges = await _poll(consumer, at)
-                for group in group_ranges(ranges, bytes_max):
+                results = await reader.read()
+                for group in group_ranges(map(_opened, results), bytes_max):
                     yield group
+                for result in results:
+                    if result.error is not None:
+                        raise result.error
+        finally:
+            await reader.close()
 
     async def start_offsets(
         self, topic: str, partitions: Collection[int] | None = None
     ) -> dict[int, int]:
         """See `Log`."""
-        return await self._offsets(topic, "beginning_offsets", partitions)
+        return await self._offsets(topic, leaders.EARLIEST, partitions)
 
     async def end_offsets(
         self, topic: str, partitions: Collection[int] | None = None
     ) -> dict[int, int]:
         """See `Log`."""
-        return await self._offsets(topic, "end_offsets", partitions)
+        return await self._offsets(topic, leaders.LATEST, partitions)
 
     async def offsets_at(self, topic: str, times_ms: Mapping[int, int]) -> dict[int, int]:
         """See `Log`."""
-        places = {TopicPartition(topic, p): time_ms for p, time_ms in times_ms.items()}
-        doing = f"ask {topic} for offsets"
-        async with running_consumer(self._client, {}, doing) as consumer:
-            with mapped(doing):
-                _check_places(places, await _partitions(consumer, topic))
-                found = await consumer.offsets_for_times(places)
-        late = [place.partition for place, one in found.items() if one is None]
-        ends = await self.end_offsets(topic, late) if late else {}
-        return {p.partition: ends[p.partition] if o is None else o.offset for p, o in found.items()}
+        with mapped(f"ask {topic} for offsets"):
+            # The end first: records that arrive in between must not be passed over.
+            ends = await self.end_offsets(topic, times_ms)
+            offsets = await leaders.list_offsets(self._cluster, topic, times_ms)
+        return {p: ends[p] if offset < 0 else offset for p, offset in offsets.items()}
+
+    async def partition_offsets(
+        self, partitions: Collection[tuple[str, int]]
+    ) -> dict[tuple[str, int], PartitionOffsets | LogError]:
+        """See `Log`."""
+        with mapped("ask for offsets"):
+            return await leaders.partition_offsets(self._cluster, partitions)
+
+    async def check_positions(
+        self, positions: Mapping[tuple[str, int], EpochOffset]
+    ) -> dict[tuple[str, int], LogError]:
+        """See `Log`."""
+        with mapped("ask for leader epochs"):
+            return await leaders.check_positions(self._cluster, positions)
 
     async def topic_ids(self, topics: Sequence[str]) -> dict[str, str]:
         """See `Log`."""
-        async with self._admin("ask for topic ids") as admin:
-            return await topic_ids(admin, topics)
+        with mapped("ask for topic ids"):
+            return await admin.topic_ids(self._cluster, topics)
 
     async def list_topics(self) -> list[str]:
         """See `Log`."""
-        async with self._admin("list topics") as admin:
-            found: list[str] = await admin.list_topics()
-        return found
+        with mapped("list topics"):
+            response = await self._cluster.ask_any(MetadataRequest(None))
+        return [name for _, name, *_ in response.topics]
 
     async def describe_topics(self, topics: Sequence[str]) -> list[TopicInfo]:
         """See `Log`."""
-        async with self._admin("describe topics") as admin:
-            return await describe_topics(admin, topics)
+        with mapped("describe topics"):
+            return await admin.describe_topics(self._cluster, topics)
+
+    async def inspect_topics(self, topics: Sequence[str]) -> dict[str, TopicDescription | LogError]:
+        """See `Log`."""
+        with mapped("describe topics"):
+            return await admin.inspect_topics(self._cluster, topics)
+
+    async def create_each(
+        self, specs: Sequence[TopicSpec]
+    ) -> dict[str, RefusedSettings | DwcpError]:
+        """See `Log`."""
+        with mapped("create topics"):
+            return await admin.create_each(self._cluster, specs)
+
+    async def alter_topic_settings(
+        self, topic: str, changes: Mapping[str, str | None]
+    ) -> RefusedSettings:
+        """See `Log`."""
+        with mapped(f"change settings of {topic}"):
+            return await alter_settings(self._cluster, topic, changes)
 
     async def usual_replication_factor(self, topic: str) -> int:
         """Return how many copies new topics should have: as many as `topic`, once that is there."""
-        async with self._admin("count brokers") as admin:
-            return await usual_replication_factor(admin, topic)
+        with mapped("count brokers"):
+            return await admin.usual_replication_factor(self._cluster, topic)
 
     async def set_quota(
         self, kind: str, name: str | None, rates: Mapping[str, float | None]
     ) -> None:
         """Set what a client may write and read; see `connectors.kafka.quotas`."""
         await self._say_so()
-        async with self._admin("set a quota") as admin:
-            await set_quota(admin, kind, name, rates)
+        with mapped("set a quota"):
+            await set_quota(self._cluster, kind, name, rates)
 
     async def quotas(self) -> list[dict[str, Any]]:
         """Return all quotas of clients."""
-        async with self._admin("ask for quotas") as admin:
-            return await quotas(admin)
+        with mapped("ask for quotas"):
+            return await quotas(self._cluster)
 
     async def set_topic_settings(self, topic: str, settings: Mapping[str, str]) -> None:
         """See `Log`."""
-        async with self._admin(f"change settings of {topic}") as admin:
-            await set_topic_settings(admin, topic, settings)
+        with mapped(f"change settings of {topic}"):
+            await replace_settings(self._cluster, topic, settings)
 
     async def topic_acls(self) -> list[TopicAcl]:
         """See `Log`."""
-        async with self._admin("ask for the ACLs of topics") as admin:
-            return await topic_acls(admin)
+        with mapped("ask for the ACLs of topics"):
+            return await topic_acls(self._cluster)
 
     async def change_topic_acls(
         self, added: Sequence[TopicAcl], removed: Sequence[TopicAcl]
     ) -> None:
         """See `Log`."""
-        async with self._admin("change the ACLs of topics") as admin:
-            await change_topic_acls(admin, added, removed)
+        with mapped("change the ACLs of topics"):
+            await change_topic_acls(self._cluster, added, removed)
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""
-        async with self._admin(f"add partitions to {topic}") as admin:
-            await grow_topic(admin, topic, partition_count)
+        with mapped(f"add partitions to {topic}"):
+            await admin.grow_topic(self._cluster, topic, partition_count)
 
     @contextlib.asynccontextmanager
     async def consumer_groups(self) -> AsyncIterator[KafkaGroups]:
         """See `Log`."""
-        async with self._admin("look at consumer groups") as admin:
-            yield KafkaGroups(admin)
+        with mapped("look at consumer groups"):
+            yield KafkaGroups(self._cluster)
 
     async def close(self) -> None:
         """See `Log`."""
         async with self._starting:
             producer, self._producer = self._producer, None
-        if producer is not None:
-            await stop_producer(producer)
+        try:
+            if producer is not None:
+                await stop_producer(producer)
+        finally:
+            await self._cluster.close()
 
     async def _say_so(self) -> None:
         before_write, KafkaLog.before_write = KafkaLog.before_write, None
@@ -320,26 +364,26 @@ class KafkaLog:
             raise our_error(doing, error, is_definite=is_definite) from error
         return offsets_of(place, batches, [each.offset for each in written])
 
-    async def _bounds(self, place: TopicPartition) -> tuple[int, int]:
-        doing = f"ask {place.topic} for offsets"
-        async with running_consumer(self._client, {}, doing) as consumer:
-            with mapped(doing):
-                _check_places([place], await _partitions(consumer, place.topic))
-                starts = await consumer.beginning_offsets([place])
-                ends = await consumer.end_offsets([place])
-        return starts[place], ends[place]
-
     async def _offsets(
-        self, topic: str, method: str, partitions: Collection[int] | None
+        self, topic: str, time_ms: int, partitions: Collection[int] | None
     ) -> dict[int, int]:
-        doing = f"ask {topic} for offsets"
-        async with running_consumer(self._client, {}, doing) as consumer:
-            with mapped(doing):
-                known = await _partitions(consumer, topic)
-                places = [TopicPartition(topic, p) for p in partitions or known]
-                _check_places(places, known)
-                offsets = await getattr(consumer, method)(places)
-        return {place.partition: offset for place, offset in sorted(offsets.items())}
+        with mapped(f"ask {topic} for offsets"):
+            known = await self._partitions(topic, partitions or ())
+            return await leaders.list_offsets(
+                self._cluster, topic, dict.fromkeys(partitions or known, time_ms)
+            )
+
+    async def _partitions(self, topic: str, required: Iterable[int]) -> Collection[int]:
+        """Return a topic's partitions; a broker gets a while to hear of a new topic."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + self._cluster.timeout_s
+        while (metadata := (await self._cluster.refresh([topic]))[topic]).error_code:
+            error = topic_error("DESCRIBE", topic, metadata.error_code)
+            if not isinstance(error, LogUnavailableError) or loop.time() > deadline_s:
+                raise error
+            await asyncio.sleep(RETRY_S)
+        _check_places((TopicPartition(topic, p) for p in required), metadata.partitions)
+        return metadata.partitions
 
     async def _check_size(self, topic: str, size: int) -> int:
         """Return the topic's `max.message.bytes`, given the size of the largest batch.
@@ -351,9 +395,11 @@ class KafkaLog:
             RecordTooLargeError: The batch is over it.
         """
         if size > self._limits.get(topic, 0):
-            async with self._admin(f"ask {topic} for its settings") as admin:
-                settings = await topic_settings(admin, [topic])
-            self._limits[topic] = int(settings[topic]["max.message.bytes"])
+            with mapped(f"ask {topic} for its settings"):
+                settings = (await describe_settings(self._cluster, [topic]))[topic]
+            if isinstance(settings, LogError):
+                raise settings
+            self._limits[topic] = int(settings.effective["max.message.bytes"])
         check_size(topic, size, self._limits[topic])
         return self._limits[topic]
 
@@ -361,6 +407,7 @@ class KafkaLog:
         async with self._starting:
             if self._producer is None:
                 with mapped("connect"):
+                    await self._cluster.refresh([])  # the producer would not say why a login fails
                     self._producer = await start_producer(self._client)
             return self._producer
 
@@ -370,20 +417,6 @@ class KafkaLog:
             self._producer = None
             await stop_producer(producer)
 
-    @contextlib.asynccontextmanager
-    async def _admin(self, doing: str) -> AsyncIterator[AIOKafkaAdminClient]:
-        admin = AIOKafkaAdminClient(**self._client)
-        with mapped(doing):
-            try:
-                await admin.start()
-                yield admin
-            finally:
-                await admin.close()
-
-
-async def _partitions(consumer: AIOKafkaConsumer, topic: str) -> list[int]:
-    return sorted(await consumer._client._wait_on_metadata(topic))  # noqa: SLF001 - no public way that waits
-
 
 def _check_places(places: Iterable[TopicPartition], partitions: Iterable[int]) -> None:
     known = set(partitions)
@@ -392,18 +425,11 @@ def _check_places(places: Iterable[TopicPartition], partitions: Iterable[int]) -
             raise LogUnavailableError(f"there is no {place.topic}/{place.partition}")
 
 
-async def _poll(consumer: AIOKafkaConsumer, at: dict[TopicPartition, int]) -> list[RecordRange]:
-    """Fetch once and say which ranges that covered; `at` moves on."""
-    check_fetching(consumer)
-    fetched = await consumer.getmany(timeout_ms=POLL_MS, max_records=RECORDS_PER_POLL)
-    ranges = []
-    for place, from_offset in at.items():
-        to_offset = await consumer.position(place)
-        if to_offset > from_offset:
-            records = [
-                LogRecord(r.offset, r.timestamp, r.key, r.value, plain_headers(r.headers))
-                for r in fetched.get(place, ())
-            ]
-            ranges.append(RecordRange(place.partition, from_offset, to_offset, records))
-            at[place] = to_offset
-    return ranges
+def _opened(fetched: FetchedBatches) -> RecordRange:
+    records = [
+        LogRecord(offset, time_ms, key, value, plain_headers(headers))
+        for batch in fetched.batches
+        for offset, time_ms, key, value, headers in read_records(batch)
+        if offset >= fetched.from_offset
+    ]
+    return RecordRange(fetched.partition, fetched.from_offset, fetched.to_offset, records)

@@ -1,16 +1,18 @@
-"""What a writer knows of partitions: who leads them, and what they take."""
+"""What a writer knows of partitions: whether they take writes, and how large a batch."""
 
 import asyncio
-import contextlib
+import copy
 import math
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
-from aiokafka import TopicPartition, errors
-from aiokafka.admin.config_resource import ConfigResourceType
-from aiokafka.client import AIOKafkaClient
-from aiokafka.protocol.admin import DescribeConfigsRequest
-
-from schemas.errors import NoLeaderError, NotEnoughReplicasError, UnknownPartitionError
+from connectors.errors import TopicIdChangedError, for_partition
+from connectors.kafka.cluster import Cluster, Leader
+from connectors.kafka.coalescer import Coalescer
+from connectors.kafka.connections import FAILURES, Address, Lane
+from connectors.kafka.errors import leader_error
+from connectors.kafka.topic_settings import describe_settings
+from connectors.log import TopicPartition
+from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, UnknownPartitionError
 
 UNKNOWN_S: Final = 2.0  # all brokers hear of a new topic in less
 FRESH_S: Final = 0.2  # least time between two questions about a topic
@@ -29,105 +31,118 @@ class Partitions:
     """Kafka is asked once, and again whenever what is known speaks against a write.
 
     Args:
-        client: The writer's connections.
+        cluster: The writer's connections.
     """
 
-    def __init__(self, client: AIOKafkaClient) -> None:
-        self._client = client
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
         self._limits: dict[str, _Limits] = {}
-        self._silent_until_s: dict[int | None, float] = {}  # by broker
+        self._silent: dict[Address, tuple[float, Exception]] = {}  # until when, and why
+        self._reload = Coalescer(self._load)
 
-    async def batch_limit(self, place: TopicPartition, wanted_bytes: int) -> int:
+    async def batch_limit(self, tp: TopicPartition, wanted_bytes: int) -> int:
         """Return the size of the largest batch that a partition takes.
 
         Raises:
             UnknownPartitionError: It is not there.
-            KafkaError: Kafka does not say.
+            LogError, KafkaError: Kafka does not say.
         """
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + UNKNOWN_S
-        while self._metadata(place) is None:
-            await self._refresh(place.topic)
-            if place.topic in self._client.cluster.unauthorized_topics:
-                raise errors.TopicAuthorizationFailedError(place.topic)
-            if self._metadata(place) is None:
+        while True:
+            try:
+                if self._absence(tp) or wanted_bytes >= self._known(tp).batch_bytes:
+                    await self._ask_again(tp)
+                if absence := self._absence(tp):
+                    raise absence
+                return self._known(tp).batch_bytes
+            except UnknownPartitionError:
                 if loop.time() > deadline_s:
-                    raise UnknownPartitionError(f"there is no {place.topic}/{place.partition}")
+                    raise
                 await asyncio.sleep(FRESH_S)
-        if wanted_bytes >= self._limits.get(place.topic, _Limits()).batch_bytes:
-            await self._ask_again(place)
-        return self._limits[place.topic].batch_bytes
 
-    async def check(self, place: TopicPartition) -> None:
+    async def topic_id(self, tp: TopicPartition, expected_id: str) -> str:
+        """Return a topic's id; raises `TopicIdChangedError` if another one is expected."""
+        topic = self._cluster.topics.get(tp[0])
+        if topic is None or expected_id not in ("", topic.topic_id):
+            await self._cluster.refresh([tp[0]])
+        if absence := self._absence(tp):
+            raise absence
+        actual_id = self._cluster.topics[tp[0]].topic_id
+        if expected_id not in ("", actual_id):
+            raise for_partition(TopicIdChangedError(tp[0], expected_id, actual_id), tp)
+        return actual_id
+
+    async def check(self, tp: TopicPartition) -> None:
         """Raise why a partition takes no writes from us, if it does not."""
-        if self.refusal(place):
-            await self._ask_again(place)
-        if refusal := self.refusal(place):
+        await self._cluster.ensure([tp[0]])
+        if self.refusal(tp):
+            await self._ask_again(tp)
+        if refusal := self.refusal(tp):
             raise refusal
-        if not await self._is_reachable(self.leader(place)):
-            raise NoLeaderError(f"the leader of {place.topic}/{place.partition} does not answer")
+        leader = self._cluster.leader(tp)
+        assert isinstance(leader, Leader), "else there is a refusal"
+        if failure := await self._connect(leader.address):
+            self._cluster.doubt([tp[0]])  # another broker may lead by now
+            raise leader_error(tp, failure)
 
-    def leader(self, place: TopicPartition) -> int | None:
-        """Return the broker that leads a partition, if one does."""
-        found = self._metadata(place)
-        return None if found is None or found.leader == -1 else found.leader
-
-    def refusal(self, place: TopicPartition) -> NoLeaderError | NotEnoughReplicasError | None:
+    def refusal(self, tp: TopicPartition) -> LogError | None:
         """Return why a partition takes no writes, as far as is known."""
-        if self.leader(place) is None:
-            return NoLeaderError(f"no broker leads {place.topic}/{place.partition}")
-        found = self._metadata(place)
-        needed = min(self._limits.get(place.topic, _Limits()).min_in_sync, len(found.replicas))
-        if len(found.isr) < needed:
-            return NotEnoughReplicasError(
-                f"{place.topic}/{place.partition} has {len(found.isr)} in-sync replicas and needs "
-                f"{needed}: bring its brokers back, or lower its min.insync.replicas"
-            )
-        return None
+        if isinstance(leader := self._cluster.leader(tp), LogError):
+            return leader
+        partition = self._cluster.topics[tp[0]].partitions[tp[1]]
+        needed = min(self._known(tp).min_in_sync, partition.replica_count)
+        if partition.in_sync_count >= needed:
+            return None
+        text = (
+            f"{tp[0]}/{tp[1]} has {partition.in_sync_count} in-sync replicas and needs "
+            f"{needed}: bring its brokers back, or lower its min.insync.replicas"
+        )
+        return for_partition(NotEnoughReplicasError(text), tp)
 
-    def _metadata(self, place: TopicPartition) -> Any:
-        known = self._client.cluster._partitions  # noqa: SLF001 - nothing public tells the replicas
-        return known.get(place.topic, {}).get(place.partition)
+    def close(self) -> None:
+        """Stop the requests in flight."""
+        self._reload.cancel()
 
-    async def _refresh(self, topic: str) -> None:
-        self._client.add_topic(topic)
-        # A client that is closed meanwhile never answers.
-        await asyncio.wait([self._client.force_metadata_update()], timeout=UNKNOWN_S)
+    def _known(self, tp: TopicPartition) -> _Limits:
+        return self._limits.get(tp[0]) or _Limits()
 
-    async def _is_reachable(self, broker: int | None) -> bool:
+    def _absence(self, tp: TopicPartition) -> LogError | None:
+        """Return why there is no metadata of a partition."""
+        leader = self._cluster.leader(tp)
+        return None if isinstance(leader, Leader | NoLeaderError) else leader
+
+    async def _connect(self, address: Address) -> Exception | None:
+        """Return why a broker does not let us in."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
-        if began_s >= self._silent_until_s.get(broker, began_s):
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ANSWER_S):
-                    if await self._client.ready(broker):
-                        return True
-            self._silent_until_s[broker] = loop.time() + PAUSE_FACTOR * (loop.time() - began_s)
-        self._client.force_metadata_update()  # another one may lead by now
-        return False
+        if address in self._silent and began_s < self._silent[address][0]:
+            return self._silent[address][1]
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                await self._cluster.connections.connect(address, Lane.RECORDS)
+        except FAILURES as error:
+            self._silent[address] = (loop.time() + PAUSE_FACTOR * (loop.time() - began_s), error)
+            return self._silent[address][1]
+        return None
 
-    async def _ask_again(self, place: TopicPartition) -> None:
-        asked_s = self._limits.get(place.topic, _Limits()).asked_s
-        if asyncio.get_running_loop().time() < asked_s + FRESH_S:
-            return
-        await self._refresh(place.topic)
-        # The leader first: it is the one who refuses.
-        brokers = (one.nodeId for one in self._client.cluster.brokers())
-        for broker in sorted(brokers, key=lambda one: one != self.leader(place)):
-            if await self._is_reachable(broker):
-                self._limits[place.topic] = await self._ask_limits(broker, place.topic)
-                return
-        raise errors.KafkaConnectionError("no broker answers")
+    async def _ask_again(self, tp: TopicPartition) -> None:
+        if asyncio.get_running_loop().time() >= self._known(tp).asked_s + FRESH_S:
+            failures = await self._reload([tp[0]])
+            if failure := failures.get(tp[0]):
+                raise self._absence(tp) or for_partition(copy.copy(failure), tp)
 
-    async def _ask_limits(self, broker: int, topic: str) -> _Limits:
-        request = DescribeConfigsRequest([(ConfigResourceType.TOPIC, topic, _SETTINGS)])
-        ((code, text, _, _, entries),) = (await self._client.send(broker, request)).resources
-        if code:
-            raise errors.for_code(code)(f"settings of {topic}: {text}")
-        found = {name: int(value) for name, value, *_ in entries}
-        message_bytes = found["max.message.bytes"]
-        return _Limits(
-            min(message_bytes, found.get("segment.bytes", message_bytes)),
-            found.get("min.insync.replicas", 1),
-            asyncio.get_running_loop().time(),
-        )
+    async def _load(self, topics: list[str]) -> dict[str, LogError]:
+        await self._cluster.refresh(topics)
+        failures = {}
+        for topic, settings in (await describe_settings(self._cluster, topics, _SETTINGS)).items():
+            if isinstance(settings, LogError):
+                failures[topic] = settings
+                continue
+            message_bytes = int(settings.effective["max.message.bytes"])
+            self._limits[topic] = _Limits(
+                min(message_bytes, int(settings.effective.get("segment.bytes", message_bytes))),
+                int(settings.effective.get("min.insync.replicas", 1)),
+                asyncio.get_running_loop().time(),
+            )
+        return failures

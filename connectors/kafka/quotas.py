@@ -7,11 +7,12 @@ Apache Kafka.
 from collections.abc import Mapping
 from typing import Any, Final
 
-from aiokafka import errors
-from aiokafka.admin import AIOKafkaAdminClient
 from aiokafka.protocol.admin import DescribeClientQuotasRequest
 from aiokafka.protocol.api import Request, RequestStruct, Response
 from aiokafka.protocol.types import Array, Boolean, Float64, Int16, Int32, Schema, String
+
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.error_codes import broker_error
 
 PRODUCE: Final = "producer_byte_rate"
 CONSUME: Final = "consumer_byte_rate"
@@ -63,31 +64,31 @@ class _Alter(Request[_AlterStruct]):  # type: ignore[misc] # aiokafka is untyped
 
 
 async def set_quota(
-    admin: AIOKafkaAdminClient, kind: str, name: str | None, rates: Mapping[str, float | None]
+    cluster: Cluster, kind: str, name: str | None, rates: Mapping[str, float | None]
 ) -> None:
     """Set what a client may do.
 
     Args:
-        admin: Started.
+        cluster: Its connections.
         kind: `user` or `client-id`.
         name: Its name; None: all that have no quota of their own.
         rates: Bytes a second by quota; None: no limit.
     """
     ops = [(rate, value or 0.0, value is None) for rate, value in rates.items()]
-    answer = await admin._send_request(_Alter([([(kind, name)], ops)]))  # noqa: SLF001 - the admin client cannot
+    answer = await cluster.administer(_Alter([([(kind, name)], ops)]))
     for code, message, _ in answer.entries:
         if code:
-            raise errors.for_code(code)(message)
+            raise broker_error(code, message)
 
 
-async def quotas(admin: AIOKafkaAdminClient) -> list[dict[str, Any]]:
+async def quotas(cluster: Cluster) -> list[dict[str, Any]]:
     """Return all quotas of users and of client ids."""
     found = []
     for kind in (_USER, _CLIENT):
         request = DescribeClientQuotasRequest([(kind, _ANY, None)], True)  # noqa: FBT003 - strict
-        answer = await admin._send_request(request)  # noqa: SLF001 - the admin client cannot
+        answer = await cluster.ask_any(request)
         if answer.error_code:
-            raise errors.for_code(answer.error_code)(answer.error_message)
+            raise broker_error(answer.error_code, answer.error_message)
         for entity, values in answer.entries:
             rates = {name: value for name, value in values if name in (PRODUCE, CONSUME)}
             found.append({"kind": kind, "name": entity[0][1], **rates})

@@ -9,8 +9,6 @@ from collections.abc import Sequence
 from io import BytesIO
 from typing import Any
 
-from aiokafka import errors
-from aiokafka.admin import AIOKafkaAdminClient
 from aiokafka.protocol.api import Request, RequestStruct, Response
 from aiokafka.protocol.types import (
     Boolean,
@@ -101,7 +99,8 @@ class TopicQuestion(Request[_Metadata12]):  # type: ignore[misc] # aiokafka is u
 
     API_KEY = 3
 
-    def __init__(self, topics: Sequence[str]) -> None:
+    def __init__(self, topics: Sequence[str], *, with_operations: bool = False) -> None:
+        self._with_operations = with_operations
         self._topics = topics
 
     def build(self, request_struct_class: Any) -> Any:
@@ -110,16 +109,4 @@ class TopicQuestion(Request[_Metadata12]):  # type: ignore[misc] # aiokafka is u
         rows: list[tuple[uuid.UUID, str, dict[int, bytes]]] = [
             (nobody, name, {}) for name in self._topics
         ]
-        return request_struct_class(rows, False, True, {})  # noqa: FBT003 - by position only
-
-
-async def topic_ids(admin: AIOKafkaAdminClient, topics: Sequence[str]) -> dict[str, str]:
-    """Return the id of each topic, as text; raises aiokafka's errors."""
-    client = admin._client  # noqa: SLF001 - the admin client has no such question
-    answer = await client.send(client.get_random_node(), TopicQuestion(topics))
-    found: dict[str, str] = {}
-    for code, name, topic_id, *_ in answer.topics:
-        if code:
-            raise errors.for_code(code)(f"id of {name}")
-        found[name] = topic_id.hex
-    return found
+        return request_struct_class(rows, False, self._with_operations, {})  # noqa: FBT003 - by position only

@@ -1,189 +1,219 @@
-"""Topics of a Kafka cluster: created, waited for, compared with what is asked for.
+"""Topics of a Kafka cluster: described, created, waited for, compared with what is asked for.
 
-Everything here raises aiokafka's errors and `TopicMismatchError`; `connectors.kafka.log` maps them.
+What concerns one topic is one of our errors. A request that fails as a whole raises aiokafka's,
+which `connectors.kafka.log` maps.
 """
 
 import asyncio
-import contextlib
-from collections.abc import Mapping, Sequence
-from dataclasses import replace
-from typing import Any, Final
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
 
 from aiokafka import errors
-from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic
-from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
+from aiokafka.protocol.admin import CreatePartitionsRequest, CreateTopicsRequest
 
-from connectors.kafka.topic_ids import topic_ids
-from connectors.log import KEPT_AS_SHIPPED, TopicInfo, TopicSpec, check_topic
-from schemas.access_errors import KafkaAccessError
-from schemas.errors import TopicMismatchError
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.error_codes import broker_error, explain
+from connectors.kafka.topic_settings import (
+    POLL_S,
+    SETTINGS_REFUSED,
+    Changes,
+    describe_settings,
+    negotiate,
+    topic_error,
+)
+from connectors.log import (
+    KEPT_AS_SHIPPED,
+    RefusedSettings,
+    TopicDescription,
+    TopicInfo,
+    TopicSpec,
+    check_topic,
+)
+from schemas.errors import (
+    DwcpError,
+    LogError,
+    LogUnavailableError,
+    TopicMismatchError,
+    UnknownPartitionError,
+)
 
 TOPICS_READY_S: Final = 30.0
-TOPICS_POLL_S: Final = 0.05
 COPIES: Final = 3  # survive the loss of one, and still acknowledge
-_MANAGED_BYTES_MAX: Final = 8 << 20  # Confluent Cloud's bound of `max.message.bytes`
+PARTITIONS_PER_REQUEST: Final = 250  # the controller limits what one request may create
 _ESSENTIAL: Final = frozenset({"message.timestamp.type", *KEPT_AS_SHIPPED})
-_SET_FOR_TOPIC: Final = 1  # config source: set for this topic, not a default
 
 
-async def create_and_check(admin: AIOKafkaAdminClient, specs: Sequence[TopicSpec]) -> list[str]:
-    """Create what is missing, wait until the cluster knows it, and return warnings.
+async def inspect_topics(
+    cluster: Cluster, names: Sequence[str]
+) -> dict[str, TopicDescription | LogError]:
+    """See `Log`."""
+    metadata = await cluster.refresh(names)
+    topics = {name: metadata[name] for name in names if not metadata[name].is_missing}
+    all_settings = await describe_settings(cluster, [n for n in topics if not topics[n].error_code])
+    results: dict[str, TopicDescription | LogError] = {}
+    for name, topic in topics.items():
+        settings = all_settings.get(name) or topic_error("DESCRIBE", name, topic.error_code)
+        if isinstance(settings, LogError):
+            results[name] = settings
+            continue
+        unusual = {k: v for k, v in settings.effective.items() if v != KEPT_AS_SHIPPED.get(k, v)}
+        info = TopicInfo(name, topic.topic_id, len(topic.partitions), unusual | settings.own)
+        results[name] = TopicDescription(info, settings.effective, topic.replication_factor)
+    return results
 
-    Raises:
-        TopicMismatchError: A topic is, or would have to be, other than asked for.
-        TimeoutError: The brokers do not know a new topic after `TOPICS_READY_S`.
-    """
-    await _create(admin, specs)
-    async with asyncio.timeout(TOPICS_READY_S):
-        partitions, settings = await _when_known(admin, [spec.name for spec in specs])
-    return [
-        warning
-        for spec in specs
-        for warning in check_topic(
-            spec,
-            len(partitions[spec.name]),
-            min(len(one["replicas"]) for one in partitions[spec.name]),
-            settings[spec.name],
+
+async def describe_topics(cluster: Cluster, names: Sequence[str]) -> list[TopicInfo]:
+    """Say what topics are; one that is missing, or hidden from us, is left out."""
+    infos = []
+    for name, result in (await inspect_topics(cluster, names)).items():
+        if isinstance(result, TopicDescription):
+            infos.append(result.info)
+        elif name in cluster.topics and not cluster.topics[name].error_code:
+            raise result
+    return infos
+
+
+async def topic_ids(cluster: Cluster, names: Sequence[str]) -> dict[str, str]:
+    """See `Log`."""
+    metadata = await cluster.refresh(names)
+    for name in names:
+        if metadata[name].error_code:
+            raise topic_error("DESCRIBE", name, metadata[name].error_code)
+    return {name: metadata[name].topic_id for name in names}
+
+
+async def create_and_check(cluster: Cluster, specs: Sequence[TopicSpec]) -> list[str]:
+    """See `Log.create_topics`."""
+    refused = {}
+    for name, result in (await create_each(cluster, specs, _ESSENTIAL)).items():
+        if isinstance(result, DwcpError):
+            raise result
+        refused[name] = result
+    topics, warnings = await _when_known(cluster, [*refused]), []
+    for spec in specs:
+        topic = topics[spec.name]
+        if isinstance(topic, LogError):
+            raise topic
+        settings = topic.effective_settings
+        warnings += check_topic(
+            spec, topic.info.partition_count, topic.replication_factor, settings
         )
-    ]
-
-
-async def topic_settings(
-    admin: AIOKafkaAdminClient, topics: Sequence[str]
-) -> dict[str, dict[str, str]]:
-    """Return all settings of topics, by topic and name."""
-    resources = [ConfigResource(ConfigResourceType.TOPIC, name) for name in topics]
-    found: dict[str, dict[str, str]] = {}
-    for answer in await admin.describe_configs(resources):
-        for code, text, _, name, entries in answer.resources:
-            if code:
-                raise errors.for_code(code)(f"settings of {name}: {text}")
-            found[name] = {entry[0]: entry[1] for entry in entries}
-    return found
-
-
-async def describe_topics(admin: AIOKafkaAdminClient, names: Sequence[str]) -> list[TopicInfo]:
-    """Say what topics are; one that is missing is left out."""
-    described = [t for t in await admin.describe_topics(list(names)) if not t["error_code"]]
-    found = [topic["topic"] for topic in described]
-    if not found:
-        return []
-    ids = await topic_ids(admin, found)
-    answers = await admin.describe_configs(
-        [ConfigResource(ConfigResourceType.TOPIC, name) for name in found]
-    )
-    settings = {}
-    for code, text, _, name, entries in (one for answer in answers for one in answer.resources):
-        if code:  # a broker that has not heard of the topic yet: it is not without settings
-            raise errors.for_code(code)(f"settings of {name}: {text}")
-        settings[name] = {
-            entry[0]: entry[1]
-            for entry in entries
-            if entry[3] == _SET_FOR_TOPIC or entry[1] != KEPT_AS_SHIPPED.get(entry[0], entry[1])
-        }
-    return [
-        TopicInfo(
-            topic["topic"], ids[topic["topic"]], len(topic["partitions"]), settings[topic["topic"]]
+        warnings += (
+            f"{spec.name} was created without {name}: {reason}"
+            for name, reason in refused[spec.name].items()
+            if name not in settings  # `check_topic` reports the others
         )
-        for topic in described
-    ]
+    return warnings
 
 
-async def set_topic_settings(
-    admin: AIOKafkaAdminClient, topic: str, settings: Mapping[str, str]
-) -> None:
-    """Let a topic have these settings, and no others of its own."""
-    resource = ConfigResource(ConfigResourceType.TOPIC, topic, dict(settings))
-    for answer in await admin.alter_configs([resource]):
-        for code, text, *_ in answer.resources:
-            if code:
-                raise errors.for_code(code)(f"settings of {topic}: {text}")
+async def create_each(
+    cluster: Cluster, specs: Sequence[TopicSpec], required: Collection[str] = ()
+) -> dict[str, RefusedSettings | DwcpError]:
+    """See `Log`; no topic is created without its `required` settings."""
+    metadata = await cluster.refresh(spec.name for spec in specs)
+    missing = {spec.name: spec for spec in specs if metadata[spec.name].error_code}
+    results: dict[str, RefusedSettings | DwcpError] = {spec.name: {} for spec in specs}
+    negotiated: dict[frozenset[tuple[str, str]], tuple[Changes, RefusedSettings]] = {}
+    for chunk in _chunks(missing.values()):
+        failures = await _create(cluster, [(spec, spec.settings) for spec in chunk])
+        again = []
+        for name in [name for name, (code, _) in failures.items() if code in SETTINGS_REFUSED]:
+            key = frozenset(missing[name].settings.items())
+            accepted, refused = negotiated.get(key) or await _negotiate(cluster, missing[name])
+            if accepted:  # else the cause may be this topic's name or size
+                negotiated[key] = (accepted, refused)
+            if not refused.keys() & required:
+                again.append((missing[name], accepted))
+                results[name] = dict(refused)
+                del failures[name]
+        if again:
+            failures |= await _create(cluster, again)
+        results |= {name: _creation_error(name, *failure) for name, failure in failures.items()}
+    await _when_known(cluster, [n for n in missing if not isinstance(results[n], DwcpError)])
+    return results
 
 
-async def grow_topic(admin: AIOKafkaAdminClient, topic: str, partition_count: int) -> None:
+async def grow_topic(cluster: Cluster, topic: str, partition_count: int) -> None:
     """Give a topic more partitions, and wait until the cluster knows them."""
-    with contextlib.suppress(errors.InvalidPartitionsError):  # it has as many: another node of ours
-        await admin.create_partitions({topic: NewPartitions(partition_count)})
+    timeout_ms = round(cluster.timeout_s * 1_000)
+    request = CreatePartitionsRequest(
+        [(topic, (partition_count, None))], timeout_ms, validate_only=False
+    )
+    ((_, code, text),) = (await cluster.administer(request)).topic_errors
+    if code not in (0, errors.InvalidPartitionsError.errno):  # it has as many: another node of ours
+        raise topic_error("ALTER", topic, code, text)
     async with asyncio.timeout(TOPICS_READY_S):
-        while len((await admin.describe_topics([topic]))[0]["partitions"]) < partition_count:  # noqa: ASYNC110 - Kafka sends no event
-            await asyncio.sleep(TOPICS_POLL_S)
+        while len((await cluster.refresh([topic]))[topic].partitions) < partition_count:  # noqa: ASYNC110 - Kafka sends no event
+            await asyncio.sleep(POLL_S)
 
 
-async def usual_replication_factor(admin: AIOKafkaAdminClient, topic: str) -> int:
+async def usual_replication_factor(cluster: Cluster, topic: str) -> int:
     """Return the copies of a topic; where it is missing, 3, or one for each broker that is up.
 
     Asking the topic first keeps the answer the same while a broker is away.
     """
-    [found] = await admin.describe_topics([topic])
-    if not found["error_code"]:
-        return min(len(one["replicas"]) for one in found["partitions"])
-    return min(COPIES, len((await admin.describe_cluster())["brokers"]))
+    metadata = (await cluster.refresh([topic]))[topic]
+    return min(COPIES, len(cluster.brokers)) if metadata.error_code else metadata.replication_factor
 
 
-async def _create(admin: AIOKafkaAdminClient, specs: Sequence[TopicSpec]) -> None:
-    existing = set(await admin.list_topics())
-    missing = [spec for spec in specs if spec.name not in existing]
-    refused = await _try_to_create(admin, missing) if missing else {}
-    for plainer in (_bounded, _essential):
-        if refused:
-            again = [replace(s, settings=plainer(s.settings)) for s in missing if s.name in refused]
-            refused = await _try_to_create(admin, again)
-    for name, text in refused.items():
-        raise TopicMismatchError(f"{name} could not be created: {text}")
+def _chunks(specs: Collection[TopicSpec]) -> Iterator[list[TopicSpec]]:
+    chunk: list[TopicSpec] = []
+    for spec in specs:
+        chunk.append(spec)
+        if sum(spec.partition_count for spec in chunk) >= PARTITIONS_PER_REQUEST:
+            yield chunk
+            chunk = []
+    if chunk:
+        yield chunk
 
 
-def _bounded(settings: Mapping[str, str]) -> dict[str, str]:
-    """Return settings that managed clusters take, too."""
-    kept = {k: v for k, v in settings.items() if not k.startswith("segment.")}
-    if int(kept.get("max.message.bytes", 0)) > _MANAGED_BYTES_MAX:
-        kept["max.message.bytes"] = str(_MANAGED_BYTES_MAX)
-    return kept
+async def _create(
+    cluster: Cluster, topics: Sequence[tuple[TopicSpec, Changes]], *, validate_only: bool = False
+) -> dict[str, tuple[int, str | None]]:
+    """Create topics with the given settings; returns error code and message of those that fail."""
+    rows = [
+        (spec.name, spec.partition_count, spec.replication_factor, (), [*settings.items()])
+        for spec, settings in topics
+    ]
+    request = CreateTopicsRequest(rows, round(cluster.timeout_s * 1_000), validate_only)
+    return {
+        name: (code, text)
+        for name, code, text in (await cluster.administer(request)).topic_errors
+        if code not in (0, errors.TopicAlreadyExistsError.errno)
+    }
 
 
-def _essential(settings: Mapping[str, str]) -> dict[str, str]:
-    """Return settings that every version knows, without which a topic would be another one."""
-    return {k: v for k, v in settings.items() if k in _ESSENTIAL}
+async def _negotiate(cluster: Cluster, spec: TopicSpec) -> tuple[Changes, RefusedSettings]:
+    async def validate(settings: Changes) -> str | None:
+        failure = (await _create(cluster, [(spec, settings)], validate_only=True)).get(spec.name)
+        if failure is None:
+            return None
+        if (error := broker_error(*failure)).retriable:
+            raise error
+        return explain(error)
+
+    return await negotiate(spec.settings, validate)
 
 
-async def _try_to_create(admin: AIOKafkaAdminClient, specs: Sequence[TopicSpec]) -> dict[str, str]:
-    """Create topics; returns why some cannot have their settings, by name."""
-    answer = await admin.create_topics(
-        [
-            NewTopic(
-                spec.name,
-                spec.partition_count,
-                spec.replication_factor,
-                topic_configs=dict(spec.settings),
-            )
-            for spec in specs
-        ]
-    )
-    refused = {}
-    for name, code, *text in answer.topic_errors:
-        kind = errors.for_code(code)
-        said = f"{kind.__name__} {' '.join(map(str, text))}"
-        if kind is errors.TopicAuthorizationFailedError:
-            raise KafkaAccessError(f"Kafka does not allow us CREATE on topic {name}")
-        if kind in (errors.InvalidConfigurationError, errors.PolicyViolationError):
-            refused[name] = said
-        elif kind.retriable:
-            raise kind(f"create {name}: {said}")
-        elif kind not in (errors.NoError, errors.TopicAlreadyExistsError):
-            raise TopicMismatchError(f"{name} could not be created: {said}")
-    return refused
+def _creation_error(name: str, code: int, text: str | None) -> DwcpError:
+    error = broker_error(code, text)
+    if error.retriable or isinstance(error, errors.TopicAuthorizationFailedError):
+        return topic_error("CREATE", name, code, text)
+    return TopicMismatchError(f"{name} could not be created: {explain(error)}")
 
 
 async def _when_known(
-    admin: AIOKafkaAdminClient, names: Sequence[str]
-) -> tuple[dict[str, Any], dict[str, dict[str, str]]]:
-    """Return partitions and settings once the brokers have heard of new topics.
-
-    Each question may go to another broker, and each broker hears at another time.
-    """
-    while True:
-        topics = await admin.describe_topics(names)
-        if all(not topic["error_code"] and topic["partitions"] for topic in topics):
-            with contextlib.suppress(errors.UnknownTopicOrPartitionError):
-                settings = await topic_settings(admin, names)
-                return {topic["topic"]: topic["partitions"] for topic in topics}, settings
-        await asyncio.sleep(TOPICS_POLL_S)
+    cluster: Cluster, names: Sequence[str]
+) -> dict[str, TopicDescription | LogError]:
+    """Describe new topics once the broker that answers has heard of them."""
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + TOPICS_READY_S
+    results: dict[str, TopicDescription | LogError] = {
+        name: UnknownPartitionError(f"{name} was created, but the brokers do not list it")
+        for name in names
+    }
+    while names and loop.time() < deadline_s:
+        results |= await inspect_topics(cluster, names)
+        if names := [name for name in names if isinstance(results[name], LogUnavailableError)]:
+            await asyncio.sleep(POLL_S)
+    return results

@@ -1,139 +1,162 @@
-"""Kafka's transactions for whole record batches, on aiokafka's connections.
+"""Kafka's transactions for whole record batches.
 
 aiokafka's own producer takes no finished batches, and retries for ever without saying why.
 
 A transaction ends only when each of its partitions has taken a marker. While one of them has no
 leader, or too few in-sync replicas, its transactional id can do nothing else: every request gets
 `ConcurrentTransactions`. The other partitions get their markers all the same.
+
+A request that got no answer may still arrive, and Kafka would count it towards the transaction
+that is open then: a late EndTxn commits half of it (KIP-890). So after such a request, the next
+transaction begins with a new producer epoch.
 """
 
 import asyncio
-import struct
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Self
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any, Final
 
 import structlog
-from aiokafka import TopicPartition, errors
-from aiokafka.client import AIOKafkaClient, ConnectionGroup, CoordinationType
-from aiokafka.protocol.fetch import FetchRequest
-from aiokafka.protocol.produce import ProduceRequest_v7
-from aiokafka.protocol.transaction import (
-    AddPartitionsToTxnRequest,
-    EndTxnRequest,
-    InitProducerIdRequest,
-)
-from aiokafka.protocol.types import String
+from aiokafka import errors
+from aiokafka.client import CoordinationType
+from aiokafka.protocol.transaction import AddPartitionsToTxnRequest, EndTxnRequest
 
+from connectors.batch_queue import BatchQueue
+from connectors.errors import for_partition
+from connectors.kafka.cluster import RETRY_S, Cluster
+from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_cancel
+from connectors.kafka.error_codes import broker_error, explain
+from connectors.kafka.errors import is_record_refusal, is_too_large, is_transient, log_error
 from connectors.kafka.partitions import Partitions
-from connectors.record_batch import committed_batches, read_header, read_records, readdressed
+from connectors.kafka.protocol import InitProducerId, Produce, by_topic
+from connectors.kafka.receipts import Receipt
+from connectors.log import TopicPartition
+from connectors.record_batch import read_header, readdressed
 
 log = structlog.get_logger(__name__)
 
-RETRY_S: Final = 0.1
 MARKERS_S: Final = 0.002  # the markers of a transaction take about so long on a broker nearby
 BLOCKED_S: Final = 2.0  # for an id's last transaction to end, if there is a spare id
-FETCH_BYTES: Final = 1 << 18
-_UNCOMMITTED: Final = 0  # isolation level
-_ALL_ACKS: Final = -1
 _SEQUENCES: Final = 1 << 31
-_TEXT: Final = String("utf-8")
+_FENCED: Final = frozenset({"INVALID_PRODUCER_EPOCH", "PRODUCER_FENCED"})
 
 
 class Transactions:
-    """One transactional producer. Methods retry until cancelled, and raise aiokafka's errors.
+    """One transactional producer. Methods retry until cancelled.
 
-    After an error or a cancellation it can only be closed.
+    They raise aiokafka's errors, and ours for what concerns one partition. After an error or a
+    cancellation it can only be closed.
 
     Args:
-        client: Connections, not opened yet.
+        cluster: Its own connections.
         timeout_ms: After how long the broker aborts an open transaction.
 
     Attributes:
         name: Its transactional id, once it is started.
+        receipts: Of the batches written in the current transaction.
+        largest_batch_bytes: Of those sent in it.
     """
 
-    def __init__(self, client: AIOKafkaClient, timeout_ms: int) -> None:
+    def __init__(self, cluster: Cluster, timeout_ms: int) -> None:
         self.name = ""
-        self.partitions = Partitions(client)
-        self._client = client
-        self._timeout_ms = timeout_ms
-        self._coordinator: int | None = None
+        self.cluster = cluster
+        self.timeout_ms = timeout_ms
+        self.partitions = Partitions(cluster)
+        self.receipts: dict[TopicPartition, list[Receipt]] = {}
+        self.largest_batch_bytes = 0
+        self._coordinator: Address | None = None
         self._identity = (-1, -1)  # producer id and epoch
         self._sequences = Counter[TopicPartition]()
-        self._last: Sequence[TopicPartition] = ()
+        self._needs_new_epoch = False
+        self._added: Collection[TopicPartition] = ()
+        self._watched: Collection[TopicPartition] = ()
 
     async def start(self, names: Sequence[str]) -> None:
         """Take the first transactional id whose last transaction ends; its last owner is fenced."""
-        await self._client.bootstrap()
+        await self.cluster.refresh([])
         for name in names:
             self.name, self._coordinator = name, None
-            request = InitProducerIdRequest(name, self._timeout_ms)
             try:
-                answer = await self._coordinate(request, has_spare=name != names[-1])
+                await self._take_epoch(has_spare=name != names[-1])
             except errors.ConcurrentTransactions:
                 log.warning("transactional_id.blocked", id=name)
             else:
-                self._identity = (answer.producer_id, answer.producer_epoch)
                 return
 
-    async def write(
-        self, batches: Mapping[TopicPartition, Sequence[bytes]], *, is_patient: bool
-    ) -> dict[TopicPartition, list[int]]:
-        """Begin a transaction and write batches in it; returns the first offset of each.
+    async def begin(self, partitions: Collection[TopicPartition], *, is_patient: bool) -> None:
+        """Begin a transaction.
 
         Args:
-            batches: At least one for each partition.
+            partitions: All that it may write to.
             is_patient: Whether to wait for a partition that takes no writes.
 
         Raises:
             LogUnavailableError: Such a partition holds up this transaction or the last one.
         """
-        watched = () if is_patient else (*self._last, *batches)
-        request = AddPartitionsToTxnRequest(self.name, *self._identity, _by_topic(batches))
-        await self._coordinate(request, _partition_codes, watched)
-        self._last = [*batches]
-        offsets: dict[TopicPartition, list[int]] = {place: [] for place in batches}
-        # Kafka takes one batch of a partition with each request.
-        while left := [place for place in batches if len(offsets[place]) < len(batches[place])]:
-            turn = {place: batches[place][len(offsets[place])] for place in left}
-            written = await self._produce(turn)
-            for place, offset in written.items():
-                offsets[place].append(offset)
-                self._sequences[place] += read_header(turn[place]).record_count
-            if len(written) < len(turn):
-                await self._back_off(watched)
-        return offsets
+        self.receipts, self.largest_batch_bytes = {}, 0
+        self._watched = () if is_patient else {*self._added, *partitions}
+        if self._needs_new_epoch:
+            await self._take_epoch()
+        topics = by_topic({tp: tp[1] for tp in partitions})
+        await self._coordinate(
+            AddPartitionsToTxnRequest(self.name, *self._identity, topics), _check_added
+        )
+        self._added = [*partitions]
+        self._watched = () if is_patient else self._added
+
+    async def write(
+        self,
+        queues: Mapping[TopicPartition, BatchQueue],
+        *,
+        deadline_s: float | None = None,
+        lane: Lane = Lane.RECORDS,
+    ) -> None:
+        """Write batches in the open transaction.
+
+        Args:
+            queues: They are told what was written, and what refused.
+            deadline_s: From then on, partitions that have advanced get no more. Without a
+                deadline everything has to be written, and a refusal is raised.
+            lane: The connections to use.
+        """
+        loop = asyncio.get_running_loop()
+        while True:
+            next_send_s = max(loop.time(), self.cluster.connections.throttled_until_s)
+            is_late = deadline_s is not None and next_send_s > deadline_s
+            due = {tp: q for tp, q in queues.items() if q.has_more and not (is_late and q.offsets)}
+            if not due:
+                return
+            refusals = await self._write_round(due, lane)
+            for tp, (error, index) in refusals.items():
+                if deadline_s is None:
+                    raise _partition_error(tp, error)
+                due[tp].refuse(explain(error), index, is_too_large=is_too_large(error))
+            for queue in due.values():
+                if queue.refused and deadline_s is None:
+                    raise queue.refused
 
     async def end(self, *, commit: bool) -> None:
         """Commit the transaction, or abort it."""
+        self._watched = ()
         await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
-
-    async def has_key(self, place: TopicPartition, offsets: range, key: bytes) -> bool:
-        """Tell whether a record with a key stands at one of these offsets, committed or not."""
-        at = offsets.start
-        while at < offsets.stop:
-            wanted = [(place.topic, [(place.partition, at, FETCH_BYTES)])]
-            request = FetchRequest(0, 1, FETCH_BYTES, _UNCOMMITTED, wanted)
-            found = await self._ask_leader(self.partitions.leader(place), request)
-            if place not in found or not found[place][-1]:
-                await self._back_off()
-                continue
-            batches, at = committed_batches(found[place][-1], at, aborted=())
-            records = (record for batch in batches for record in read_records(batch))
-            if any(one.key == key and one.offset in offsets for one in records):
-                return True
-        return False
 
     async def close(self) -> None:
         """Release all connections; an open transaction stays open."""
-        await self._client.close()
+        self.partitions.close()
+        await self.cluster.close()
+
+    async def _take_epoch(self, *, has_spare: bool = False) -> None:
+        # Naming the current epoch keeps a fenced producer from fencing its successor.
+        request = InitProducerId(self.name, self.timeout_ms, *self._identity, {})
+        response = await self._coordinate(request, has_spare=has_spare)
+        self._identity = (response.producer_id, response.producer_epoch)
+        self._sequences.clear()
+        self._needs_new_epoch = False
 
     async def _coordinate(
         self,
         request: Any,
-        codes: Callable[[Any], Iterable[int]] = lambda answer: [answer.error_code],
-        watched: Iterable[TopicPartition] = (),
+        check: Callable[[Any], None] = lambda response: _raise_for(response.error_code),
         *,
         has_spare: bool = False,
     ) -> Any:
@@ -143,102 +166,119 @@ class Transactions:
             try:
                 if self._coordinator is None:
                     kind = CoordinationType.TRANSACTION
-                    self._coordinator = await self._client.coordinator_lookup(kind, self.name)
-                group = ConnectionGroup.COORDINATION
-                answer = await self._client.send(self._coordinator, request, group=group)
-                for code in codes(answer):
-                    _raise_for(code)
+                    self._coordinator = await self.cluster.coordinator(kind, self.name)
+                response = await self._send(self._coordinator, request, Lane.QUICK)
+                check(response)
             except errors.ConcurrentTransactions:
                 if has_spare and blocked_s > BLOCKED_S:
                     raise
                 wait_s = min(RETRY_S, MARKERS_S + blocked_s / 2)
                 blocked_s += wait_s
-                await (asyncio.sleep(wait_s) if wait_s < RETRY_S else self._back_off(watched))
-            except errors.KafkaError as error:
-                if not error.retriable:
+                await (asyncio.sleep(wait_s) if wait_s < RETRY_S else self._back_off())
+            except FAILURES as error:
+                if not is_transient(error):
                     raise
                 self._coordinator = None
-                await self._back_off(watched)
+                await self._back_off()
             else:
-                return answer
+                return response
 
-    async def _produce(self, turn: Mapping[TopicPartition, bytes]) -> dict[TopicPartition, int]:
-        """Send one batch to each partition; returns the offsets of those that were taken."""
-        by_leader: dict[int | None, dict[TopicPartition, bytes]] = {}
-        for place, batch in turn.items():
-            ours = readdressed(batch, *self._identity, self._sequences[place] % _SEQUENCES)
-            by_leader.setdefault(self.partitions.leader(place), {})[place] = ours
-        requests = {n: _Produce(self.name, self._timeout_ms, b) for n, b in by_leader.items()}
-        asked = [asyncio.ensure_future(self._ask_leader(*one)) for one in requests.items()]
+    async def _send(self, address: Address, request: Any, lane: Lane) -> Any:
         try:
-            answers = await asyncio.gather(*asked)
-        finally:
-            for one in asked:  # else it may open a connection after we are closed
-                one.cancel()
-        return {place: found[0] for answer in answers for place, found in answer.items()}
+            return await self.cluster.connections.send(address, request, lane)
+        except FAILURES:
+            self._needs_new_epoch = True
+            raise
 
-    async def _ask_leader(self, leader: int | None, request: Any) -> dict[TopicPartition, Any]:
-        """Return the answer for each partition, but for those that have to be asked again."""
+    async def _write_round(
+        self, queues: Mapping[TopicPartition, BatchQueue], lane: Lane
+    ) -> dict[TopicPartition, tuple[Exception, int | None]]:
+        """Write one batch to each partition; returns refusals, with the record's index if known."""
+        batches, refusals, is_repeat = await self._offers(queues), {}, False
+        while batches:
+            by_broker, _ = self.cluster.by_leader(batches)
+            responses = await gather_or_cancel(
+                self._produce(address, {tp: batches[tp] for tp in leaders}, lane)
+                for address, leaders in by_broker.items()
+            )
+            for leaders, rows in zip(by_broker.values(), responses, strict=True):
+                for tp, (code, offset, _, _, record_errors, message) in rows.items():
+                    if not code:
+                        header = read_header(batches.pop(tp))._replace(base_offset=offset)
+                        self.receipts.setdefault(tp, []).append(Receipt(header, leaders[tp]))
+                        self._sequences[tp] += header.record_count
+                        queues[tp].accept(offset)
+                        continue
+                    index, detail = record_errors[0] if record_errors else (None, None)
+                    error = _broker_error(code, detail or message)
+                    # An earlier attempt may have been written, before the topic's settings changed.
+                    if is_record_refusal(error) and not is_repeat:
+                        refusals[tp] = (error, index)
+                        del batches[tp]
+                    elif not is_transient(error):
+                        raise _partition_error(tp, error)
+            if batches:
+                is_repeat = True
+                await self._back_off(batches)
+        return refusals
+
+    async def _offers(
+        self, queues: Mapping[TopicPartition, BatchQueue]
+    ) -> dict[TopicPartition, bytes]:
+        batches = {}
+        for tp, queue in queues.items():
+            if batch := await asyncio.to_thread(queue.offer) if queue.must_split else queue.offer():
+                batches[tp] = readdressed(batch, *self._identity, self._sequences[tp] % _SEQUENCES)
+                self.largest_batch_bytes = max(self.largest_batch_bytes, len(batch))
+        return batches
+
+    async def _produce(
+        self, address: Address, batches: Mapping[TopicPartition, bytes], lane: Lane
+    ) -> dict[TopicPartition, Any]:
+        """Return the response for each partition; nothing if the request has to be repeated."""
         try:
-            topics = () if leader is None else (await self._client.send(leader, request)).topics
-        except errors.KafkaError as error:
-            if not error.retriable:
+            response = await self._send(address, Produce(self.name, self.timeout_ms, batches), lane)
+        except FAILURES as error:
+            if not is_transient(error):
                 raise
             return {}
-        found = {}
-        for topic, partitions in topics:
-            for partition, code, *rest in partitions:
-                if not errors.for_code(code).retriable:
-                    _raise_for(code, f" at {topic}/{partition}")
-                    found[TopicPartition(topic, partition)] = rest
-        return found
+        return {(topic, row[0]): row[1:] for topic, rows in response.topics for row in rows}
 
-    async def _back_off(self, watched: Iterable[TopicPartition] = ()) -> None:
+    async def _back_off(self, failed: Iterable[TopicPartition] = ()) -> None:
         """Wait before another try; raises why a watched partition takes no writes."""
-        self._client.force_metadata_update()
-        await asyncio.sleep(RETRY_S)
-        for place in watched:
-            if refusal := self.partitions.refusal(place):
+        await self.cluster.back_off([*failed, *self._watched])
+        for tp in self._watched:
+            if refusal := self.partitions.refusal(tp):
                 raise refusal
 
 
-class _Produce(ProduceRequest_v7):  # type: ignore[misc] # aiokafka is untyped
-    """aiokafka's own request copies each batch for each level of the protocol's types."""
-
-    def __init__(self, name: str, timeout_ms: int, batches: Mapping[TopicPartition, bytes]) -> None:
-        super().__init__(name, _ALL_ACKS, timeout_ms, [])
-        topics = _by_topic(batches)
-        self._parts = [_TEXT.encode(name), struct.pack(">hii", _ALL_ACKS, timeout_ms, len(topics))]
-        for topic, partitions in topics:
-            self._parts += (_TEXT.encode(topic), struct.pack(">i", len(partitions)))
-            for partition in partitions:
-                batch = batches[TopicPartition(topic, partition)]
-                self._parts += (struct.pack(">ii", partition, len(batch)), batch)
-
-    def prepare(self, _versions: object) -> Self:
-        """Return itself: every broker since Kafka 2.1 knows this version."""
-        return self
-
-    def encode(self) -> bytes:
-        """Return its bytes."""
-        return b"".join(self._parts)
+def _check_added(response: Any) -> None:
+    """Raise the error of AddPartitionsToTxn that caused the others."""
+    failed = [((topic, p), code) for topic, rows in response.errors for p, code in rows if code]
+    for tp, code in sorted(failed, key=lambda row: row[1] == errors.OperationNotAttempted.errno):
+        if code == errors.TopicAuthorizationFailedError.errno:
+            raise _partition_error(tp, broker_error(code, "WRITE is not allowed"))
+        _raise_for(code)
 
 
-def _by_topic(places: Iterable[TopicPartition]) -> list[tuple[str, list[int]]]:
-    found: dict[str, list[int]] = {}
-    for topic, partition in places:
-        found.setdefault(topic, []).append(partition)
-    return [*found.items()]
+def _broker_error(code: int, detail: str | None = None) -> Exception:
+    error = broker_error(code, detail)
+    failure: Exception = errors.ProducerFenced() if error.message in _FENCED else error
+    return failure
 
 
-def _partition_codes(answer: Any) -> list[int]:
-    """Return the errors of AddPartitionsToTxn, their cause first."""
-    codes = {code for _, partitions in answer.errors for _, code in partitions}
-    return sorted(codes, key=lambda code: code == errors.OperationNotAttempted.errno)
-
-
-def _raise_for(code: int, where: str = "") -> None:
-    if code == errors.InvalidProducerEpoch.errno:
-        raise errors.ProducerFenced
+def _raise_for(code: int) -> None:
     if code:
-        raise errors.for_code(code)(f"Kafka's error {code}{where}")
+        raise _broker_error(code)
+
+
+def _partition_error(tp: TopicPartition, error: Exception) -> Exception:
+    of_producer = (
+        errors.ProducerFenced,
+        errors.InvalidTxnState,
+        errors.InvalidProducerIdMapping,
+        errors.TransactionalIdAuthorizationFailed,
+    )
+    if type(error) in of_producer:
+        return error
+    return for_partition(log_error(f"write to {tp[0]}/{tp[1]}", error), tp)

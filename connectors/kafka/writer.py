@@ -6,21 +6,53 @@ it holds. So appends that come while one is being committed wait, and go togethe
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
-from aiokafka import TopicPartition, errors
+from aiokafka import errors
 
+from connectors.batch_queue import BatchQueue
 from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, grouped
+from connectors.kafka.connections import Lane, gather_or_cancel, shared_task
 from connectors.kafka.errors import mapped, our_error
 from connectors.kafka.producers import STOP_S
+from connectors.kafka.receipts import WrittenEnds, read_uncommitted
 from connectors.kafka.transactions import Transactions
-from connectors.log import Append, NewRecord
-from connectors.record_batch import ZSTD, build_batch, read_header
-from schemas.errors import LogUnavailableError, WriterFencedError
+from connectors.log import (
+    Append,
+    Checkpoint,
+    EpochOffset,
+    LogRecord,
+    NewRecord,
+    TopicPartition,
+    Written,
+    claim_record,
+)
+from connectors.record_batch import ZSTD, build_batch, committed_batches, read_header, read_records
+from schemas.errors import LogError, LogUnavailableError, WriterFencedError
 
 GROUP_BYTES: Final = 4 << 20  # of one transaction; one larger append has one of its own
+WRITING_SHARE: Final = 0.1  # of the transaction timeout; then `append_some` sends no more batches
+CLAIM_FETCH_BYTES: Final = 1 << 18
+_SIZE_LIMITS: Final = (1 << 10, 1 << 30)
+
+_T = TypeVar("_T")
+
+
+@dataclass(slots=True)
+class SizeLimit:
+    """How much a writer sends at once: less after a transaction that ran out of time."""
+
+    size_bytes: int = _SIZE_LIMITS[1]
+
+    def shrink(self, attempted_bytes: int) -> None:
+        """Go well below what did not arrive in time."""
+        self.size_bytes = max(_SIZE_LIMITS[0], min(self.size_bytes, attempted_bytes) // 4)
+
+    def grow(self) -> None:
+        """Try more, after a transaction with time to spare."""
+        self.size_bytes = min(_SIZE_LIMITS[1], 2 * self.size_bytes)
 
 
 class _Part(NamedTuple):
@@ -29,6 +61,8 @@ class _Part(NamedTuple):
     place: TopicPartition
     batches: Sequence[bytes]
     has_records: bool
+    limit_bytes: int
+    topic_id: str
 
     def offsets(self, firsts: Iterator[int]) -> list[int]:
         """Take the first offset of each batch; return these, or those of all records."""
@@ -52,8 +86,13 @@ class _Claim:
     """A key that is ours: nobody else has claimed it before the offset `checked_to`."""
 
     place: TopicPartition
-    key: bytes
+    record: NewRecord
     checked_to: int
+
+    def is_lost_to(self, other: LogRecord) -> bool:
+        """Tell whether a later record is a claim of this key by another generation."""
+        is_sibling = self.record.headers and self.record.headers == other.headers
+        return other.key == self.record.key and not is_sibling
 
 
 class KafkaWriter:
@@ -62,9 +101,16 @@ class KafkaWriter:
     Args:
         producer: Started.
         append_timeout_s: How long a transaction goes on trying.
+        size_limit: Shared with its predecessors.
     """
 
-    def __init__(self, producer: Transactions, append_timeout_s: float) -> None:
+    def __init__(
+        self, producer: Transactions, append_timeout_s: float, size_limit: SizeLimit
+    ) -> None:
+        self._size_limit = size_limit
+        self._ends = WrittenEnds(producer.cluster)
+        self._turn = asyncio.Lock()  # one transaction at a time
+        self._copying: set[asyncio.Future[Any]] = set()
         self._producer = producer
         self._name = producer.name
         self._append_timeout_s = append_timeout_s
@@ -84,6 +130,7 @@ class KafkaWriter:
 
     async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
         """See `AtomicWriter`."""
+        self._check_open()
         parts = [await self._part(append) for append in appends]
         self._check_open()
         done: asyncio.Future[list[list[int]]] = asyncio.get_running_loop().create_future()
@@ -94,20 +141,55 @@ class KafkaWriter:
             self._committing = asyncio.ensure_future(self._commit_all())
         return await asyncio.shield(done)
 
+    async def append_some(
+        self, appends: Sequence[Append], checkpoint_tp: TopicPartition, checkpoint: Checkpoint
+    ) -> list[Written]:
+        """See `AtomicWriter`."""
+        self._check_open()
+        parts = await gather_or_cancel(self._part(append, may_split=True) for append in appends)
+        await self._batch_limit(checkpoint_tp, 0)
+        self._check_open()
+        queues = {
+            part.place: BatchQueue(
+                part.place, part.batches, part.limit_bytes, self._size_limit.size_bytes
+            )
+            for part in parts
+        }
+        assert len(queues) == len(appends), "one append for each partition"
+        topic_ids = {part.place: part.topic_id for part in parts if part.batches}
+
+        async def write() -> list[Written]:
+            budget_s = WRITING_SHARE * self._producer.timeout_ms / 1_000
+            ends = await self._write(
+                queues, topic_ids, asyncio.get_running_loop().time() + budget_s
+            )
+            results = [queue.result(ends.get(tp)) for tp, queue in queues.items()]
+            last = await self._part(Append(*checkpoint_tp, checkpoint(results)))
+            queue = BatchQueue(checkpoint_tp, last.batches, last.limit_bytes)
+            # A broker that throttles the records' connection would let the transaction time out.
+            await self._producer.write({checkpoint_tp: queue}, lane=Lane.CHECKPOINTS)
+            return results
+
+        task = shared_task(self._transact({*topic_ids, checkpoint_tp}, write))
+        self._copying.add(task)
+        task.add_done_callback(self._copying.discard)
+        return await asyncio.shield(task)
+
     async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
         """See `AtomicWriter`."""
-        place = TopicPartition(topic, partition)
+        self._check_open()
+        place = (topic, partition)
         limit = await self._batch_limit(place, wanted_bytes)
         with mapped(f"ask whether {topic}/{partition} takes writes"):
             await self._producer.partitions.check(place)
         return limit
 
-    async def claim(self, topic: str, partition: int, key: bytes) -> int:
+    async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """See `AtomicWriter`."""
         await self.check_partition(topic, partition)
-        # With a value: compaction would remove a tombstone before an idle writer has seen it.
-        (offset,) = await self.append(topic, partition, [NewRecord(key, b"")])
-        self._claim = _Claim(TopicPartition(topic, partition), key, offset + 1)
+        record = claim_record(key, generation)
+        (offset,) = await self.append(topic, partition, [record])
+        self._claim = _Claim((topic, partition), record, offset + 1)
         return offset
 
     async def close(self) -> None:
@@ -115,31 +197,34 @@ class KafkaWriter:
         if self._is_closed:
             return
         self._is_closed = True
-        if self._committing is not None:
-            await asyncio.wait({self._committing}, timeout=STOP_S)
-            if self._committing is not None:
-                self._committing.cancel()
-                await asyncio.wait({self._committing})
+        if tasks := {task for task in (self._committing, *self._copying) if task is not None}:
+            await asyncio.wait(tasks, timeout=STOP_S)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
         with mapped(f"close {self._name}"):
             await self._producer.close()
 
-    async def _part(self, append: Append) -> _Part:
-        topic, partition, records, batches, _ = append
-        place = TopicPartition(topic, partition)
-        largest = max((*map(batch_bytes, records), *map(len, batches)))
+    async def _part(self, append: Append, *, may_split: bool = False) -> _Part:
+        topic, partition, records, batches, topic_id = append
+        place = (topic, partition)
+        largest = max((*map(batch_bytes, records), *map(len, batches)), default=0)
         limit = await self._batch_limit(place, largest)
-        check_size(topic, largest, limit)
+        if not may_split:
+            check_size(topic, largest, limit)
+        if batches or topic_id:
+            with mapped(f"ask for the id of {topic}"):
+                topic_id = await self._producer.partitions.topic_id(place, topic_id)
         built = [build_batch(group, ZSTD) for group in grouped(records, min(BATCH_BYTES, limit))]
-        return _Part(place, built or batches, bool(records))
+        return _Part(place, built or batches, bool(records), limit, topic_id)
 
     async def _batch_limit(self, place: TopicPartition, wanted_bytes: int) -> int:
-        self._check_open()
-        with mapped(f"ask what {place.topic}/{place.partition} takes"):
+        with mapped(f"ask what {place[0]}/{place[1]} takes"):
             return await self._producer.partitions.batch_limit(place, wanted_bytes)
 
     def _check_open(self) -> None:
         if self._failure is not None:
-            raise type(self._failure)(f"{self._name} failed before: {self._failure}")
+            raise self._failure.with_traceback(None)
         if self._is_closed:
             raise LogUnavailableError(f"{self._name} is closed")
 
@@ -156,56 +241,110 @@ class KafkaWriter:
 
     def _take_group(self) -> list[_Write]:
         group = [self._waiting.popleft()]
-        room = GROUP_BYTES - group[0].size_bytes
+        room = min(GROUP_BYTES, self._size_limit.size_bytes) - group[0].size_bytes
         while self._waiting and (room := room - self._waiting[0].size_bytes) >= 0:
             group.append(self._waiting.popleft())
         return group
 
     async def _commit_group(self, group: list[_Write]) -> None:
+        parts = [part for write in group for part in write.parts]
         batches: dict[TopicPartition, list[bytes]] = {}
-        for part in (part for write in group for part in write.parts):
+        for part in parts:
             batches.setdefault(part.place, []).extend(part.batches)
-        is_ending, claim = False, self._claim
+        limits = {part.place: part.limit_bytes for part in parts}
+        # Never below a batch's size: offsets are returned by batch, so none may be split.
+        queues = {
+            tp: BatchQueue(tp, some, max([limits[tp], *map(len, some)]))
+            for tp, some in batches.items()
+        }
+        topic_ids = {part.place: part.topic_id for part in parts if part.topic_id}
         try:
-            async with asyncio.timeout(self._append_timeout_s):
-                offsets = await self._producer.write(batches, is_patient=claim is None)
-                if claim is not None:
-                    await self._check_claim(claim, batches[claim.place], offsets[claim.place][-1])
-                is_ending = True
-                await self._producer.end(commit=True)
+            await self._transact(queues, lambda: self._write(queues, topic_ids))
         except Exception as error:  # noqa: BLE001 - those who wait raise it
-            self._fail(group, error, is_ending=is_ending)
-        except asyncio.CancelledError as error:
-            self._fail(group, TimeoutError("the writer is closed"), is_ending=is_ending)
-            raise error from None
+            for write in group:
+                write.done.set_exception(error)
         else:
-            self.transactions += 1
-            firsts = {place: iter(found) for place, found in offsets.items()}
+            firsts = {tp: iter(queue.offsets) for tp, queue in queues.items()}
             for write in group:
                 write.done.set_result([part.offsets(firsts[part.place]) for part in write.parts])
 
-    async def _check_claim(self, claim: _Claim, written: Sequence[bytes], last_at: int) -> None:
-        """Abort the transaction if a newer claim stands before its records.
+    async def _transact(
+        self, partitions: Collection[TopicPartition], write: Callable[[], Awaitable[_T]]
+    ) -> _T:
+        """Run one transaction; an error, or a cancellation by `close`, ends the writer."""
+        loop, producer = asyncio.get_running_loop(), self._producer
+        timeout_s = producer.timeout_ms / 1_000
+        began_s, is_ending = None, False
+        try:
+            async with self._turn:
+                if self._failure is not None:
+                    raise LogUnavailableError(f"{self._name} ended before")  # noqa: TRY301
+                # A quota is waited out here, where it does not count towards the timeout.
+                await asyncio.sleep(producer.cluster.connections.throttled_until_s - loop.time())
+                async with asyncio.timeout(self._append_timeout_s):
+                    await producer.begin(partitions, is_patient=self._claim is None)
+                    began_s = loop.time()
+                    result = await write()
+                    if self._claim is not None:
+                        await self._check_claim(self._claim)
+                    is_ending = True
+                    await producer.end(commit=True)
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - raised as ours
+            if began_s is not None and loop.time() - began_s > timeout_s / 2:
+                self._size_limit.shrink(producer.largest_batch_bytes)
+            failure = self._our_error(error, is_ending=is_ending)
+            self._failure = self._failure or failure
+            raise failure from None
+        self.transactions += 1
+        if loop.time() - began_s < timeout_s / 4:
+            self._size_limit.grow()
+        return result
+
+    async def _write(
+        self,
+        queues: Mapping[TopicPartition, BatchQueue],
+        topic_ids: Mapping[TopicPartition, str],
+        deadline_s: float | None = None,
+    ) -> dict[TopicPartition, EpochOffset]:
+        """Write batches, and return the confirmed ends of the partitions in `topic_ids`."""
+        try:
+            await self._producer.write(queues, deadline_s=deadline_s)
+        except LogError as error:
+            if type(error) is LogError:  # a truncated log shows as OUT_OF_ORDER_SEQUENCE_NUMBER
+                await self._ends.check(topic_ids)
+            raise
+        return await self._ends.confirm(self._producer.receipts, topic_ids)
+
+    async def _check_claim(self, claim: _Claim) -> None:
+        """Abort the transaction if a newer claim, committed or not, stands before its records.
 
         One that stands behind them does no harm: its writer reads what this transaction wrote.
         """
-        counts = [read_header(batch).record_count for batch in written]
-        unseen = range(claim.checked_to, last_at + counts[-1])
-        is_shared = len(unseen) > sum(counts) + 1  # one is the marker of our last transaction
-        if is_shared and await self._producer.has_key(claim.place, unseen, claim.key):
-            await self._producer.end(commit=False)
-            raise errors.ProducerFenced
+        if not self._producer.receipts:
+            return
+        headers = [receipt.header for receipt in self._producer.receipts[claim.place]]
+        unseen = range(claim.checked_to, headers[-1].next_offset)
+        # One offset is the marker of our last transaction.
+        is_shared = len(unseen) > sum(header.record_count for header in headers) + 1
+        at = unseen.start
+        while is_shared and at < unseen.stop:
+            data = await read_uncommitted(
+                self._producer.cluster, claim.place, at, CLAIM_FETCH_BYTES
+            )
+            batches, at = committed_batches(data, at, aborted=())
+            records = (record for batch in batches for record in read_records(batch))
+            if any(claim.is_lost_to(record) and record.offset in unseen for record in records):
+                await self._producer.end(commit=False)
+                raise errors.ProducerFenced
         claim.checked_to = unseen.stop
 
-    def _fail(self, group: list[_Write], error: BaseException, *, is_ending: bool) -> None:
+    def _our_error(self, error: BaseException, *, is_ending: bool) -> BaseException:
         doing = f"append by {self._name}"
         if isinstance(error, errors.ProducerFenced):
-            failure: BaseException = WriterFencedError(
+            return WriterFencedError(
                 f"{doing}: another node took over, or the broker ended a transaction that took "
                 "too long"
             )
-        else:
-            failure = our_error(doing, error, is_definite=not is_ending)
-        self._failure = failure
-        for write in group:
-            write.done.set_exception(failure)
+        if isinstance(error, asyncio.CancelledError):
+            error = TimeoutError("the writer is closed")
+        return our_error(doing, error, is_definite=not is_ending)

@@ -6,6 +6,7 @@ from typing import Any, Final, Literal
 
 import structlog
 
+from connectors.kafka.credentials import RotatingContext, RotatingPassword
 from dwcp.config.access import KafkaClientConfig, WebConfig
 from dwcp.config.region import KafkaConfig, RegionConfig
 from schemas.errors import ConfigError
@@ -59,16 +60,30 @@ def kafka_client(kafka: KafkaConfig) -> dict[str, Any]:
         "security_protocol": client.security_protocol,
     }
     if client.is_encrypted:
-        settings["ssl_context"] = _kafka_context(client)
+        settings["ssl_context"] = _rotating_context(client)
     if client.is_sasl:
         settings |= {
             "sasl_mechanism": client.sasl_mechanism,
             "sasl_plain_username": client.username,
-            "sasl_plain_password": client.password.read("kafka.client.password"),
+            "sasl_plain_password": _rotating_password(client),
         }
     if not client.is_encrypted and client.is_sasl:
         log.warning("kafka.PLAIN", text="name and records travel unencrypted: SASL_SSL")
     return settings
+
+
+def _rotating_password(client: KafkaClientConfig) -> RotatingPassword:
+    name, secret = "kafka.client.password", client.password
+    paths = [secret.file] if secret.file else []
+    return RotatingPassword.of(Reloaded(name, paths, lambda: secret.read(name)).get)
+
+
+def _rotating_context(client: KafkaClientConfig) -> RotatingContext:
+    paths = [path for path in (client.ca, client.cert, client.key) if path]
+    context = RotatingContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = client.check_hostname
+    context.current = Reloaded("kafka.client", paths, lambda: _kafka_context(client)).get
+    return context
 
 
 def _kafka_context(client: KafkaClientConfig) -> ssl.SSLContext:

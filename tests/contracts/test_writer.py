@@ -4,9 +4,9 @@ import asyncio
 import os
 
 import pytest
-from aiokafka import TopicPartition
 from aiokafka.errors import KafkaError
 
+from connectors.batch_queue import BatchQueue
 from connectors.kafka.writer import KafkaWriter
 from connectors.log import Append, AtomicWriter, Log, NewRecord
 from connectors.record_batch import build_batch
@@ -203,8 +203,9 @@ async def test_what_a_killed_owner_had_under_way_is_decided_when_its_successor_i
     assert isinstance(killed, KafkaWriter)
     await killed.append(topic, 0, values("told"))
     producer = killed._producer
-    under_way = {TopicPartition(topic, 0): [build_batch(values("under way"))]}
-    await producer.write(under_way, is_patient=True)  # killed before the end
+    await producer.begin([(topic, 0)], is_patient=True)
+    under_way = BatchQueue((topic, 0), [build_batch(values("under way"))], 1_000)
+    await producer.write({(topic, 0): under_way})  # killed before the end
 
     successor = await cluster.log.open_writer(name)
     assert await committed(cluster.log, topic) == [b"told"]

@@ -29,6 +29,10 @@ class Cluster(Protocol):
         """Drop old records, as retention does."""
         ...
 
+    async def recreate(self, topic: str) -> None:
+        """Delete a topic and create it again."""
+        ...
+
     def member(self, group: str, topic: str, /) -> contextlib.AbstractAsyncContextManager[None]:
         """Let a consumer be in a group during the block."""
         ...
@@ -52,6 +56,9 @@ class InMemory:
 
     async def truncate(self, topic: str, partition: int, before_offset: int) -> None:
         self.cluster.truncate(topic, partition, before_offset)
+
+    async def recreate(self, topic: str) -> None:
+        self.cluster.recreate(topic)
 
     @contextlib.asynccontextmanager
     async def member(self, group: str, _topic: str) -> AsyncIterator[None]:
@@ -94,6 +101,21 @@ class OnKafka:
             await admin.delete_records({place: RecordsToDelete(before_offset=before_offset)})
         finally:
             await admin.close()
+
+    async def recreate(self, topic: str) -> None:
+        (info,) = await self.log.describe_topics([topic])
+        admin = AIOKafkaAdminClient(**self.client)
+        await admin.start()
+        try:
+            await admin.delete_topics([topic])
+        finally:
+            await admin.close()
+
+        async def is_gone() -> bool:
+            return topic not in await self.log.list_topics()
+
+        await until(is_gone, 30, f"the deletion of {topic}")
+        await self.log.create_topics([TopicSpec(topic, info.partition_count, 1, info.settings)])
 
     @contextlib.asynccontextmanager
     async def member(self, group: str, topic: str) -> AsyncIterator[None]:

@@ -1,0 +1,216 @@
+"""A Kafka cluster as one client sees it: brokers, topic ids, leaders and their epochs."""
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from aiokafka import errors
+from aiokafka.conn import collect_hosts
+from aiokafka.protocol.coordination import FindCoordinatorRequest
+
+from connectors.errors import for_partition
+from connectors.kafka.coalescer import Coalescer
+from connectors.kafka.connections import FAILURES, Address, Connections, Lane, shared_task
+from connectors.kafka.error_codes import broker_error, raise_for
+from connectors.kafka.errors import is_transient, log_error
+from connectors.kafka.topic_ids import TopicQuestion
+from connectors.log import TopicPartition
+from schemas.errors import LogError, NoLeaderError, UnknownPartitionError
+
+NEXT_BROKER_S: Final = 0.5  # without an answer, before another broker is asked as well
+SAME_BROKER_S: Final = 10.0  # one that is cut off from the controller must not be believed for ever
+RETRY_S: Final = 0.1
+
+
+class PartitionMetadata(NamedTuple):
+    """Who leads a partition, if anybody, and how many replicas it has."""
+
+    leader: Address | None
+    leader_epoch: int
+    replica_count: int
+    in_sync_count: int
+
+
+class TopicMetadata(NamedTuple):
+    """A topic, or the error code that Kafka gave in its place."""
+
+    error_code: int
+    topic_id: str
+    partitions: Mapping[int, PartitionMetadata]
+
+    @property
+    def is_missing(self) -> bool:
+        """Whether there is no such topic."""
+        return self.error_code in (
+            errors.UnknownTopicOrPartitionError.errno,
+            errors.InvalidTopicError.errno,
+        )
+
+    @property
+    def replication_factor(self) -> int:
+        """The fewest replicas that one of its partitions has."""
+        return min(partition.replica_count for partition in self.partitions.values())
+
+
+class Leader(NamedTuple):
+    """Where requests for a partition go, and the epoch and topic id that they name."""
+
+    address: Address
+    epoch: int
+    topic_id: str
+
+
+class Cluster:
+    """Routes requests; raises aiokafka's errors.
+
+    Args:
+        settings: aiokafka's connection settings, with `request_timeout_ms`.
+
+    Attributes:
+        topics: The last metadata of the topics that were asked for.
+        refresh: Asks for the brokers and some topics, and returns the topics' metadata.
+    """
+
+    def __init__(self, settings: Mapping[str, Any]) -> None:
+        self.timeout_s: float = settings["request_timeout_ms"] / 1_000
+        self.brokers: dict[int, Address] = {}
+        self.topics: dict[str, TopicMetadata] = {}
+        self.refresh = Coalescer(self._load_metadata)
+        self._fresh: set[str] = set()  # topics refreshed since a connection last failed
+        self.connections = Connections(settings, self._fresh.clear)
+        self._bootstrap_servers = settings.get("bootstrap_servers", "localhost")
+        self._preferred: Address | None = None
+        self._preferred_until_s = 0.0
+
+    async def ensure(self, topics: Iterable[str]) -> None:
+        """Refresh the topics whose metadata is missing or in doubt."""
+        if stale := {*topics} - self._fresh:
+            await self.refresh(stale)
+
+    def doubt(self, topics: Iterable[str]) -> None:
+        """Let the next `ensure` refresh these topics."""
+        self._fresh.difference_update(topics)
+
+    async def back_off(self, partitions: Iterable[TopicPartition]) -> None:
+        """Wait before another try, and look for new leaders; a refused login is raised."""
+        await asyncio.sleep(RETRY_S)
+        try:
+            await self.refresh(topic for topic, _ in partitions)
+        except FAILURES as error:
+            if not is_transient(error):
+                raise
+
+    def leader(self, tp: TopicPartition) -> Leader | LogError:
+        """Return a partition's leader, or why it has none, as of the last refresh."""
+        topic = self.topics.get(tp[0])
+        partition = topic.partitions.get(tp[1]) if topic else None
+        if topic and partition and partition.leader:
+            return Leader(partition.leader, partition.leader_epoch, topic.topic_id)
+        error: LogError = UnknownPartitionError(f"there is no {tp[0]}/{tp[1]}")
+        if partition:
+            error = NoLeaderError(f"no broker leads {tp[0]}/{tp[1]}")
+        elif topic and topic.error_code:
+            error = log_error(f"describe {tp[0]}", broker_error(topic.error_code))
+        return for_partition(error, tp)
+
+    def by_leader(
+        self, partitions: Iterable[TopicPartition]
+    ) -> tuple[dict[Address, dict[TopicPartition, Leader]], dict[TopicPartition, LogError]]:
+        """Return partitions by the broker that leads them, and those without a leader."""
+        by_broker: dict[Address, dict[TopicPartition, Leader]] = {}
+        leaderless = {}
+        for tp in partitions:
+            if isinstance(leader := self.leader(tp), LogError):
+                leaderless[tp] = leader
+            else:
+                by_broker.setdefault(leader.address, {})[tp] = leader
+        return by_broker, leaderless
+
+    async def ask(self, address: Address, request: Any) -> Any:
+        """Send a request that changes nothing; twice if the broker had closed the connection."""
+        await self.connections.connect(address, Lane.QUICK)
+        with contextlib.suppress(errors.KafkaConnectionError):
+            return await self.connections.send(address, request, Lane.QUICK)
+        return await self.connections.send(address, request, Lane.QUICK)
+
+    async def ask_any(self, request: Any) -> Any:
+        """Return the first answer of a known broker or, if all have moved, a bootstrap server."""
+        candidates = self._candidates()
+        asking: dict[asyncio.Future[Any], Address] = {}
+        failures: list[BaseException] = []
+        try:
+            while candidates or asking:
+                if candidates:
+                    address = candidates.pop(0)
+                    asking[shared_task(self.ask(address, request))] = address
+                timeout_s = NEXT_BROKER_S if candidates else None
+                done, _ = await asyncio.wait(
+                    asking, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    address = asking.pop(task)
+                    if (failure := task.exception()) is None:
+                        self._preferred = address
+                        return task.result()
+                    failures.append(failure)
+        finally:
+            for task in asking:
+                task.cancel()
+        raise min(failures, key=is_transient)  # a refused login says more than a closed port
+
+    async def administer(self, request: Any) -> Any:
+        """Send a change once, to a broker that answers; KRaft brokers pass it to the controller."""
+        controller_id = (await self._ask_metadata([])).controller_id
+        with contextlib.suppress(KeyError, *FAILURES):  # with ZooKeeper, only this one accepts it
+            async with asyncio.timeout(self.timeout_s / 4):
+                await self.ask(self.brokers[controller_id], TopicQuestion([]))
+            self._preferred = self.brokers[controller_id]
+        assert self._preferred is not None, "a broker has answered"
+        return await self.connections.send(self._preferred, request, Lane.ADMIN)
+
+    async def coordinator(self, kind: int, key: str) -> Address:
+        """Find the coordinator of a group or a transactional id."""
+        response = await self.ask_any(FindCoordinatorRequest(key, kind))
+        raise_for(response.error_code, key)
+        return response.host, response.port
+
+    async def close(self) -> None:
+        """Release all connections."""
+        self.refresh.cancel()
+        await self.connections.close()
+
+    def _candidates(self) -> list[Address]:
+        addresses = random.sample([*self.brokers.values()], len(self.brokers))
+        now_s = asyncio.get_running_loop().time()
+        if self._preferred and now_s < self._preferred_until_s:
+            addresses.insert(0, self._preferred)  # so that answers do not go back in time
+        else:
+            self._preferred_until_s = now_s + SAME_BROKER_S
+        addresses += ((host, port) for host, port, _ in collect_hosts(self._bootstrap_servers))
+        return [*dict.fromkeys(addresses)]
+
+    async def _ask_metadata(self, topics: Collection[str]) -> Any:
+        response = await self.ask_any(TopicQuestion([*topics]))
+        if not response.brokers:
+            self._preferred_until_s = 0.0
+            raise errors.KafkaConnectionError("the broker is still starting")
+        self.brokers = {node_id: (host, port) for node_id, host, port, *_ in response.brokers}
+        return response
+
+    async def _load_metadata(self, topics: Collection[str]) -> dict[str, TopicMetadata]:
+        loaded = {}
+        for code, name, topic_id, _, rows, *_ in (await self._ask_metadata(topics)).topics:
+            partitions = {
+                partition: PartitionMetadata(
+                    self.brokers.get(leader), epoch, len(replicas), len(isr)
+                )
+                for _, partition, leader, epoch, replicas, isr, *_ in rows
+            }
+            loaded[name] = self.topics[name] = TopicMetadata(code, topic_id.hex, partitions)
+            self._fresh.add(name)
+            if loaded[name].is_missing:
+                del self.topics[name]
+                self._fresh.remove(name)
+        return loaded

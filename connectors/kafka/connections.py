@@ -1,0 +1,148 @@
+"""Lasting connections to brokers, opened on demand.
+
+aiokafka's client opens one connection at a time, so a silent broker holds up the others. It also
+hides why a login failed, and ignores throttling.
+"""
+
+import asyncio
+import contextlib
+import enum
+import ssl
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Final, TypeVar
+
+import aiokafka
+from aiokafka import errors
+from aiokafka.conn import AIOKafkaConnection, CloseReason, create_conn
+
+import connectors.kafka.consumers  # noqa: F401 - for its corrections of aiokafka
+
+IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
+FAILURES: Final = (errors.KafkaError, OSError)  # all that sending raises
+_SETTINGS: Final = ("client_id", "request_timeout_ms", "security_protocol", "ssl_", "sasl_")
+
+Address = tuple[str, int]
+_T = TypeVar("_T")
+
+
+class Lane(enum.Enum):
+    """A broker answers a connection in order, so requests that may wait have their own."""
+
+    QUICK = enum.auto()
+    RECORDS = enum.auto()
+    CHECKPOINTS = enum.auto()
+    ADMIN = enum.auto()
+
+
+def shared_task(work: Awaitable[_T]) -> asyncio.Future[_T]:
+    """Start work whose waiters may all be gone by the time it fails."""
+    task = asyncio.ensure_future(work)
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())
+    return task
+
+
+async def gather_or_cancel(works: Iterable[Awaitable[_T]]) -> list[_T]:
+    """As `asyncio.gather`, but leave nothing running after an error."""
+    tasks = [shared_task(work) for work in works]
+    try:
+        return await asyncio.gather(*tasks)
+    finally:
+        for task in tasks:
+            task.cancel()
+
+
+class Connections:
+    """Connections by address and lane.
+
+    Args:
+        settings: aiokafka's connection settings.
+        on_broken: Called when a connection fails: leaders may be changing.
+    """
+
+    def __init__(self, settings: Mapping[str, Any], on_broken: Callable[[], None]) -> None:
+        self._settings = {
+            "client_id": f"aiokafka-{aiokafka.__version__}",  # aiokafka's, which quotas may name
+            "sasl_mechanism": "PLAIN",
+            "max_idle_ms": settings.get("connections_max_idle_ms", IDLE_MS),
+            **{name: value for name, value in settings.items() if name.startswith(_SETTINGS)},
+        }
+        self._on_broken = on_broken
+        self._open: dict[tuple[Address, Lane], AIOKafkaConnection] = {}
+        self._opening: dict[tuple[Address, Lane], asyncio.Future[AIOKafkaConnection]] = {}
+        self._throttled_until_s: dict[tuple[Address, Lane], float] = {}
+
+    @property
+    def throttled_until_s(self) -> float:
+        """When all brokers accept requests again, by the event loop's clock."""
+        return max(self._throttled_until_s.values(), default=0.0)
+
+    async def connect(self, address: Address, lane: Lane) -> AIOKafkaConnection:
+        """Return the connection, and open it if necessary."""
+        key = (address, lane)
+        connection = self._open.get(key)
+        # A program may use one log in several event loops, one after the other.
+        if connection and connection.connected() and not connection._loop.is_closed():  # noqa: SLF001
+            return connection
+        if key not in self._opening or self._opening[key].done():
+            self._opening[key] = shared_task(self._connect(address, lane))
+        return await asyncio.shield(self._opening[key])
+
+    async def send(self, address: Address, request: Any, lane: Lane) -> Any:
+        """Send a request once, as soon as the broker's quota allows it (KIP-219)."""
+        loop = asyncio.get_running_loop()
+        if (wait_s := self._throttled_until_s.get((address, lane), 0.0) - loop.time()) > 0:
+            await asyncio.sleep(wait_s)
+        connection = await self.connect(address, lane)
+        try:
+            response = await connection.send(request)
+        except TimeoutError as error:
+            connection.close(reason=CloseReason.CONNECTION_TIMEOUT)
+            raise errors.RequestTimedOutError(
+                f"no answer from {address[0]}:{address[1]}"
+            ) from error
+        except NotImplementedError as error:
+            raise errors.UnsupportedVersionError(str(error)) from error
+        except asyncio.CancelledError:
+            # Otherwise callers with short deadlines would queue behind a lost request for ever.
+            waiting = connection._requests  # noqa: SLF001 - nothing public tells
+            if all(future.done() for *_, future in waiting):
+                connection.close(reason=CloseReason.SHUTDOWN)
+            raise
+        if throttle_ms := getattr(response, "throttle_time_ms", 0):
+            self._throttled_until_s[address, lane] = loop.time() + throttle_ms / 1_000
+        return response
+
+    async def close(self) -> None:
+        """Close all connections; a later request opens new ones."""
+        opening = [task for task in self._opening.values() if task.cancel()]
+        connections, self._open = self._open, {}
+        closing = [
+            connection.close(reason=CloseReason.SHUTDOWN)
+            for connection in connections.values()
+            if not connection._loop.is_closed()  # noqa: SLF001
+        ]
+        if opening or closing:
+            await asyncio.wait([*opening, *closing], timeout=1)  # a silent broker never confirms
+
+    def abandon(self) -> None:
+        """Close the connections of an owner that was dropped without `close`; from any thread."""
+        for connection in self._open.values():
+            with contextlib.suppress(RuntimeError):  # its event loop has ended
+                connection._loop.call_soon_threadsafe(connection.close)  # noqa: SLF001
+
+    async def _connect(self, address: Address, lane: Lane) -> AIOKafkaConnection:
+        try:
+            connection = await create_conn(*address, on_close=self._on_close, **self._settings)
+        except ssl.SSLError:
+            raise
+        except OSError as error:
+            self._on_broken()
+            raise errors.KafkaConnectionError(
+                f"cannot connect to {address[0]}:{address[1]} ({str(error) or 'no answer'})"
+            ) from error
+        self._open[address, lane] = connection
+        return connection
+
+    def _on_close(self, _connection: AIOKafkaConnection, reason: CloseReason | None) -> None:
+        if reason in (CloseReason.CONNECTION_BROKEN, CloseReason.CONNECTION_TIMEOUT):
+            self._on_broken()

@@ -1,0 +1,122 @@
+"""Fetch version 13: topics by id (KIP-516), and the leader checks our epoch against its log.
+
+It is encoded by hand because it names every followed partition, many times a second.
+"""
+
+import struct
+from collections.abc import Iterable
+from io import BytesIO
+from typing import Final, NamedTuple, Self
+
+from aiokafka.protocol.types import TaggedFields, UnsignedVarInt32
+
+from connectors.kafka.protocol import CONSUMER, READ_COMMITTED, FixedRequest
+
+# A trailing `x` is an empty list of tagged fields.
+_REQUEST: Final = struct.Struct(">iiiibii")
+_REQUEST_PARTITION: Final = struct.Struct(">iiqiqix")
+_REQUEST_END: Final = b"\1\1\0"  # no forgotten topics, no rack, no tagged fields
+_NO_SESSION: Final = (0, -1)
+_RESPONSE: Final = struct.Struct(">ihi")
+_RESPONSE_PARTITION: Final = struct.Struct(">ihqqq")
+_ABORTED: Final = struct.Struct(">qq")
+_DIVERGING_EPOCH: Final = struct.Struct(">iq")
+_DIVERGING_EPOCH_TAG: Final = 0
+
+
+class PartitionFetch(NamedTuple):
+    """What to fetch of one partition; `last_epoch` is that of the entry before `offset`."""
+
+    topic_id: str
+    partition: int
+    current_epoch: int
+    offset: int
+    last_epoch: int | None
+    bytes_max: int
+
+
+class PartitionData(NamedTuple):
+    """What came of one partition.
+
+    Attributes:
+        aborted: (producer id, first offset) of the aborted transactions in `records`.
+        diverged_at: Set if the leader's log is not the one that `last_epoch` was read from.
+    """
+
+    error_code: int
+    high_watermark: int
+    last_stable_offset: int
+    aborted: list[tuple[int, int]]
+    records: bytes
+    diverged_at: int | None
+
+
+class FetchResponse(NamedTuple):
+    """Data by topic id and partition; a throttled response has none."""
+
+    throttle_time_ms: int
+    error_code: int
+    partitions: dict[tuple[str, int], PartitionData]
+
+    @classmethod
+    def decode(cls, data: BytesIO) -> Self:
+        """Read a response."""
+        throttle_time_ms, error_code, _ = _RESPONSE.unpack(data.read(_RESPONSE.size))
+        partitions = {}
+        for _ in range(_length(data)):
+            topic_id = data.read(16).hex()
+            for _ in range(_length(data)):
+                partition, content = _decode_partition(data)
+                partitions[topic_id, partition] = content
+            TaggedFields.decode(data)
+        return cls(throttle_time_ms, error_code, partitions)
+
+
+class Fetch(FixedRequest):
+    """A fetch without a session; the broker fills its response in the order of `partitions`."""
+
+    API_KEY, API_VERSION = 1, 13
+    FLEXIBLE_VERSION = True
+    RESPONSE_TYPE = FetchResponse
+
+    def __init__(
+        self,
+        partitions: Iterable[PartitionFetch],
+        wait_ms: int,
+        bytes_max: int,
+        isolation_level: int = READ_COMMITTED,
+    ) -> None:
+        self.partitions = [*partitions]
+        self._head = _REQUEST.pack(CONSUMER, wait_ms, 1, bytes_max, isolation_level, *_NO_SESSION)
+
+    def encode(self) -> bytes:
+        """Return its bytes."""
+        topics: dict[str, list[bytes]] = {}
+        for topic_id, partition, current_epoch, offset, last_epoch, size in self.partitions:
+            epoch = -1 if last_epoch is None else last_epoch
+            entry = _REQUEST_PARTITION.pack(partition, current_epoch, offset, epoch, -1, size)
+            topics.setdefault(topic_id, []).append(entry)
+        parts = [self._head, UnsignedVarInt32.encode(len(topics) + 1)]
+        for topic_id, entries in topics.items():
+            count = UnsignedVarInt32.encode(len(entries) + 1)
+            parts += (bytes.fromhex(topic_id), count, *entries, b"\0")
+        return b"".join((*parts, _REQUEST_END))
+
+
+def _decode_partition(data: BytesIO) -> tuple[int, PartitionData]:
+    fixed = data.read(_RESPONSE_PARTITION.size)
+    partition, code, high_watermark, stable, _ = _RESPONSE_PARTITION.unpack(fixed)
+    aborted = []
+    for _ in range(_length(data)):
+        aborted.append(_ABORTED.unpack(data.read(_ABORTED.size)))
+        TaggedFields.decode(data)
+    data.read(4)  # the preferred replica: only leaders are read
+    records = data.read(_length(data))
+    diverging = TaggedFields.decode(data).get(_DIVERGING_EPOCH_TAG)
+    diverged_at = _DIVERGING_EPOCH.unpack_from(diverging)[1] if diverging else None
+    return partition, PartitionData(code, high_watermark, stable, aborted, records, diverged_at)
+
+
+def _length(data: BytesIO) -> int:
+    """Read the length of a compact array; null counts as empty."""
+    return max(0, int(UnsignedVarInt32.decode(data)) - 1)

@@ -1,0 +1,181 @@
+"""Questions to partition leaders: one request for each broker, one result for each partition."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from typing import Final, TypeVar
+
+from connectors.errors import LogDivergedError, for_partition
+from connectors.kafka.cluster import RETRY_S, Cluster, Leader
+from connectors.kafka.connections import FAILURES, Address, gather_or_cancel
+from connectors.kafka.error_codes import broker_error
+from connectors.kafka.errors import leader_error, log_error
+from connectors.kafka.protocol import (
+    CONSUMER,
+    READ_COMMITTED,
+    READ_UNCOMMITTED,
+    ListOffsets,
+    OffsetForLeaderEpoch,
+    by_topic,
+)
+from connectors.log import EpochOffset, PartitionOffsets, TopicPartition
+from schemas.errors import LogError, LogUnavailableError, NoLeaderError
+
+LATEST: Final = -1
+EARLIEST: Final = -2
+ANSWER_S: Final = 4.0  # of a periodic check: a silent broker must not hold up the other results
+PATIENCE_S: Final = 0.3  # of such a check with a partition whose leader is changing
+
+_T = TypeVar("_T")
+Leaders = Mapping[TopicPartition, Leader]
+
+
+async def ask_leaders(
+    cluster: Cluster,
+    partitions: Collection[TopicPartition],
+    ask: Callable[[Address, Leaders], Awaitable[Mapping[TopicPartition, _T | LogError]]],
+    *,
+    is_patient: bool = False,
+) -> dict[TopicPartition, _T | LogError]:
+    """Ask each leader about its partitions, and again where the leader has changed.
+
+    Args:
+        cluster: Finds the leaders.
+        partitions: Each gets a result or an error.
+        ask: Sends the request to one broker.
+        is_patient: Whether to wait for the request timeout, or give up early.
+    """
+    results: dict[TopicPartition, _T | LogError] = {}
+    answer_s = None if is_patient else ANSWER_S
+
+    async def ask_broker(address: Address, leaders: Leaders) -> None:
+        try:
+            async with asyncio.timeout(answer_s):
+                results.update(await ask(address, leaders))
+        except FAILURES as error:
+            cluster.doubt(topic for topic, _ in leaders)
+            results.update({tp: leader_error(tp, error) for tp in leaders})
+
+    loop = asyncio.get_running_loop()
+    deadline_s = loop.time() + (cluster.timeout_s if is_patient else PATIENCE_S)
+    while partitions:
+        try:
+            async with asyncio.timeout(answer_s):
+                await cluster.ensure(topic for topic, _ in partitions)
+        except FAILURES as error:
+            return results | dict.fromkeys(partitions, log_error("find partition leaders", error))
+        by_broker, leaderless = cluster.by_leader(partitions)
+        results.update(leaderless)
+        await gather_or_cancel(ask_broker(*item) for item in by_broker.items())
+        partitions = [tp for tp in partitions if isinstance(results[tp], LogUnavailableError)]
+        cluster.doubt(tp[0] for tp in (*partitions, *leaderless))
+        if not partitions or loop.time() > deadline_s:
+            break
+        await asyncio.sleep(RETRY_S)
+    return results
+
+
+def all_or_raise(results: Mapping[TopicPartition, _T | LogError]) -> dict[TopicPartition, _T]:
+    """Return the results, or raise the first error among them."""
+    values = {}
+    for tp, result in results.items():
+        if isinstance(result, LogError):
+            raise result
+        values[tp] = result
+    return values
+
+
+async def list_offsets(cluster: Cluster, topic: str, times_ms: Mapping[int, int]) -> dict[int, int]:
+    """Return committed offsets for times, `EARLIEST` or `LATEST`; -1 if no record is that late."""
+    times = {(topic, partition): time_ms for partition, time_ms in times_ms.items()}
+
+    async def ask(address: Address, leaders: Leaders) -> dict[TopicPartition, int | LogError]:
+        return await _list(cluster, address, leaders, times, READ_COMMITTED)
+
+    offsets: dict[TopicPartition, int] = all_or_raise(
+        await ask_leaders(cluster, times, ask, is_patient=True)
+    )
+    return {partition: offset for (_, partition), offset in sorted(offsets.items())}
+
+
+async def partition_offsets(
+    cluster: Cluster, partitions: Collection[TopicPartition]
+) -> dict[TopicPartition, PartitionOffsets | LogError]:
+    """See `Log`."""
+    # In this order, so that the three offsets ascend although the log moves on.
+    bounds = ((EARLIEST, READ_UNCOMMITTED), (LATEST, READ_COMMITTED), (LATEST, READ_UNCOMMITTED))
+
+    async def ask(
+        address: Address, leaders: Leaders
+    ) -> dict[TopicPartition, PartitionOffsets | LogError]:
+        answers = [
+            await _list(cluster, address, leaders, dict.fromkeys(leaders, time_ms), isolation)
+            for time_ms, isolation in bounds
+        ]
+        results: dict[TopicPartition, PartitionOffsets | LogError] = {}
+        for tp, leader in leaders.items():
+            values = [answer[tp] for answer in answers]
+            failure = next((value for value in values if isinstance(value, LogError)), None)
+            results[tp] = failure or PartitionOffsets._make([*values, leader.epoch])
+        return results
+
+    return await ask_leaders(cluster, partitions, ask)
+
+
+async def check_positions(
+    cluster: Cluster, positions: Mapping[TopicPartition, EpochOffset], *, is_patient: bool = False
+) -> dict[TopicPartition, LogError]:
+    """See `Log`."""
+
+    async def ask(address: Address, leaders: Leaders) -> dict[TopicPartition, LogError | None]:
+        rows = {
+            tp: (tp[1], leader.epoch, positions[tp].leader_epoch) for tp, leader in leaders.items()
+        }
+        response = await cluster.ask(address, OffsetForLeaderEpoch(CONSUMER, by_topic(rows)))
+        results: dict[TopicPartition, LogError | None] = {}
+        for topic, partitions in response.topics:
+            for code, partition, epoch, end_offset in partitions:
+                tp = (topic, partition)
+                if code:
+                    results[tp] = leader_error(tp, broker_error(code))
+                else:
+                    results[tp] = _compare(tp, positions[tp], EpochOffset(end_offset, epoch))
+        return results
+
+    results: dict[TopicPartition, LogError | None] = await ask_leaders(
+        cluster, positions, ask, is_patient=is_patient
+    )
+    return {tp: error for tp, error in results.items() if error is not None}
+
+
+def outdated_leader(tp: TopicPartition, seen_epoch: int) -> LogError:
+    """Return the error for a leader that is older than one that was seen before."""
+    text = (
+        f"the leader of {tp[0]}/{tp[1]} does not know leader epoch {seen_epoch}: it has been "
+        "replaced, or the cluster was restored from a backup"
+    )
+    return for_partition(NoLeaderError(text), tp)
+
+
+def _compare(tp: TopicPartition, position: EpochOffset, epoch_end: EpochOffset) -> LogError | None:
+    """Compare a position with the end of its epoch, or of the leader's last one before it."""
+    if epoch_end.offset < 0:
+        return outdated_leader(tp, position.leader_epoch)
+    if epoch_end.offset < position.offset or epoch_end.leader_epoch < position.leader_epoch:
+        return LogDivergedError(*tp, position.offset, min(epoch_end.offset, position.offset))
+    return None
+
+
+async def _list(
+    cluster: Cluster,
+    address: Address,
+    leaders: Leaders,
+    times_ms: Mapping[TopicPartition, int],
+    isolation_level: int,
+) -> dict[TopicPartition, int | LogError]:
+    rows = {tp: (tp[1], leader.epoch, times_ms[tp]) for tp, leader in leaders.items()}
+    response = await cluster.ask(address, ListOffsets(CONSUMER, isolation_level, by_topic(rows)))
+    return {
+        (topic, partition): leader_error((topic, partition), broker_error(code)) if code else offset
+        for topic, partitions in response.topics
+        for partition, code, _, offset, _ in partitions
+    }

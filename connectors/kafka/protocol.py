@@ -1,0 +1,188 @@
+"""Requests in versions that aiokafka lacks; every Kafka from 3.6 on supports them."""
+
+import struct
+from collections.abc import Mapping
+from typing import Any, Final, Self, TypeVar
+
+from aiokafka import errors
+from aiokafka.protocol.api import RequestStruct, Response
+from aiokafka.protocol.types import (
+    Array,
+    Boolean,
+    CompactString,
+    Int8,
+    Int16,
+    Int32,
+    Int64,
+    Schema,
+    String,
+    TaggedFields,
+)
+
+from connectors.log import TopicPartition
+
+READ_UNCOMMITTED: Final = 0
+READ_COMMITTED: Final = 1
+CONSUMER: Final = -1  # as a replica id
+_ALL_ACKS: Final = -1
+_TEXT: Final = String("utf-8")
+_T = TypeVar("_T")
+
+
+def by_topic(values: Mapping[TopicPartition, _T]) -> list[tuple[str, list[_T]]]:
+    """Group the entries of partitions by topic, as requests list them."""
+    grouped: dict[str, list[_T]] = {}
+    for (topic, _), value in values.items():
+        grouped.setdefault(topic, []).append(value)
+    return [*grouped.items()]
+
+
+def _array(**fields: Any) -> Array:
+    return Array(*fields.items())
+
+
+def _schema(**fields: Any) -> Schema:
+    return Schema(*fields.items())
+
+
+def _response(**fields: Any) -> type:
+    return type(
+        "Response", (Response,), {"API_KEY": -1, "API_VERSION": -1, "SCHEMA": _schema(**fields)}
+    )
+
+
+class FixedRequest(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
+    """A request that is sent in one version only."""
+
+    API_KEY = API_VERSION = -1
+    SCHEMA = Schema()
+    RESPONSE_TYPE: type = Response
+
+    def prepare(self, versions: Mapping[int, tuple[int, int]]) -> Self:
+        """Check that the broker supports this version."""
+        oldest, newest = versions.get(self.API_KEY, (0, -1))
+        if not oldest <= self.API_VERSION <= newest:
+            raise errors.UnsupportedVersionError(
+                f"the broker lacks {type(self).__name__} v{self.API_VERSION}; Kafka 3.6 has it"
+            )
+        return self
+
+
+class Produce(FixedRequest):
+    """Version 8 says which record was refused, and why (KIP-467).
+
+    It is encoded by hand because aiokafka copies each batch once for each level of nesting.
+    """
+
+    API_KEY, API_VERSION = 0, 8
+    RESPONSE_TYPE = _response(
+        topics=_array(
+            topic=_TEXT,
+            partitions=_array(
+                partition=Int32,
+                error_code=Int16,
+                base_offset=Int64,
+                append_time_ms=Int64,
+                start_offset=Int64,
+                record_errors=_array(index=Int32, message=_TEXT),
+                message=_TEXT,
+            ),
+        ),
+        throttle_time_ms=Int32,
+    )
+
+    def __init__(
+        self, transactional_id: str, timeout_ms: int, batches: Mapping[TopicPartition, bytes]
+    ) -> None:
+        topics = by_topic({tp: (tp[1], batch) for tp, batch in batches.items()})
+        self._parts = [
+            _TEXT.encode(transactional_id),
+            struct.pack(">hii", _ALL_ACKS, timeout_ms, len(topics)),
+        ]
+        for topic, partitions in topics:
+            self._parts += (_TEXT.encode(topic), struct.pack(">i", len(partitions)))
+            for partition, batch in partitions:
+                self._parts += (struct.pack(">ii", partition, len(batch)), batch)
+
+    def encode(self) -> bytes:
+        """Return its bytes."""
+        return b"".join(self._parts)
+
+
+class ListOffsets(FixedRequest):
+    """Version 5 is refused by a former leader, and by a new one that is not up to date yet."""
+
+    API_KEY, API_VERSION = 2, 5
+    SCHEMA = _schema(
+        replica_id=Int32,
+        isolation_level=Int8,
+        topics=_array(
+            topic=_TEXT, partitions=_array(partition=Int32, current_epoch=Int32, time_ms=Int64)
+        ),
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32,
+        topics=_array(
+            topic=_TEXT,
+            partitions=_array(
+                partition=Int32, error_code=Int16, time_ms=Int64, offset=Int64, epoch=Int32
+            ),
+        ),
+    )
+
+
+class InitProducerId(FixedRequest):
+    """Version 3 gives a producer a new epoch only if it has not been fenced (KIP-360)."""
+
+    API_KEY, API_VERSION = 22, 3
+    FLEXIBLE_VERSION = True
+    SCHEMA = _schema(
+        transactional_id=CompactString("utf-8"),
+        timeout_ms=Int32,
+        producer_id=Int64,
+        producer_epoch=Int16,
+        tags=TaggedFields,
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32,
+        error_code=Int16,
+        producer_id=Int64,
+        producer_epoch=Int16,
+        tags=TaggedFields,
+    )
+
+
+class OffsetForLeaderEpoch(FixedRequest):
+    """Asks where a leader epoch ends in the current leader's log (KIP-320)."""
+
+    API_KEY, API_VERSION = 23, 3
+    SCHEMA = _schema(
+        replica_id=Int32,
+        topics=_array(
+            topic=_TEXT, partitions=_array(partition=Int32, current_epoch=Int32, epoch=Int32)
+        ),
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32,
+        topics=_array(
+            topic=_TEXT,
+            partitions=_array(error_code=Int16, partition=Int32, epoch=Int32, end_offset=Int64),
+        ),
+    )
+
+
+class IncrementalAlterConfigs(FixedRequest):
+    """Changes some settings and keeps the others."""
+
+    API_KEY, API_VERSION = 44, 0
+    SET, DELETE = 0, 1
+    SCHEMA = _schema(
+        resources=_array(
+            kind=Int8, name=_TEXT, configs=_array(name=_TEXT, operation=Int8, value=_TEXT)
+        ),
+        validate_only=Boolean,
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32,
+        resources=_array(error_code=Int16, message=_TEXT, kind=Int8, name=_TEXT),
+    )

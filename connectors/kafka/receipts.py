@@ -1,0 +1,127 @@
+"""Confirms where a transaction's batches stand, before it commits.
+
+A Produce request names neither a topic id nor a leader epoch. It succeeds on a topic that was
+recreated, and may succeed on a leader that has lost earlier records. A fetch names both.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from aiokafka import errors
+
+from connectors.errors import TopicIdChangedError, for_partition
+from connectors.kafka.cluster import Cluster, Leader
+from connectors.kafka.connections import Address
+from connectors.kafka.error_codes import broker_error, raise_for
+from connectors.kafka.errors import leader_error
+from connectors.kafka.fetch import Fetch, PartitionData, PartitionFetch
+from connectors.kafka.offsets import Leaders, all_or_raise, ask_leaders, check_positions
+from connectors.kafka.protocol import READ_COMMITTED, READ_UNCOMMITTED
+from connectors.log import EpochOffset, TopicPartition
+from connectors.record_batch import BatchHeader, read_header
+from schemas.errors import LogError, LogUnavailableError
+
+
+class Receipt(NamedTuple):
+    """A written batch's header, with its offset in the target, and the leader it was sent to."""
+
+    header: BatchHeader
+    leader: Leader
+
+
+class WrittenEnds:
+    """Where one writer's records end, in each partition that it has copied batches to."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._ends: dict[TopicPartition, tuple[str, EpochOffset]] = {}  # with the topic's id
+
+    async def confirm(
+        self,
+        receipts: Mapping[TopicPartition, Sequence[Receipt]],
+        topic_ids: Mapping[TopicPartition, str],
+    ) -> dict[TopicPartition, EpochOffset]:
+        """Return the new end of each partition of `topic_ids` that was written to.
+
+        Raises:
+            TopicIdChangedError: The batches went to another topic of the same name.
+            LogDivergedError: Records of an earlier transaction are lost.
+            LogError: Records of this one are, or the leader does not say.
+        """
+        offsets = {tp: receipts[tp][-1].header.next_offset for tp in topic_ids if tp in receipts}
+        # Committed reads end before the open transaction, so no records come back.
+        responses = await _fetch(self._cluster, offsets, 0, READ_COMMITTED)
+        for tp, (leader, _) in responses.items():
+            if leader.topic_id != topic_ids[tp]:
+                raise for_partition(TopicIdChangedError(tp[0], topic_ids[tp], leader.topic_id), tp)
+        elected = [
+            tp
+            for tp, (leader, _) in responses.items()
+            if tp in self._ends and self._ends[tp][1].leader_epoch != leader.epoch
+        ]
+        await self.check({tp: topic_ids[tp] for tp in elected})
+        ends = {}
+        for tp, (leader, data) in responses.items():
+            epoch = leader.epoch
+            if leader != receipts[tp][0].leader or data.error_code:
+                # If the first batch and the last are there, sequence numbers vouch for the rest.
+                await self._stored_epoch(tp, receipts[tp][0].header)
+                epoch = await self._stored_epoch(tp, receipts[tp][-1].header)
+            ends[tp] = EpochOffset(offsets[tp], epoch)
+            self._ends[tp] = (leader.topic_id, ends[tp])
+        return ends
+
+    async def check(self, topic_ids: Mapping[TopicPartition, str]) -> None:
+        """Raise `LogDivergedError` if one of these partitions has lost records of this writer."""
+        known = {tp: self._ends[tp] for tp in topic_ids if tp in self._ends}
+        ends = {tp: end for tp, (topic_id, end) in known.items() if topic_id == topic_ids[tp]}
+        all_or_raise(await check_positions(self._cluster, ends, is_patient=True))
+
+    async def _stored_epoch(self, tp: TopicPartition, sent: BatchHeader) -> int:
+        """Read a batch back, and return the epoch of the leader that stored it."""
+        stored = read_header(await read_uncommitted(self._cluster, tp, sent.base_offset, 1))
+        fields = ("base_offset", "producer_id", "producer_epoch", "base_sequence")
+        if any(getattr(stored, name) != getattr(sent, name) for name in fields):
+            text = f"the new leader of {tp[0]}/{tp[1]} lacks records of the open transaction"
+            raise for_partition(LogUnavailableError(text), tp)
+        return stored.leader_epoch
+
+
+async def read_uncommitted(
+    cluster: Cluster, tp: TopicPartition, offset: int, bytes_max: int
+) -> bytes:
+    """Return at least one batch from an offset that was acknowledged; raises `LogError`."""
+    _, data = (await _fetch(cluster, {tp: offset}, bytes_max, READ_UNCOMMITTED))[tp]
+    if data.error_code:
+        raise leader_error(tp, broker_error(data.error_code, f"fetch from offset {offset}"))
+    return data.records
+
+
+async def _fetch(
+    cluster: Cluster, offsets: Mapping[TopicPartition, int], bytes_max: int, isolation_level: int
+) -> dict[TopicPartition, tuple[Leader, PartitionData]]:
+    """Fetch from the current leaders; the only error code returned is OFFSET_OUT_OF_RANGE."""
+
+    async def ask(
+        address: Address, leaders: Leaders
+    ) -> dict[TopicPartition, tuple[Leader, PartitionData] | LogError]:
+        fetches = (
+            PartitionFetch(leader.topic_id, tp[1], leader.epoch, offsets[tp], None, bytes_max)
+            for tp, leader in leaders.items()
+        )
+        response = await cluster.ask(address, Fetch(fetches, 0, bytes_max, isolation_level))
+        raise_for(response.error_code)
+        results: dict[TopicPartition, tuple[Leader, PartitionData] | LogError] = {}
+        for tp, leader in leaders.items():
+            data = response.partitions.get((leader.topic_id, tp[1]))
+            if data is None or (bytes_max and not (data.records or data.error_code)):
+                # Throttled, or a new leader's high watermark has yet to catch up.
+                text = f"the leader of {tp[0]}/{tp[1]} does not return offset {offsets[tp]}"
+                results[tp] = for_partition(LogUnavailableError(text), tp)
+            elif data.error_code not in (0, errors.OffsetOutOfRangeError.errno):
+                results[tp] = leader_error(tp, broker_error(data.error_code, "READ after a write"))
+            else:
+                results[tp] = (leader, data)
+        return results
+
+    return all_or_raise(await ask_leaders(cluster, offsets, ask, is_patient=True))

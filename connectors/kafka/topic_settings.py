@@ -1,0 +1,151 @@
+"""Settings of topics: read, changed, and reduced to those that a cluster accepts."""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from aiokafka import errors
+from aiokafka.admin.config_resource import ConfigResourceType
+from aiokafka.protocol.admin import AlterConfigsRequest, DescribeConfigsRequest
+
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.error_codes import broker_error, explain
+from connectors.kafka.errors import log_error
+from connectors.kafka.protocol import IncrementalAlterConfigs
+from connectors.log import RefusedSettings
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import LogError, UnknownPartitionError
+
+TOPICS_PER_REQUEST: Final = 100  # decoding a larger response would stall the event loop
+POLL_S: Final = 0.05
+VISIBLE_POLLS: Final = 20  # for a change to show; Kafka may spell a value differently
+MANAGED_BYTES_MAX: Final = 8 << 20  # Confluent Cloud's bound of `max.message.bytes`
+_SET_FOR_TOPIC: Final = 1  # config source: set for this topic, not a default
+_TOPIC: Final = ConfigResourceType.TOPIC
+SETTINGS_REFUSED: Final = frozenset(
+    kind.errno
+    for kind in (
+        errors.InvalidConfigurationError,
+        errors.PolicyViolationError,
+        errors.InvalidRequestError,
+    )
+)
+
+Changes = Mapping[str, str | None]
+Validate = Callable[[Changes], Awaitable[str | None]]
+"""Returns why Kafka would refuse settings, and changes nothing."""
+
+
+class Settings(NamedTuple):
+    """All settings that apply to a topic, and those that were set on the topic itself."""
+
+    effective: dict[str, str]
+    own: dict[str, str]
+
+
+async def describe_settings(
+    cluster: Cluster, topics: Sequence[str], names: Sequence[str] | None = None
+) -> dict[str, Settings | LogError]:
+    """Return the settings of each topic, all or the named ones, or why Kafka withholds them."""
+    results: dict[str, Settings | LogError] = {}
+    for start in range(0, len(topics), TOPICS_PER_REQUEST):
+        resources = [(_TOPIC, topic, names) for topic in topics[start : start + TOPICS_PER_REQUEST]]
+        response = await cluster.ask_any(DescribeConfigsRequest(resources))
+        for code, text, _, topic, entries in response.resources:
+            if code:
+                results[topic] = topic_error("DESCRIBE_CONFIGS", topic, code, text)
+            else:
+                effective = {name: value for name, value, *_ in entries if value is not None}
+                own = {name for name, _, _, source, *_ in entries if source == _SET_FOR_TOPIC}
+                results[topic] = Settings(
+                    effective, {k: v for k, v in effective.items() if k in own}
+                )
+    return results
+
+
+def topic_error(operation: str, topic: str, code: int, text: str | None = None) -> LogError:
+    """Return our error for an operation, named as in ACLs, that failed on one topic."""
+    if code == errors.TopicAuthorizationFailedError.errno:
+        return KafkaAccessError(
+            f"Kafka does not allow us {operation} on topic {topic} (TopicAuthorizationFailed)"
+        )
+    if code == errors.UnknownTopicOrPartitionError.errno:
+        return UnknownPartitionError(f"there is no topic {topic}")
+    return log_error(f"{operation} on topic {topic}", broker_error(code, text))
+
+
+async def replace_settings(cluster: Cluster, topic: str, settings: Mapping[str, str]) -> None:
+    """Let a topic have these settings, and no others of its own."""
+    response = await cluster.administer(AlterConfigsRequest([(_TOPIC, topic, [*settings.items()])]))
+    ((code, text, *_),) = response.resources
+    if code:
+        raise topic_error("ALTER_CONFIGS", topic, code, text)
+    await _wait_until(cluster, topic, lambda own: own == settings)
+
+
+async def alter_settings(cluster: Cluster, topic: str, changes: Changes) -> RefusedSettings:
+    """See `Log.alter_topic_settings`."""
+
+    async def alter(some: Changes, *, validate_only: bool = True) -> str | None:
+        kind = IncrementalAlterConfigs
+        configs = [(k, kind.DELETE if v is None else kind.SET, v) for k, v in some.items()]
+        response = await cluster.administer(kind([(_TOPIC, topic, configs)], validate_only))
+        ((code, text, *_),) = response.resources
+        if code and not (validate_only and code in SETTINGS_REFUSED):
+            raise topic_error("ALTER_CONFIGS", topic, code, text)
+        return explain(broker_error(code, text)) if code else None
+
+    accepted, refused = await negotiate(changes, alter)
+    if accepted:
+        await alter(accepted, validate_only=False)
+        await _wait_until(
+            cluster, topic, lambda own: all(own.get(k) == v for k, v in accepted.items())
+        )
+    return refused
+
+
+async def negotiate(wanted: Changes, validate: Validate) -> tuple[Changes, RefusedSettings]:
+    """Return the settings that Kafka accepts together, and its reason for each of the others."""
+    accepted = await _accepted_part(wanted, validate)
+    refused: RefusedSettings = {}
+    count = -1
+    while count != len(accepted):  # one setting may be valid only together with another
+        count, refused = len(accepted), {}
+        for name in [name for name in wanted if name not in accepted]:
+            if reason := await validate({**accepted, name: wanted[name]}):
+                refused[name] = reason
+            else:
+                accepted[name] = wanted[name]
+    size = wanted.get("max.message.bytes") or ""
+    if "max.message.bytes" in refused and size.isdecimal() and int(size) > MANAGED_BYTES_MAX:
+        bounded = {**accepted, "max.message.bytes": str(MANAGED_BYTES_MAX)}
+        if not await validate(bounded):
+            return bounded, refused
+    return accepted, refused
+
+
+async def _accepted_part(wanted: Changes, validate: Validate) -> dict[str, str | None]:
+    """Drop settings until Kafka accepts the rest; not all at once, as a policy may demand some."""
+    kept = dict(wanted)
+    while kept and (reason := await validate(kept)):
+        if named := kept.keys() & re.findall(r"\w+(?:\.\w+)*", reason):
+            kept = {name: value for name, value in kept.items() if name not in named}
+            continue
+        for suspect in reversed(kept):
+            others = {name: value for name, value in kept.items() if name != suspect}
+            if not await validate(others):
+                return others
+        return {}
+    return kept
+
+
+async def _wait_until(
+    cluster: Cluster, topic: str, is_visible: Callable[[Mapping[str, str]], bool]
+) -> None:
+    """Give the broker a moment to hear of a change from the controller."""
+    for _ in range(VISIBLE_POLLS):
+        settings = (await describe_settings(cluster, [topic]))[topic]
+        if isinstance(settings, LogError) or is_visible(settings.own):
+            return
+        await asyncio.sleep(POLL_S)

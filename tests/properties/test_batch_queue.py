@@ -1,0 +1,86 @@
+"""Joining, splitting and checking batches never changes, loses or reorders a record."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from connectors.batch_queue import BatchQueue
+from connectors.errors import CorruptBatchError
+from connectors.log import LogRecord
+from connectors.record_batch import read_header, read_records, readdressed, rebuilt, scan_fetch
+
+TP = ("orders", 0)
+PAYLOADS = st.none() | st.binary(max_size=40)
+RECORDS = st.tuples(
+    st.integers(1, 3),  # offsets have gaps
+    st.just(-1) | st.integers(0, 2**62),
+    PAYLOADS,
+    PAYLOADS,
+    st.lists(st.tuples(st.text("aé", max_size=2), PAYLOADS), max_size=2).map(tuple),
+)
+BATCHES = st.lists(
+    st.tuples(st.integers(0, 4), st.lists(RECORDS, min_size=1, max_size=5)), max_size=8
+)
+
+
+def single(offset, codec=0):
+    return rebuilt([LogRecord(offset, 1, b"k", b"amount=1000 " * 3, ())], offset + 1, codec, 7)
+
+
+@given(BATCHES, st.integers(400, 3_000), st.sampled_from(["accepts", "refuses", "names the index"]))
+def test_all_records_before_a_refused_one_are_written_unchanged(shapes, limit, broker):
+    source, batches, offset = [], [], 0
+    for codec, rows in shapes:
+        records = [LogRecord(offset := offset + step, *rest) for step, *rest in rows]
+        batches.append(rebuilt(records, offset + 1, codec))
+        source += records
+    queue, target = BatchQueue(TP, batches, limit), []
+
+    while queue.has_more:
+        offer = queue.offer()
+        assert len(offer) <= limit
+        records = read_records(readdressed(offer, 1, 1, 0))
+        keys = [record.key for record in records]
+        if None in keys and broker != "accepts":
+            queue.refuse("no key", None if broker == "refuses" else keys.index(None))
+        else:
+            queue.accept(len(target))
+            target += records
+
+    written = queue.result(None)
+    keyless = [record.offset for record in source if record.key is None and broker != "accepts"]
+    assert (
+        written.resume_offset
+        == (written.refused and written.refused.offset)
+        == min(keyless, default=None)
+    )
+    assert [r for batch in (*written.batches, *written.rest) for r in read_records(batch)] == source
+    assert [r[1:] for r in target] == [r[1:] for r in source[: len(target)]]
+    assert [source[at].offset for at in written.offsets] == [
+        read_header(b).base_offset for b in written.batches
+    ]
+
+
+def test_a_thousand_one_record_batches_take_one_request():
+    queue = BatchQueue(TP, (single(2 * n, codec=n % 2) for n in range(1_000)), 1 << 20)
+    assert read_header(queue.offer()).record_count == 1_000
+
+
+@pytest.mark.parametrize("codec", range(5))
+def test_any_flipped_bit_under_the_checksum_stops_reading_at_its_batch(codec):
+    before, victim, after = (single(offset, codec) for offset in (5, 6, 7))
+    for bit in range(17 * 8, len(victim) * 8):
+        damaged = bytearray(victim)
+        damaged[bit // 8] ^= 1 << bit % 8
+        scan = scan_fetch(before + damaged + after, 5, ())
+        assert scan[:3] == ([before], 6, 7)
+        assert (scan.error.offset, scan.error.next_offset) == (6, 7)
+
+
+def test_an_offset_that_goes_back_is_corrupt():
+    assert isinstance(scan_fetch(single(5) + single(2), 5, ()).error, CorruptBatchError)
+
+
+def test_joining_gives_no_damaged_batch_a_valid_checksum():
+    with pytest.raises(CorruptBatchError):
+        BatchQueue(TP, [single(0), single(1).replace(b"1000", b"9000")], 1 << 20).offer()

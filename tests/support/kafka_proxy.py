@@ -1,0 +1,153 @@
+"""A loopback proxy for one broker that delays, drops and cuts single requests.
+
+The broker has to advertise the proxy's port. Faults may be injected from any thread.
+"""
+
+import asyncio
+import contextlib
+import enum
+from dataclasses import dataclass
+
+from connectors.embedded.host import LOOPBACK, free_port
+from tests.support.waiting import pause_s
+
+
+class Api(enum.IntEnum):
+    PRODUCE = 0
+    FETCH = 1
+    LIST_OFFSETS = 2
+    METADATA = 3
+    FIND_COORDINATOR = 10
+    INIT_PRODUCER_ID = 22
+    OFFSET_FOR_LEADER_EPOCH = 23
+    ADD_PARTITIONS_TO_TXN = 24
+    END_TXN = 26
+
+
+class Action(enum.Enum):
+    DELAY = "forward the request after `delay_s`"
+    DROP = "never forward the request, and leave the client waiting"
+    CUT = "close the connection instead of forwarding the request"
+    CUT_RESPONSE = "forward the request, and close the connection instead of answering"
+    HOLD = "close the connection, and keep the request"
+    RELEASE = "deliver the kept requests before this one"
+
+
+@dataclass(eq=False)
+class Fault:
+    """Applies to `times` matching requests, after `skip` of them have passed.
+
+    A request matches if it contains `text`, such as a topic or a client id. An EndTxn also matches
+    by the topics of its transaction.
+    """
+
+    api: Api
+    action: Action
+    text: str = ""
+    skip: int = 0
+    times: float = 1
+    delay_s: float = 0.0
+    hits: int = 0
+
+    def strikes(self, api, content):
+        if api != self.api or self.text.encode() not in content or self.hits >= self.times:
+            return False
+        self.skip -= 1
+        self.hits += self.skip < 0
+        return self.skip < 0
+
+
+class KafkaProxy:
+    def __init__(self, broker_port):
+        self.port = free_port()
+        self.connection_count = 0
+        self._broker_port = broker_port
+        self._faults = []
+        self._held = []
+        self._transactions = {}  # the last AddPartitionsToTxn of each transactional id
+        self._tasks = set()
+        self._server = None
+
+    async def start(self):
+        self._server = await asyncio.start_server(self._accept, LOOPBACK, self.port)
+
+    async def stop(self):
+        if self._server is not None:
+            self._server.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    @contextlib.contextmanager
+    def fault(self, *args, **fields):
+        """Inject a `Fault` during the block."""
+        self._faults.append(fault := Fault(*args, **fields))
+        try:
+            yield fault
+        finally:
+            self._faults.remove(fault)
+
+    def _accept(self, reader, writer):
+        self.connection_count += 1
+        task = asyncio.create_task(self._serve(reader, writer))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: writer.close())
+
+    async def _serve(self, reader, writer):
+        """Handle one request at a time, as a broker does."""
+        with contextlib.suppress(OSError, asyncio.IncompleteReadError):
+            async with self._upstream() as exchange:
+                while True:
+                    request = await _read_frame(reader)
+                    fault = self._fault_for(request)
+                    if fault and not await self._apply(fault, request, reader):
+                        return
+                    response = await exchange(request)
+                    if fault and fault.action is Action.CUT_RESPONSE:
+                        return
+                    writer.write(response)
+                    await writer.drain()
+
+    async def _apply(self, fault, request, client):
+        """Return whether to forward the request."""
+        await pause_s(fault.delay_s)
+        if fault.action is Action.DROP:
+            await client.read()  # until it gives up
+        elif fault.action is Action.HOLD:
+            self._held.append(request)
+        elif fault.action is Action.RELEASE:
+            async with self._upstream() as exchange:
+                while self._held:
+                    await exchange(self._held.pop(0))
+        return fault.action not in (Action.DROP, Action.HOLD, Action.CUT)
+
+    def _fault_for(self, request):
+        api, content = int.from_bytes(request[4:6]), request
+        if api == Api.ADD_PARTITIONS_TO_TXN:
+            self._transactions[_transactional_id(request)] = request
+        elif api == Api.END_TXN:
+            content += self._transactions.get(_transactional_id(request), b"")
+        return next((fault for fault in [*self._faults] if fault.strikes(api, content)), None)
+
+    @contextlib.asynccontextmanager
+    async def _upstream(self):
+        reader, writer = await asyncio.open_connection(LOOPBACK, self._broker_port)
+
+        async def exchange(request):
+            writer.write(request)
+            return await _read_frame(reader)
+
+        with contextlib.closing(writer):
+            yield exchange
+
+
+async def _read_frame(reader):
+    size = await reader.readexactly(4)
+    return size + await reader.readexactly(int.from_bytes(size))
+
+
+def _transactional_id(request):
+    """Return the string after the client id, in a request of version 2 or lower."""
+    at = 14 + int.from_bytes(request[12:14])
+    return request[at + 2 : at + 2 + int.from_bytes(request[at : at + 2])]

@@ -1,0 +1,37 @@
+"""A setting that Kafka refuses costs only that setting, however the refusal is worded."""
+
+import pytest
+
+from connectors.kafka.topic_settings import MANAGED_BYTES_MAX, negotiate
+
+WANTED = {"a.x": "1", "b.x": "1", "c.x": "1", "d.x": "1"}
+POLICIES = {
+    "names the setting": (lambda s: "b.x" in s and "Unknown name: b.x.", {"b.x"}),
+    "names an innocent one too": (lambda s: "b.x" in s and "b.x exceeds c.x", {"b.x"}),
+    "names nothing": (lambda s: s.keys() & {"a.x", "c.x"} and "policy", {"a.x", "c.x"}),
+    "demands another": (lambda s: ("b.x" in s or "d.x" not in s) and "policy", {"b.x"}),
+    "accepts one only with a later one": (
+        lambda s: (s.keys() & {"b.x", "c.x"} or ("a.x" in s and "d.x" not in s)) and "policy",
+        {"b.x", "c.x"},
+    ),
+}
+
+
+@pytest.mark.parametrize(("policy", "expected"), POLICIES.values(), ids=POLICIES)
+async def test_only_refused_settings_are_dropped(policy, expected):
+    async def validate(settings):
+        return policy(settings) or None
+
+    accepted, refused = await negotiate(WANTED, validate)
+
+    assert (refused.keys(), accepted.keys()) == (expected, WANTED.keys() - expected)
+
+
+async def test_a_refused_message_size_falls_back_to_that_of_managed_clusters():
+    async def validate(settings):
+        return "too large" if int(settings.get("max.message.bytes", 0)) > 10_000_000 else None
+
+    assert await negotiate({"max.message.bytes": "33554432"}, validate) == (
+        {"max.message.bytes": str(MANAGED_BYTES_MAX)},
+        {"max.message.bytes": "too large"},
+    )
