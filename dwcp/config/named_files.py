@@ -54,6 +54,8 @@ def _check_file(config: Any, section: Any, field: str, path: Path) -> None:
             _check_validity(field, path, _certificates(field, path)[:1])
         case [*_, "key"]:
             _check_private_key(field, path)
+        case ["forecast", "model_path"]:
+            section.lstm()
         case ["encryption", "keys"]:
             read_master_keys(path)
         case ["web", "read_token" | "write_token" as token, "file"]:

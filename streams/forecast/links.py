@@ -132,7 +132,11 @@ class LinkForecasts:
         for peer in sorted(self._peers):
             link = self._links[peer]
             known = link.newest or {"at_ms": None, "sample_count": 0, "horizons": []}
-            shown = {"region": self._region, "node": self._node, "peer": peer} | known
+            shown: dict[str, Any] = {
+                "region": self._region,
+                "node": self._node,
+                "peer": peer,
+            } | known
             shown.pop("state", None)
             shown |= {
                 "model": self.model,

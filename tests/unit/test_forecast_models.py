@@ -206,3 +206,13 @@ def test_missing_extra_is_named(monkeypatch, tmp_path, command, option, extra):
 def test_model_and_path_are_needed_together(settings):
     with pytest.raises(ConfigError, match=r"forecast\.model_path"):
         parse_config({"region": "ams", "forecast": settings})
+
+
+def test_config_check_opens_the_model(tmp_path):
+    path = tmp_path / "region.yaml"
+    path.write_text(f"region: ams\nforecast: {{model: lstm, model_path: {path}}}")
+
+    assert (
+        "not a valid ONNX"
+        in CliRunner().invoke(main, ["config", "check", str(path), "--json"]).stdout
+    )
