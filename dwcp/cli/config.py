@@ -40,10 +40,13 @@ def show(path: Path, *, as_json: bool) -> None:
     from dwcp.config.limits import LIMITS, limit_values  # noqa: PLC0415
     from dwcp.config.region import load_config  # noqa: PLC0415
 
-    values = load_config(path).model_dump(mode="json")
+    loaded = load_config(path)
+    values = loaded.model_dump(mode="json")
     if as_json:
         emit_json({**values, "limits": limit_values()})
         return
+    if not loaded.is_linked and "listen" not in loaded.link.model_fields_set:
+        del values["link"]["listen"]  # written out, it would open the link port
     click.echo(yaml.safe_dump(values, sort_keys=False), nl=False)
     # Comments, so that what is shown can be used as a configuration.
     click.echo("# fixed limits")
@@ -97,11 +100,14 @@ def diff(
     Exit code 1: a setting differs that must be equal in all regions.
     """
     from dwcp.client.http import get_json  # noqa: PLC0415
+    from dwcp.config.loading import validate  # noqa: PLC0415
     from dwcp.config.region import SHARED, flat_settings, load_config, parse_config  # noqa: PLC0415
 
     ours = load_config(path)
     if url is not None:
-        theirs, name = parse_config(asyncio.run(get_json(url, "/config", access))), url
+        # The node runs with these values, whatever this version's rules say of them.
+        running = asyncio.run(get_json(url, "/config", access))
+        theirs, name = validate(type(ours), running).config, url
     elif other is not None:
         theirs, name = load_config(other), str(other)
     else:

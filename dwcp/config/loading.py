@@ -47,7 +47,7 @@ def load(model: type[S], path: Path, bootstrap: str | None = None) -> S:
 
 def parse(model: type[S], content: dict[str, Any]) -> S:
     """Validate settings; raise their first `ConfigError`."""
-    return _validated(model, content).accepted()
+    return validate(model, content).accepted()
 
 
 def check(model: type[Section], path: Path) -> list[ConfigError]:
@@ -65,7 +65,7 @@ def examine(
         return Report(model.model_validate(_STAND_IN), [error], [])
     if bootstrap is not None and isinstance(kafka := content.get("kafka") or {}, dict):
         content["kafka"] = kafka | {"bootstrap": bootstrap}
-    report = _validated(model, content)
+    report = validate(model, content)
     problems = repeated_keys + report.problems
     if open_files:
         problems += file_problems(report.config, {problem.field for problem in problems})
@@ -82,7 +82,8 @@ def _read(path: Path) -> tuple[dict[str, Any], list[ConfigError]]:
     return content, [ConfigError("--config", str(path), str(error)) for error in repeated_keys]
 
 
-def _validated(model: type[S], written: dict[str, Any]) -> Report[S]:
+def validate(model: type[S], written: dict[str, Any]) -> Report[S]:
+    """Translate older keys, validate, and report all problems."""
     content, warnings = translate_config(_without_empty_sections(model, written))
     novacron = translate_novacron(content)
     try:

@@ -70,7 +70,8 @@ def _locate(text: str, *, key: str | None = None, word: str | None = None) -> in
             key_counts.pop()
         elif token[2] and json.loads(token[1]) == key:
             key_counts[-1] += 1
-        if token[0] == word or key_counts[-1] > 1 or len(key_counts) > DEPTH_MAX + 1:
+        is_word = word is not None and token[0].startswith(word)
+        if is_word or key_counts[-1] > 1 or len(key_counts) > DEPTH_MAX + 1:
             return text.count("\n", 0, token.start()) + 1
     return None
 

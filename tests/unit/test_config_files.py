@@ -158,3 +158,10 @@ def test_a_secret_saved_on_windows_is_the_same_secret():
     Path("token").write_text("t" * 32 + "\r\n", "utf-16")
 
     assert load_config(saved("web: {read_token: {file: token}}")).web.token("read") == "t" * 32
+
+
+def test_the_shown_configuration_of_a_lone_region_loads_and_stays_unlinked():
+    path = saved("")
+    path.write_text(CliRunner().invoke(main, ["config", "show", str(path)]).stdout)
+
+    assert not load_config(path).is_linked

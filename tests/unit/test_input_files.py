@@ -109,6 +109,7 @@ def test_properties_follow_java_s_syntax(saved):
         (edges, "a,b,1.5\n", "line 1.*whole number"),
         (edges, '{"tasks": [{"name": "a"}],\n"tasks": []}', "line 2: the key 'tasks' is repeated"),
         (edges, '{"tasks": [{"name": "a"}], "Files": []}', "did you mean 'files'"),
+        (documents, "1e999x}", "line 1: JSON has finite"),
         (links, '{"links": 7}', 'a list "links"'),
         (documents, '\n{"entity": "a", "entity": "b"}', "line 2: the key 'entity' is repeated"),
         (documents, '{"entity": "a", "Type": "vm", "document": {}}', "type.*line 1.*missing"),
