@@ -75,10 +75,12 @@ async def mirror_orders(east, west):
 
 
 def key_paths(value, path=""):
+    if path.endswith(_OPAQUE):
+        return
     if isinstance(value, list):
         for item in value:
             yield from key_paths(item, f"{path}[]")
-    elif isinstance(value, dict) and not path.endswith(_OPAQUE):
+    elif isinstance(value, dict):
         for key, item in value.items():
             is_data = path.endswith(_MAPS) or re.fullmatch(r"\d+|.*127\.0\.0\.1.*", key)
             child = f"{path}.{'*' if is_data else key.replace(' ', '_')}"
