@@ -21,7 +21,12 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
         enabled: The modules, and whether they are on.
     """
     causes = {
-        "links": _links(status["links_out"], status.get("links_in", ()), status["fallbacks"]),
+        "links": _links(
+            status["links_out"],
+            status.get("links_in", ()),
+            status["fallbacks"],
+            status.get("origins", ()),
+        ),
         "encoding": _encoding(status["links_out"]),
         "state": _state(status),
         "mirror": _copies(status["copies"]),
@@ -43,7 +48,10 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
 
 
 def _links(
-    links: Iterable[Json], inbound: Iterable[Json], fallbacks: Mapping[str, Json]
+    links: Iterable[Json],
+    inbound: Iterable[Json],
+    fallbacks: Mapping[str, Json],
+    origins: Iterable[Json],
 ) -> tuple[str, list[str]]:
     """A peer is reached if one of its addresses is."""
     errors: dict[str, str] = {}
@@ -59,10 +67,16 @@ def _links(
     for peer, one in fallbacks.items():
         if one["state"] == "copying":
             texts.append(f"no link from {peer}: its Kafka is read directly")
+            texts += [f"{peer}: {one['error']}"] if one["error"] else []
         elif one["state"] == "relayed":
             texts.append(f"no link from {peer}: {one['relay']} passes on its state")
         elif one["state"] == "failed":
             texts.append(f"no link from {peer}, and its Kafka cannot be read: {one['error']}")
+    texts += [
+        f"changes of {row['origin']} do not arrive: {row['reason']}"
+        for row in origins
+        if row["state"] == "down" and row["origin"] not in errors.keys() - reached
+    ]
     return (DEGRADED if reached else FAILED), texts
 
 

@@ -10,6 +10,10 @@ header                    meaning
 ``dwcp-origin-partition`` its partition there, and here
 ``dwcp-origin-offset``    its offset there
 ========================  ==================================
+
+Where the origin's log has offsets without a record before it (transaction markers, aborted or
+oversized records), ``dwcp-origin-gap`` precedes these and names the first such offset. So a region
+that forwards the record can tell an empty stretch from one that it lacks.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,6 +26,8 @@ from schemas.registry import Record, decode_bare, encode_bare
 REGION_HEADER: Final = "dwcp-origin-region"
 PARTITION_HEADER: Final = "dwcp-origin-partition"
 OFFSET_HEADER: Final = "dwcp-origin-offset"
+GAP_HEADER: Final = "dwcp-origin-gap"
+_ORIGIN_HEADERS: Final = 3
 
 
 class Origin(NamedTuple):
@@ -30,6 +36,20 @@ class Origin(NamedTuple):
     region: str
     partition: int
     offset: int
+
+
+class Copied(NamedTuple):
+    """A replica record, turned back into its original.
+
+    Attributes:
+        position: Its offset in the replica topic.
+        covers_from: The origin's log has no other record from this offset up to it.
+    """
+
+    origin: str
+    record: LogRecord
+    position: int
+    covers_from: int
 
 
 def encode_batch(ranges: Iterable[RecordRange], record_bytes_max: int) -> bytes:
@@ -56,13 +76,16 @@ def decode_batch(raw: bytes) -> list[RecordRange]:
     return [_record_range(part) for part in record["ranges"]]
 
 
-def replica_records(origin: str, part: RecordRange, cursors: Mapping[int, int]) -> list[NewRecord]:
+def replica_records(
+    origin: str, part: RecordRange, cursors: Mapping[int, int], gap_from: int | None = None
+) -> list[NewRecord]:
     """Return what of a range is new here, ready to append to the replica topic.
 
     Args:
         origin: Region whose log the range is of.
         part: The range.
         cursors: Next offset we lack, by partition.
+        gap_from: The offset after the last record that we hold, if that is before the cursor.
 
     Raises:
         BadUnitError: The range leaves a hole, or names a partition that is not there.
@@ -73,16 +96,35 @@ def replica_records(origin: str, part: RecordRange, cursors: Mapping[int, int]) 
             f"range [{part.from_offset}, {part.to_offset}) of partition {part.partition} leaves "
             f"a hole: we hold up to {cursor}"
         )
+    records = [record for record in part.records if record.offset >= cursor]
+    expected = [cursor if gap_from is None else gap_from, *(r.offset + 1 for r in records)]
     return [
         NewRecord(
             record.key,
             record.value,
-            (*record.headers, *origin_headers(Origin(origin, part.partition, record.offset))),
+            (
+                *_with_gap(record, start),
+                *origin_headers(Origin(origin, part.partition, record.offset)),
+            ),
             record.record_time_ms,
         )
-        for record in part.records
-        if record.offset >= cursor
+        for record, start in zip(records, expected, strict=False)
     ]
+
+
+def read_copied(record: LogRecord) -> Copied:
+    """Undo `replica_records`; raises `MissingOriginError` for a record that DWCP did not write."""
+    origin = read_origin(record.headers)
+    headers, covers_from = record.headers[:-_ORIGIN_HEADERS], origin.offset
+    if headers and headers[-1][0] == GAP_HEADER and headers[-1][1].isdigit():
+        headers, covers_from = headers[:-1], int(headers[-1][1][:20])
+    original = record._replace(offset=origin.offset, headers=headers)
+    return Copied(origin.region, original, record.offset, covers_from)
+
+
+def _with_gap(record: LogRecord, expected: int) -> list[tuple[str, bytes]]:
+    headers = [header for header in record.headers if header[0] != GAP_HEADER]
+    return headers if record.offset == expected else [*headers, (GAP_HEADER, b"%d" % expected)]
 
 
 def origin_headers(origin: Origin) -> tuple[tuple[str, bytes], ...]:

@@ -56,6 +56,7 @@ class FrameType(enum.IntEnum):
     VERIFY = 14
     BUCKET = 15
     RELAY = 16
+    GOSSIP = 17
 
 
 class Frame(NamedTuple):

@@ -12,7 +12,11 @@ PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
 
 # Capabilities that add no field to a message; the others are named in the schemas.
 MIRROR_WINDOW_RESTART: Final = "mirror-window-restart"
-BEHAVIOURS: Final[tuple[str, ...]] = (MIRROR_WINDOW_RESTART,)
+GOSSIP: Final = "gossip"
+BEHAVIOURS: Final[tuple[str, ...]] = (
+    GOSSIP,
+    MIRROR_WINDOW_RESTART,
+)
 
 _NEGOTIATING: Final = frozenset({"capabilities"})
 _PROTOCOL_1: Final = b"\x02"  # the Avro int with which its WELCOME begins
@@ -23,6 +27,7 @@ LONG_SCHEMAS: Final = {
     FrameType.MIRROR: ("MirrorRequest", "MirrorAnswer"),
     FrameType.VERIFY: ("VerifyRequest", "VerifyAnswer"),
     FrameType.RELAY: ("RelayRequest", "RelayAnswer"),
+    FrameType.GOSSIP: ("GossipMessage", "GossipMessage"),
 }
 _SCHEMA_OF: Final = {
     FrameType.HELLO: "Hello",

@@ -79,6 +79,14 @@ class KafkaConfig(Section):
     client: KafkaClientConfig = KafkaClientConfig()
 
 
+class GossipConfig(Section):
+    """How changes reach regions that have no link with their origin."""
+
+    enabled: bool = Field(
+        default=False, description="true: trust all peers to forward other regions' changes"
+    )
+
+
 class FallbackConfig(Section):
     """What happens while no link to a peer is open."""
 
@@ -250,6 +258,7 @@ class RegionConfig(Section):
     state: StateConfig = StateConfig()
     group: GroupConfig = GroupConfig()
     link: LinkConfig = LinkConfig()
+    gossip: GossipConfig = GossipConfig()
     fallback: FallbackConfig = FallbackConfig()
     hde: HdeConfig = HdeConfig()
     baselines: BaselineConfig = BaselineConfig()
@@ -262,7 +271,8 @@ class RegionConfig(Section):
     placement: PlacementConfig = PlacementConfig()
     web: WebConfig = WebConfig()
     peers: dict[str, Peer] = Field(
-        {}, description="link address of every other region, or a list: of its nodes and paths"
+        {},
+        description="link address of each neighbouring region, or a list: of its nodes and paths",
     )
 
     @model_validator(mode="before")

@@ -41,23 +41,23 @@ class Fallbacks:
             peer: {"state": "relayed", "error": "", "relay": relay}
             for peer, relay in self._settings.exchange.relays().items()
         }
-        replica = self._settings.replica
-        linked = sorted(replica.regions - {replica.region})  # also those that joined meanwhile
+        linked = sorted(self._settings.exchange.peers.linked)  # also those that joined meanwhile
         return {peer: (found | relayed).get(peer, absent) for peer in linked}
 
     def _is_cut_off(self, peer: str) -> bool:
         settings = self._settings
-        return peer in settings.replica.regions and not settings.exchange.has_session(peer)
+        return peer in settings.exchange.peers.linked and not settings.exchange.has_session(peer)
 
     @contextlib.asynccontextmanager
     async def running(self, fail: Callable[[BaseException], None]) -> AsyncIterator[None]:
-        """Run them; `fail` is told of bugs."""
+        """Run them, and the exchange that chooses all routes; `fail` is told of bugs."""
 
         def ended(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (error := task.exception()) is not None:
                 fail(error)
 
         tasks = [asyncio.create_task(one.run()) for one in self._fallbacks.values()]
+        tasks.append(asyncio.create_task(self._settings.exchange.run()))
         if self._mirror is not None:
             for peer, log in self._logs.items():
                 when = (self._settings.after_s, partial(self._is_cut_off, peer))

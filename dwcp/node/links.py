@@ -46,4 +46,5 @@ def exchange_settings(config: RegionConfig) -> ExchangeSettings:
         is_replicated=config.state.replicated,
         gives_snapshots=config.state.replicated and not config.residency.key_spaces,
         relays=config.fallback.relays,
+        is_gossip_enabled=config.gossip.enabled,
     )

@@ -35,6 +35,8 @@ from streams.forecast.agent import add_forecasts
 from streams.forecast.links import LinkForecasts
 from streams.gossip.io.exchange import Exchange
 from streams.gossip.io.kafka_fallback import FallbackSettings
+from streams.gossip.io.remote import RemoteState
+from streams.gossip.io.status import directory_json, origins_json
 from streams.health import module_health
 from streams.links.io.baselines import Baselines
 from streams.links.io.inbound_settings import InboundSettings
@@ -131,9 +133,14 @@ class RegionNode:
             config.baselines.limits,
         )
         self._exchange = Exchange(
-            exchange_settings(config), self._replica, self._log, self._gossip.digest, self._hear
+            exchange_settings(config),
+            self._peers,
+            self._replica,
+            self._log,
+            self._gossip.digest,
+            self._hear,
         )
-        self._exchange.left = lambda: self._peers.left
+        self._remote = RemoteState(self._exchange, self._verifier)
         self._channels = link_channels(
             config, self._exchange, self._verifier, self._mover, self._mirror
         )
@@ -172,8 +179,6 @@ class RegionNode:
     def _on_peers(self) -> None:
         """Follow peers that came or went; sessions begin anew, without those that left."""
         self._regions[1:] = sorted(self._peers.linked)
-        self._replica.regions = frozenset(self._regions)
-        self._replica.members = self._peers.members | {self._config.region}
         self._exchange.restart("regions joined or left")
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -190,6 +195,7 @@ class RegionNode:
             copies = await prepare_topics(self._config, self._log)
             self._mirror.replication_factor = copies
             await self._senders.load()
+            await self._exchange.load()
             await record_start(self._config, self._log)
             if self._encryption is not None:
                 await stack.enter_async_context(self._encryption)
@@ -243,6 +249,7 @@ class RegionNode:
             "baselines": self._baselines.to_json(),
             "taking_state": self._exchange.transfers.to_json(),
             "links_out": [one.status.to_json() for one in self._senders.senders],
+            "origins": origins_json(self._exchange),
             "fallbacks": self._fallbacks.to_json(),
             "links_in": [s.to_json() for _, s in sorted(self._receiver.status.items())],
             "copies": self._mirror.to_json(),
@@ -367,13 +374,16 @@ class RegionNode:
         keys.add_to(app.web.web_app, GlobalKeys(self._replica, producer, routes.forwarder))
         add_shaping(app.web.web_app, self._senders.links)
         known = (self._replica, self._log, self._gossip, self._peers)
-        SyncRoutes(*known, routes.forwarder, self.status).add_to(app.web.web_app)
+        sync = SyncRoutes(*known, routes.forwarder, self.status)
+        sync.remote = self._remote
+        sync.add_to(app.web.web_app)
         add_federation(
             app.web.web_app,
             config.region,
             self._senders,
             self._exchange.transfers,
             can_link=config.is_linked,
+            directory=lambda: directory_json(self._exchange),
         )
         add_config_route(app.web.web_app, config.model_dump(mode="json"))
         if config.mirror.enabled:
@@ -382,7 +392,7 @@ class RegionNode:
         else:
             add_off_routes(app.web.web_app, "mirror.enabled", "/mirror")
         add_moves(app.web.web_app, self._mover)
-        add_verify(app.web.web_app, self._replica, self._verifier, routes.forwarder)
+        add_verify(app.web.web_app, self._replica, self._verifier, routes.forwarder, self._remote)
         sources = Sources(app, self._replica, self._log, self._gossip, self._steerings, self.status)
         Console(sources, neighbours, console_settings(config)).add_to(app.web.web_app)
         add_keys(app.web.web_app, self._encryption, self._log, config.state.retention_hours)

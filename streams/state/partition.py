@@ -62,7 +62,7 @@ class PartitionState:
         self, partition: int, partition_count: int, resident: Collection[str] = ()
     ) -> None:
         self.partition = partition
-        self._resident = resident
+        self._resident = frozenset(resident)
         self.partition_count = partition_count
         self.entities: dict[str, Entity] = {}
         self.vector: dict[str, int] = {}
@@ -190,6 +190,13 @@ class PartitionState:
             entity = self.entities[entity_id] = Entity(entity_id, bucket_of(entity_id))
             self.buckets[entity.bucket].append(entity)
         return entity
+
+    def set_resident(self, key_spaces: frozenset[str]) -> None:
+        """Change which key-spaces are left out of the fingerprint and of comparisons."""
+        if key_spaces != self._resident:
+            self._resident = key_spaces
+            shared = (entity for entity in self.entities.values() if not self.is_resident(entity))
+            self.fingerprint = sum(entity.fingerprint for entity in shared) & FINGERPRINT_MASK
 
     def is_resident(self, entity: Entity) -> bool:
         """Tell whether some region must not have an entity."""

@@ -108,6 +108,12 @@ class StateStore:
         self.partitions: dict[int, PartitionState] = {}
         self.resident: frozenset[str] = frozenset()
 
+    def set_resident(self, key_spaces: frozenset[str]) -> None:
+        """Change `resident`, also of the partitions that are held."""
+        self.resident = key_spaces
+        for state in self.partitions.values():
+            state.set_resident(key_spaces)
+
     def partition_of(self, entity_id: str) -> int:
         """Return the partition an entity belongs to, held or not."""
         return partition_of(entity_id, self.partition_count)

@@ -13,6 +13,7 @@ POST /federation/evict        the same for ever: nothing waits for it any more
 Each region decides for itself; all its nodes follow, also after a restart.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 import structlog
@@ -20,7 +21,7 @@ from aiohttp import web
 
 from schemas.errors import InvalidChangeError
 from streams.federation.io.senders import PeerSenders
-from streams.federation.peers import EVICTED, LEFT, Peer
+from streams.federation.peers import EVICTED, LEFT, Peer, Peers
 from streams.state.io.transfer import StateTransfers
 from streams.web.server.body import read_json
 
@@ -34,6 +35,7 @@ def add_routes(
     transfers: StateTransfers,
     *,
     can_link: bool,
+    directory: Callable[[], list[dict[str, Any]]] = list,
 ) -> None:
     """Add the routes.
 
@@ -43,6 +45,7 @@ def add_routes(
         senders: Its links to the others.
         transfers: State that it takes from them.
         can_link: Whether peers can reach this node.
+        directory: Returns all regions that are known, neighbours or not.
     """
 
     def row(name: str, peer: Peer) -> dict[str, Any]:
@@ -56,7 +59,7 @@ def add_routes(
     async def show(_: web.Request) -> web.Response:
         peers = [row(name, peer) for name, peer in sorted(senders.peers.known.items())]
         found = {"region": region, "peers": peers, "taking_state": transfers.to_json()}
-        return web.json_response(found)
+        return web.json_response(found | {"regions": directory()})
 
     async def join(request: web.Request) -> web.Response:
         fields = await _fields(request, "region", "addresses")
@@ -68,14 +71,14 @@ def add_routes(
 
     async def leave(request: web.Request) -> web.Response:
         name = (await _fields(request, "region"))["region"]
-        peer = senders.peers.get(name)
+        peer = _known(name, senders.peers, directory())
         if peer.state == EVICTED:
             raise InvalidChangeError("region", name, "it was evicted already")
         return await change(name, Peer(peer.addresses, LEFT))
 
     async def evict(request: web.Request) -> web.Response:
         name = (await _fields(request, "region"))["region"]
-        senders.peers.get(name)
+        _known(name, senders.peers, directory())
         return await change(name, Peer(state=EVICTED))
 
     async def change(name: str, peer: Peer) -> web.Response:
@@ -87,6 +90,13 @@ def add_routes(
     app.router.add_post("/federation/join", join)
     app.router.add_post("/federation/leave", leave)
     app.router.add_post("/federation/evict", evict)
+
+
+def _known(name: Any, peers: Peers, regions: list[dict[str, Any]]) -> Peer:
+    """Return a peer, or a region that is known through one."""
+    if any(row["region"] == name for row in regions):
+        return peers.known.get(name, Peer())
+    return peers.get(name)
 
 
 async def _fields(request: web.Request, *names: str) -> dict[str, Any]:

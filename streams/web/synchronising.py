@@ -18,11 +18,14 @@ from typing import Any, Final
 from aiohttp import web
 
 from connectors.log import Log
-from schemas.errors import InvalidChangeError, NotYetError
+from schemas.errors import DwcpError, InvalidChangeError, NotYetError
 from schemas.ids import Version
 from streams import topics
 from streams.federation.figures import figures
 from streams.federation.peers import Peers
+from streams.gossip.io.remote import RemoteState
+from streams.gossip.origins import PRESENT
+from streams.gossip.routes import OriginPartition
 from streams.node import Gossip
 from streams.state.io.replica import Replica
 from streams.web.server.access import json_error
@@ -43,6 +46,9 @@ class SyncRoutes:
         peers: Who they are.
         forwarder: Knows the region's other nodes.
         status: Returns the node's status.
+
+    Attributes:
+        remote: Reaches regions that are not neighbours.
     """
 
     def __init__(
@@ -54,6 +60,7 @@ class SyncRoutes:
         forwarder: Forwarder,
         status: Callable[[], dict[str, Any]],
     ) -> None:
+        self.remote: RemoteState | None = None
         self._replica = replica
         self._store = replica.store
         self._log = log_
@@ -84,9 +91,15 @@ class SyncRoutes:
         if entity is None or entity.newest is None:
             return json_error(404, "NotFound", f"there is no entity {name!r} in this region")
         version = entity.newest
-        while lacking := [r for r in regions if not self._has(r, partition, version)]:
+        lacking = dict.fromkeys(regions, "")
+        while True:
+            causes = await asyncio.gather(*(self._lacks(r, partition, version) for r in lacking))
+            lacking = {r: cause for r, cause in zip(lacking, causes, strict=True) if cause}
+            if not lacking:
+                break
             if time.monotonic() - began_s > wait_s:
-                raise NotYetError(f"{name} is not there after {wait_s:g} s: {self._why(lacking)}")
+                why = "; ".join(self._why([r]) or f"{r}, {cause}" for r, cause in lacking.items())
+                raise NotYetError(f"{name} is not there after {wait_s:g} s: {why}")
             await asyncio.sleep(_LOOK_S)
         return web.json_response({"entity": name, "regions": regions})
 
@@ -103,13 +116,27 @@ class SyncRoutes:
             raise NotYetError(f"{region} itself has not applied all of partition {partition} yet")
 
     def _regions(self, request: web.Request) -> list[str]:
-        linked, given = sorted(self._peers.linked), request.query.get("regions", "")
+        standings = {} if self.remote is None else self.remote.exchange.standings
+        present = [region for region, standing in standings.items() if standing in PRESENT]
+        linked, given = sorted({*self._peers.linked, *present}), request.query.get("regions", "")
         regions = given.split(",") if given else linked
         for region in regions:
             if region not in linked:
                 remedy = f"linked regions are {', '.join(linked) or 'none'}"
                 raise InvalidChangeError("regions", region, remedy)
         return regions
+
+    async def _lacks(self, region: str, partition: int, version: Version) -> str:
+        """Return why a region is not known to have a write; empty if it has it."""
+        if self._has(region, partition, version):
+            return ""
+        offsets: dict[str, int] = {}
+        if self.remote and not self.remote.exchange.has_link(OriginPartition(region, partition)):
+            try:
+                offsets = await self.remote.offsets(region, partition)
+            except DwcpError as error:
+                return str(error)
+        return "" if offsets.get(version.region, 0) > version.offset else "not applied yet"
 
     def _has(self, region: str, partition: int, version: Version) -> bool:
         digest = self._gossip.peers.get(region)

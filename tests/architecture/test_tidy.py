@@ -35,7 +35,7 @@ SLEEPERS: Final = {
     "tests/simulation/region.py": "in virtual time",
     "tests/simulation/test_mirror_trouble.py": "in virtual time",
     "tests/simulation/test_group_moves.py": "in virtual time",
-    "tests/simulation/test_relay.py": "in virtual time",
+    "tests/simulation/topology.py": "in virtual time",
 }
 # Hosts that may be named in a URL: everybody's, or nobody's.
 HOSTS: Final = {

@@ -6,7 +6,7 @@ from connectors.log import NewRecord, TopicSpec
 from connectors.regions import claim_region
 from dwcp.config.region import parse_config
 from dwcp.node.fallbacks import Fallbacks
-from streams.gossip.io.direct_copy import DirectCopy
+from streams.federation.peers import Peer
 from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
 from streams.mirror.io.fallback import copy_from_kafka
 from streams.mirror.io.mirror import Mirror, MirrorSettings
@@ -18,7 +18,7 @@ WAIT_S = 20
 
 
 def fallback(target: Region, source: Region) -> tuple[KafkaFallback, Mirror]:
-    target.replica.regions = frozenset({target.name, source.name})
+    target.peers.known[source.name] = Peer()
     mirror = Mirror(
         MirrorSettings(target.name, (source.name,), PARTITION_COUNT),
         target.log,
@@ -34,9 +34,10 @@ async def refusal(target: Region, source: Region, wait_s: float) -> str:
         one, _ = fallback(target, source)
         running = asyncio.ensure_future(one.run())
         await until(lambda: one.status.state == "failed", wait_s, "the refusal")
+        error = one.status.error
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
-    return one.status.error
+    return error
 
 
 async def test_it_takes_over_from_a_link_and_hands_back() -> None:
@@ -57,7 +58,7 @@ async def test_it_takes_over_from_a_link_and_hands_back() -> None:
 
         async with shipping(ams, "iad", iad.address) as link:
             await until(lambda: link.status.state == "up", WAIT_S, "the link")
-            assert one.status.state == "ready"
+            await until(lambda: one.status.state == "ready", WAIT_S, "the end of the fallback")
             await ams.produce(20)
             await until(has_all(iad, ams), WAIT_S, "all records over the link")
         over_kafka = one.status.records
@@ -70,26 +71,6 @@ async def test_it_takes_over_from_a_link_and_hands_back() -> None:
 
     assert_same(iad, ams)
     assert (over_kafka, one.status.records) == (20 * PARTITION_COUNT, 40 * PARTITION_COUNT)
-
-
-async def test_it_takes_over_from_a_relay() -> None:
-    ams, iad = Region("ams"), Region("iad")
-    await claim_region(ams.log, "ams")
-    await ams.produce(20)
-    async with iad.listening():
-
-        async def relay() -> None:
-            copy = DirectCopy("ams", relay="fra")
-            with iad.exchange.copying(copy):
-                await copy.ending.wait()
-
-        one, _ = fallback(iad, ams)
-        tasks = [asyncio.ensure_future(relay()), asyncio.ensure_future(one.run())]
-        await until(has_all(iad, ams), WAIT_S, "all records from Kafka")
-        assert (one.status.state, iad.exchange.relays()) == ("copying", {})
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def test_another_region_s_kafka_is_refused() -> None:
@@ -107,7 +88,7 @@ async def test_a_region_that_joins_later_is_reported_too() -> None:
         _, mirror = fallback(iad, ams)
         settings = FallbackSettings(1, iad.exchange, iad.replica)
         fallbacks = Fallbacks(parse_config({"region": "iad"}), settings, mirror)
-        iad.replica.regions |= {"fra"}
+        iad.peers.known["fra"] = Peer()
 
         found = fallbacks.to_json()
     assert {peer: one["state"] for peer, one in found.items()} == dict.fromkeys(

@@ -3,7 +3,6 @@
 import asyncio
 import json
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,6 +11,7 @@ from connectors.log import NewRecord
 from schemas.changes import StateChange
 from schemas.partitioning import partition_of
 from streams import topics
+from streams.federation.peers import EVICTED, Peer
 from streams.state.io import transfer
 from streams.state.io.replica import Replica
 from streams.state.partition import BUCKET_COUNT
@@ -162,7 +162,7 @@ async def test_what_one_region_has_of_a_region_that_is_gone_reaches_the_others()
         shipping(ams, "iad", iad.address, replica=ams.replica),
     ):
         await until(lambda: listener.has_session("ams"), WAIT_S, "a session")
-        ams.identity = replace(ams.identity, left=frozenset({"sin"}))  # sin goes only now
+        ams.peers.known["sin"] = Peer(state=EVICTED)  # sin goes only now
         await until(are_equal, WAIT_S, "both to hold the same")
 
     assert shown(iad, "last") == {"by": "sin"}

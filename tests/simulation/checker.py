@@ -106,7 +106,9 @@ class Checker(LinkChecker):
             if offset < cluster.offsets(topics.STATE)[partition][0]:
                 continue  # gone meanwhile
             (sent,) = cluster.read(topics.STATE, partition, offset, offset + 1).records
-            if sent[1:4] != record[1:4] or sent.headers != record.headers[:-3]:
+            if sent[1:4] != record[1:4] or sent.headers != tuple(
+                h for h in record.headers[:-3] if h[0] != "dwcp-origin-gap"
+            ):
                 raise Violation("records arrive as they were", f"{sent} became {record}")
 
     def _is_repeated(self, region: "Region", place: Place, offset: int) -> bool:

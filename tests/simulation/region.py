@@ -16,6 +16,7 @@ from connectors.memory import MemoryCluster
 from schemas.errors import LogError, LogUnavailableError
 from schemas.registry import Record, decode_event
 from streams import topics
+from streams.federation.peers import EVICTED, Peer, Peers
 from streams.gossip.io.exchange import Exchange, ExchangeSettings
 from streams.gossip.io.receiver import StateReceiver
 from streams.gossip.io.sender import StateSender
@@ -161,14 +162,16 @@ class Node:
         deliver = partial(world.checker.on_bulk, region.name)
         load = BulkLoad(region.name, peers, world.profile.bulk_count, deliver)
         self.bulk = cast("Any", load)  # it has the methods of a `Mover` that links call
+        known = Peers(region.name, dict.fromkeys(peers, ()))
+        known.known.update(dict.fromkeys(world.gone, Peer(state=EVICTED)))
         self.exchange = Exchange(
             ExchangeSettings(world.profile.flush_ms),
+            known,
             self.replica,
             self.log,
             self.gossip.digest,
             self._hear,
         )
-        self.exchange.left = lambda: frozenset(world.gone)
         channels = [partial(StateReceiver, self.exchange), partial(ImageReceiver, self.bulk)]
         self.listener = LinkListener(
             InboundSettings(self._identity, world.profile.settings, channels)
@@ -193,6 +196,7 @@ class Node:
         """Reach a region no more, and wait for nothing from it."""
         del self.senders[name], self.shipped_logs[name]
         del self.bulk.waiting[name]
+        self.exchange.peers.known[name] = Peer(state=EVICTED)
         self._sending.pop(name).cancel()
         self.listener.end_all("regions joined or left")
 

@@ -1,148 +1,123 @@
-"""A third region passes state on while links come and go: each record arrives once, in order.
+"""`fallback.relays` and `fallback.kafka` keep their meaning where gossip is not enabled."""
 
-In virtual time, with the product's own ends of a relay; only sockets and Kafka are stood in for.
-"""
-
-import asyncio
-import contextlib
-import random
-from collections.abc import Callable, Iterator
-from typing import Any
+import itertools
 
 import pytest
 
-from connectors.log import NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
-from schemas.registry import Record
 from streams import topics
-from streams.gossip.io.direct_copy import DirectCopy, finished
-from streams.gossip.io.relay import RelaySource, RelayTarget
 from streams.residency import Residency
-from streams.state.io.replica import Replica
-from tests.simulation.virtual_time import run
-
-PARTITIONS = 2
-RECORDS = 400
-ORIGIN, RELAY, READER = "fra", "ams", "iad"
+from tests.simulation.topology import Federation, simulated
 
 
-class Region:
-    """A region's Kafka and node; also the door that keeps links and relays apart."""
-
-    def __init__(self, name: str) -> None:
-        self.cluster = MemoryCluster(lambda: round(asyncio.get_running_loop().time() * 1_000))
-        for spec in topics.topic_specs(topics.TopicSettings(PARTITIONS)):
-            self.cluster.create(spec)
-        self.log = MemoryLog(self.cluster)
-        self.replica = Replica(name, PARTITIONS, self.log)
-        self.replica.regions = frozenset({ORIGIN, RELAY, READER})
-        self.copies: list[DirectCopy] = []
-        self.is_linked = False
-        self.relay_count = 0
-
-    def is_served(self, region: str) -> bool:
-        return region == ORIGIN and (self.is_linked or bool(self.copies))
-
-    @contextlib.contextmanager
-    def copying(self, copy: DirectCopy) -> Iterator[None]:
-        assert not self.is_served(copy.peer), "two write the same log: records could come twice"
-        self.copies.append(copy)
-        self.relay_count += 1
-        try:
-            yield
-        finally:
-            self.copies.remove(copy)
-            copy.ended.set()
-
-    def origins(self, partition: int) -> list[bytes]:
-        start, end = self.cluster.offsets(topics.REPLICA)[partition]
-        return [
-            record.headers[-1][1]
-            for record in self.cluster.read(topics.REPLICA, partition, start, end).records
-        ]
+def mesh(names, relays):
+    federation = Federation(itertools.combinations(names, 2))
+    for name in names:
+        federation[name].configure(is_gossip_enabled=False, relays=tuple(relays.get(name, "")))
+    return federation
 
 
-async def link(origin: Region, target: Region) -> None:
-    """Bring the origin's log over a link, until cancelled."""
-    while target.copies:
-        target.copies[0].end()
-        await target.copies[0].ended.wait()
-    target.is_linked = True
-    try:
-        tail = origin.log.tail(topics.STATE, target.replica.cursors(ORIGIN), bytes_max=200)
-        async with contextlib.aclosing(tail):
-            async for ranges in tail:
-                for part in ranges:
-                    await asyncio.sleep(0.01)
-                    await finished(target.replica.take_in(ORIGIN, part))
-    finally:
-        target.is_linked = False
+def pair_with_fallback():
+    federation = mesh("ab", {})
+    federation["b"].reads_kafka_of = ("a",)
+    federation.cut("a", "b")
+    return federation
 
 
-async def relay(dice: random.Random, source: Region, target: Region) -> None:
-    """Run both ends of a relay, until cancelled."""
+@pytest.mark.parametrize("legacy", ["", "b", "abcd"])
+@simulated
+async def test_relays_on_a_line_do_not_wait_for_each_other(legacy):
+    line = mesh("abcd", {"a": "b", "b": "ac", "c": "bd", "d": "c"})
+    for name in legacy:
+        line[name].is_legacy = True
+    for pair in ("ac", "ad", "bd"):
+        line.cut(*pair)
+    await line.write_everywhere()
+    line.start("c", "d")  # c's first relay has nothing of a
+    await line.sleep(4)
+    line.start("a", "b")
 
-    def later(act: Callable[[Record], None]) -> Callable[[Record], Any]:
-        delay_s = dice.random() * 0.2
-        return lambda record: asyncio.get_running_loop().call_later(delay_s, act, record)
-
-    def answer(record: Record) -> None:
-        taking.on_answer(record)
-
-    giving = RelaySource(source.log, READER, Residency(), later(answer))
-    taking = RelayTarget(target, target.replica, later(giving.on_request))
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(giving.run())
-        tasks.create_task(taking.run(RELAY, frozenset(range(PARTITIONS))))
-
-
-async def for_a_while(dice: random.Random, work: Any) -> None:
-    """Run something, and cancel it after some seconds."""
-    with contextlib.suppress(TimeoutError):
-        await asyncio.wait_for(work, dice.expovariate(1 / 5))
+    await line.converge()
 
 
-async def simulate(seed: int) -> tuple[Region, Region]:
-    dice = random.Random(seed)
-    origin, third, reader = Region(ORIGIN), Region(RELAY), Region(READER)
-    for region in (third, reader):
-        await region.replica.restore()
+@pytest.mark.parametrize("is_legacy", [False, True])
+@simulated
+async def test_each_record_arrives_once_while_the_link_comes_and_goes(is_legacy):
+    federation = mesh("abc", {"c": "b"})
+    federation["b"].is_legacy = is_legacy
+    federation.start()
+    for change in (federation.cut, federation.heal, federation.cut):
+        change("a", "c")
+        for _ in range(20):
+            await federation.write("a")
+            await federation.sleep(0.3)
 
-    async def write() -> None:
-        for number in range(RECORDS):
-            await origin.log.append(
-                topics.STATE, dice.randrange(PARTITIONS), [NewRecord(None, b"%d" % number)]
-            )
-            await asyncio.sleep(dice.expovariate(10))
-
-    async def come_and_go(begin: Callable[[], Any]) -> None:
-        while True:
-            await for_a_while(dice, begin())
-            await asyncio.sleep(dice.expovariate(1 / 5))
-
-    feeding = asyncio.ensure_future(link(origin, third))
-    moving = [
-        asyncio.ensure_future(come_and_go(lambda: link(origin, reader))),
-        asyncio.ensure_future(come_and_go(lambda: relay(dice, third, reader))),
-        asyncio.ensure_future(relay(dice, third, reader)),  # one node too many wants to help
-        asyncio.ensure_future(relay(dice, third, reader)),
-    ]
-    await write()
-    for task in moving:
-        task.cancel()
-    await asyncio.wait(moving)
-    for task in moving:
-        assert task.cancelled() or task.exception() is None, task.exception()
-    await for_a_while(random.Random(3), link(origin, reader))
-    feeding.cancel()
-    await asyncio.wait([feeding])
-    return origin, reader
+    await federation.converge()  # the link is still cut, so only the relay can have done it
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_each_record_arrives_once_and_in_order(seed: int) -> None:
-    origin, reader = run(simulate(seed))
+@simulated
+async def test_only_the_named_relays_forward():
+    federation = mesh("abcd", {"c": "d", "d": "c"})
+    federation.cut("a", "c")
+    federation.cut("a", "d")
+    federation.start()
+    await federation.write("a", 4)
+    await federation.sleep(15)
 
-    for partition, (start, end) in enumerate(origin.cluster.offsets(topics.STATE)):
-        assert reader.origins(partition) == [b"%d" % offset for offset in range(start, end)]
-    assert reader.relay_count > 0
+    assert [len(federation[name].entities()) for name in "bcd"] == [4, 0, 0]
+
+
+@simulated
+async def test_the_peer_s_kafka_takes_over_from_a_relay():
+    federation = mesh("abc", {"c": "b"})
+    federation["c"].reads_kafka_of = ("a",)
+    federation.cut("a", "c")
+    federation.start()
+    for route in ("forwarded", "kafka"):
+        await federation.write("a", 4)
+        await federation.sleep(2.8)
+        assert federation["c"].origin("a")["route"] == route
+    await federation.converge()
+
+
+@simulated
+async def test_the_fallback_stops_when_the_source_stops_replicating():
+    federation = pair_with_fallback()
+    federation.start()
+    shared = await federation.write("a", 4)
+    await federation.converge()
+    federation.kill("a")
+    federation["a"].configure(is_replicated=False)
+    federation.start("a")
+    await federation.sleep(1)
+    await federation.write("a", 4)
+    await federation.sleep(15)
+
+    assert federation["b"].entities() == shared
+    assert federation["b"].node.replica.regions == {"b"}
+
+
+@simulated
+async def test_the_fallback_applies_the_source_s_residency():
+    federation = pair_with_fallback()
+    federation["a"].configure(residency=Residency(key_spaces={"patients": ()}))
+    federation.start()
+    await federation.write("a", 4, "patients")
+    public = await federation.write("a", 4)
+    await federation.sleep(5)
+
+    assert federation["b"].entities() == public
+
+
+@simulated
+async def test_deleted_records_stop_only_their_partition_of_the_fallback():
+    federation = pair_with_fallback()
+    federation.start()
+    await federation.write("a", 10)
+    await federation.sleep(1)
+    federation["a"].cluster.truncate(topics.STATE, 1, 2)
+    await federation.sleep(5)
+
+    source, target = federation["a"].node, federation["b"].node
+    assert federation["b"].entities() == source.replica.store.partitions[0].entities.keys()
+    assert target.fallbacks[0].status.state == "copying"
+    assert "dwcp.state/1" in target.fallbacks[0].status.error

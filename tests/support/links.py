@@ -12,6 +12,7 @@ from typing import Any, Final
 from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
+from streams.federation.peers import Peers
 from streams.gossip.io.exchange import Exchange, ExchangeSettings
 from streams.gossip.io.receiver import StateReceiver
 from streams.gossip.io.sender import StateSender
@@ -97,6 +98,8 @@ class Region:
         log_id = self.cluster.topic_id(topics.STATE)
         self.identity = Identity("test", name, f"{name}-1", "hash", PARTITION_COUNT, log_id=log_id)
         self.address = f"127.0.0.1:{free_port()}"
+        self.peers = Peers(name, {})
+        self.exchange: Exchange | None = None
         self.heard: list[str] = []
         self.tls: LinkTls | None = None  # plain, where TLS is not the subject
         self.mover: Mover | None = None
@@ -106,22 +109,22 @@ class Region:
         return self.replica.store.digest().to_record()
 
     def make_exchange(self, **settings: Any) -> Exchange:
-        exchange = Exchange(
-            ExchangeSettings(**settings),
-            self.replica,
-            self.log,
-            self.digest,
-            lambda peer, _: self.heard.append(peer),
-        )
-        exchange.left = lambda: self.identity.left
-        return exchange
+        """Return the exchange of the region's current replica, with these settings changed."""
+        if self.exchange is None or self.exchange.replica is not self.replica:
+            self.exchange = Exchange(
+                ExchangeSettings(),
+                self.peers,
+                self.replica,
+                self.log,
+                self.digest,
+                lambda peer, _: self.heard.append(peer),
+            )
+        self.exchange.settings = replace(self.exchange.settings, **settings)
+        return self.exchange
 
     def state_sender(self, **settings: Any) -> Any:
         """Return the factory of a channel that sends this region's log."""
-        on_reached = self.replica.on_reached
-        exchange = self.make_exchange(**settings)
-        self.replica.on_reached = on_reached  # stays with the listener's exchange
-        return partial(StateSender, exchange, self.log)
+        return partial(StateSender, self.make_exchange(**settings), self.log)
 
     async def _retake(self, partition: int) -> None:
         await self.replica.drop(partition)
@@ -143,9 +146,12 @@ class Region:
         )
         self.exchange.reconnect = receiver.end_all
         await receiver.start(self.address)
+        routing = asyncio.ensure_future(self.exchange.run())
         try:
             yield receiver
         finally:
+            routing.cancel()
+            await asyncio.gather(routing, return_exceptions=True)
             self.log.gate.set()
             await receiver.stop()
             await asyncio.gather(*self._retakes)
@@ -195,6 +201,7 @@ def assert_same(target: Region, source: Region) -> None:
     """Check that each record is merged once, in order, with its origin beside it."""
     for partition in range(PARTITION_COUNT):
         origins = source.stored(topics.STATE, partition)
+        starts = [0, *(record.offset + 1 for record in origins)]
         expected = [
             (
                 record.record_time_ms,
@@ -202,12 +209,13 @@ def assert_same(target: Region, source: Region) -> None:
                 record.value,
                 (
                     *record.headers,
+                    *([("dwcp-origin-gap", b"%d" % start)] if start < record.offset else []),
                     ("dwcp-origin-region", source.name.encode()),
                     ("dwcp-origin-partition", b"%d" % partition),
                     ("dwcp-origin-offset", b"%d" % record.offset),
                 ),
             )
-            for record in origins
+            for record, start in zip(origins, starts, strict=False)
         ]
         assert [tuple(r[1:]) for r in target.merged(partition)] == expected
 

@@ -47,6 +47,7 @@ def test_a_replica_record_keeps_everything_and_says_where_it_came_from() -> None
         b"value",
         (
             ("trace", b"\x00\xff"),
+            ("dwcp-origin-gap", b"4"),
             ("dwcp-origin-region", b"ams"),
             ("dwcp-origin-partition", b"1"),
             ("dwcp-origin-offset", b"5"),

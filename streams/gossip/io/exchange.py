@@ -1,15 +1,35 @@
-"""What the state channels of one node share."""
+"""A node's exchange of state with other regions: who they are, and where their logs come from.
 
+It outlives sessions. Their channels report what neighbours offer, and follow its choices.
+"""
+
+import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Iterator
+import time
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol
+
+import structlog
 
 from connectors.log import Log
+from schemas.errors import LinkError
 from schemas.registry import Record
-from streams.gossip.io.direct_copy import DirectCopy
+from streams.federation.peers import Peers
+from streams.gossip.directory import REGIONS_MAX, RegionEntry, Update
+from streams.gossip.io.directory_store import DirectoryStore
+from streams.gossip.io.tunnels import Tunnels
+from streams.gossip.origins import Evidence, Standing, standings
+from streams.gossip.routes import Kind, Offer, OriginPartition, Route
+from streams.gossip.subscription import Policy
 from streams.residency import Residency
 from streams.state.io.replica import Replica
 from streams.state.io.transfer import StateTransfers
+
+log = structlog.get_logger(__name__)
+
+REFRESH_S: Final = 0.5
+GATHER_S: Final = 0.05  # news from several neighbours is handled together
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +42,7 @@ class ExchangeSettings:
         is_replicated: Whether peers get this region's state.
         gives_snapshots: Whether a peer that logs no longer cover gets the entities instead.
         relays: Regions that are trusted to forward other regions' changes.
+        is_gossip_enabled: Every peer is trusted with that.
     """
 
     flush_ms: int = 0
@@ -29,65 +50,242 @@ class ExchangeSettings:
     is_replicated: bool = True
     gives_snapshots: bool = True
     relays: Collection[str] = ()
+    is_gossip_enabled: bool = False
+
+
+class Advertisement(NamedTuple):
+    """How a node receives one `OriginPartition`: see `Offer.path`, and the log's topic id."""
+
+    path: tuple[str, ...] = ()
+    log_id: str = ""
+
+
+class Upstream(Protocol):
+    """Where records can come from: a session, or another region's Kafka."""
+
+    def offers(self) -> Iterable[tuple[OriginPartition, Offer]]:
+        """Return what it could bring now, whether trusted or not."""
+
+    def follow_routes(self) -> None:
+        """Start and stop reading, as `Exchange.routes` say."""
 
 
 class Exchange:
-    """A node's exchange of state with other regions. It outlives sessions.
+    """See the module.
+
+    Args:
+        settings: What the operator chose.
+        peers: The regions that we link with.
+        replica: Our state; we keep its `regions` and `members` current.
+        log_: Our Kafka.
+        digest: Says what we hold.
+        on_digest: Told what a neighbour holds.
 
     Attributes:
+        standings: Of all other regions; changed in place.
         reconnect: Ends all inbound sessions, so that peers resume from our new offsets.
         linked: The region of each inbound session.
+        legacy: Peers whose newest session lacks the capability.
+        announcers: Called when the directory or `advertised` has changed.
     """
 
     def __init__(
         self,
         settings: ExchangeSettings,
+        peers: Peers,
         replica: Replica,
         log_: Log,
         digest: Callable[[], Record],
         on_digest: Callable[[str, Record], None],
     ) -> None:
         self.settings = settings
+        self.region = replica.region
+        self.peers = peers
         self.replica = replica
         self.log = log_
         self.digest = digest
         self.on_digest = on_digest
         self.reconnect: Callable[[str], None] = lambda _reason: None
-        self.left: Callable[[], frozenset[str]] = frozenset
         self.transfers = StateTransfers(replica, lambda: self.restart("state was taken"))
+        self.store = DirectoryStore(self.region, log_, self._on_directory)
+        self.directory = self.store.directory
+        self.tunnels = Tunnels(self.region, self.trusts, self.path_to)
+        self.standings: dict[str, Standing] = {}
+        self.routes: dict[OriginPartition, Route] = {}
+        self.advertised: dict[OriginPartition, Advertisement] = {}
+        self.upstreams: list[Upstream] = []
+        self.announcers: list[Callable[[], None]] = []
         self.linked: list[str] = []
-        self._copies: list[DirectCopy] = []
+        self.legacy: set[str] = set()
+        self._offers: dict[OriginPartition, list[Offer]] = {}
+        self._live: set[str] = set()
+        self._seen: set[str] = set()
+        self._announced: dict[str, Update] = {}
+        self._woken = asyncio.Event()
+
+    async def load(self) -> None:
+        """Read the directory and publish our entry, before any link opens.
+
+        Raises:
+            LogError: Kafka is away.
+        """
+        await self.store.load()
+        self.refresh()
+        await self.store.save()
+
+    async def run(self) -> None:
+        """Keep routes current, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.store.run())
+            while True:
+                self._woken.clear()
+                self.refresh()
+                await asyncio.sleep(GATHER_S)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(REFRESH_S - GATHER_S):
+                        await self._woken.wait()
+
+    def wake(self) -> None:
+        """Choose routes again soon."""
+        self._woken.set()
 
     def restart(self, reason: str) -> None:
-        """Let all routes start again from our offsets."""
+        """Let all sessions start again from our offsets."""
+        self.routes.clear()  # what neighbours refused was about the old offsets
         self.reconnect(reason)
-        for copy in self._copies:
-            copy.end()
+        self.wake()
+
+    def refresh(self) -> None:
+        """Choose routes now, and tell upstreams and neighbours."""
+        self.store.announce(self._own_entry())
+        self._gather_offers()
+        self._update_standings()
+        advertised = self.advertised
+        self._update_routes(time.monotonic())
+        calls: list[Callable[[], None]] = [upstream.follow_routes for upstream in self.upstreams]
+        if (advertised, self._announced) != (self.advertised, self.directory.updates):
+            self._announced = dict(self.directory.updates)
+            calls += self.announcers
+        for call in calls:
+            with contextlib.suppress(LinkError):  # that session is ending by itself
+                call()
+
+    def trusts(self, neighbour: str) -> bool:
+        """Tell whether a neighbour may forward. Only our own configuration decides that."""
+        is_peer = self.settings.is_gossip_enabled and neighbour in self.peers.linked
+        return is_peer or neighbour in self.settings.relays
+
+    def hear_entry(self, neighbour: str, update: Update) -> None:
+        """Merge an entry, unless the neighbour could lift rules of data that we hold with it."""
+        may_hold_data = (
+            update.region in self.peers.known
+            or self.settings.is_gossip_enabled
+            or bool(self.settings.relays)
+        )
+        is_believed = update.region == neighbour or self.trusts(neighbour) or not may_hold_data
+        if is_believed and update.region != self.region:
+            self.store.merge(update)
+
+    def policy(self, origin: str, peer: str) -> Policy:
+        """Return what a peer may get of an origin's records."""
+        entry = self.directory.entries.get(origin)
+        return Policy.of(entry, self.settings.residency, self.region, peer)
+
+    @property
+    def gives_snapshots(self) -> bool:
+        """Whether peers may have all the entities that we hold."""
+        return self.settings.gives_snapshots and not self.replica.store.resident
 
     def has_session(self, region: str) -> bool:
         """Tell whether a link from a region is open."""
         return region in self.linked
 
-    def is_served(self, region: str) -> bool:
-        """Tell whether its log comes, over a link or another way."""
-        return self.has_session(region) or any(copy.peer == region for copy in self._copies)
+    def has_link(self, key: OriginPartition) -> bool:
+        """Tell whether a link from its origin carries a partition."""
+        return any(offer.kind is Kind.LINK for offer in self._offers.get(key, ()))
+
+    def holders(self, key: OriginPartition) -> set[str]:
+        """Return the neighbours that receive a partition of another origin, or are ahead in it."""
+        offset = self.replica.cursors(key.origin).get(key.partition, 0)
+        offers = self._offers.get(key, ())
+        return {offer.via for offer in offers if offer.path or offer.offset > offset} - {key.origin}
+
+    def routed_through(self, kind: Kind, via: str) -> list[OriginPartition]:
+        """Return what is to be read from one source."""
+        return [k for k, r in self.routes.items() if r.chosen and r.chosen.source == (kind, via)]
+
+    def path_to(self, region: str, partition: int | None = None) -> tuple[str, ...]:
+        """Return the hops to a region: the way its log comes, else the directory's shortest."""
+        for key, advertised in self.advertised.items():
+            if key.origin == region and partition in (None, key.partition) and advertised.path:
+                return advertised.path[-2::-1]
+        return self.directory.paths_from(self.region, self.peers.left).get(region, ())
 
     def relays(self) -> dict[str, str]:
-        """Return who passes on the log of which region."""
-        return {copy.peer: copy.relay for copy in self._copies if copy.relay}
+        """Return which neighbour forwards the log of which origin."""
+        paths = ((key.origin, advertised.path) for key, advertised in self.advertised.items())
+        return {origin: path[-2] for origin, path in paths if path and path[-2] != origin}
 
-    @contextlib.contextmanager
-    def copying(self, copy: DirectCopy) -> Iterator[None]:
-        """Let a copy write until a link from its region opens."""
-        self._copies.append(copy)
-        try:
-            yield
-        finally:
-            self._copies.remove(copy)
-            copy.ended.set()
+    def _own_entry(self) -> RegionEntry:
+        peers = self.peers
+        return RegionEntry.model_validate(
+            {
+                "neighbours": sorted(peers.linked),
+                "left": sorted(peers.left & peers.members),
+                "evicted": sorted(peers.left - peers.members),
+                "is_replicated": self.settings.is_replicated,
+                **self.settings.residency.to_json(),
+            }
+        )
 
-    async def end_copies(self, region: str) -> None:
-        """End the other routes of a region's log, and wait for them."""
-        while copy := next((copy for copy in self._copies if copy.peer == region), None):
-            copy.end()
-            await copy.ended.wait()
+    def _on_directory(self) -> None:
+        self._update_standings()  # at once: no read may claim a bound that omits a new origin
+        self.wake()
+
+    def _gather_offers(self) -> None:
+        self._offers, self._live = {}, set()
+        offsets: dict[str, dict[int, int]] = {}
+        for upstream in self.upstreams:
+            for key, offer in upstream.offers():
+                if key.origin not in offsets and len(offsets) < REGIONS_MAX:
+                    offsets[key.origin] = self.replica.cursors(key.origin)
+                offset = offsets.get(key.origin, {}).get(key.partition)
+                if offset is not None and key.origin != self.region:
+                    self._offers.setdefault(key, []).append(offer)
+                    if offer.path or offer.offset > offset:
+                        self._live.add(key.origin)
+        if len(self._seen) < REGIONS_MAX:
+            self._seen |= self._live
+
+    def _update_standings(self) -> None:
+        evidence = Evidence(self._live, self._seen, self.legacy)
+        current = standings(self.region, self.peers, self.directory, evidence)
+        if current != self.standings:
+            self.standings.clear()
+            self.standings.update(current)
+        active = {name for name, standing in current.items() if standing is Standing.ACTIVE}
+        left = {name for name, standing in current.items() if standing is Standing.LEFT}
+        self.replica.regions = frozenset({self.region, *active})
+        self.replica.members = self.replica.regions | left
+        entries = self.directory.entries.values()
+        resident = {key_space for entry in entries for key_space in entry.key_spaces}
+        self.replica.store.set_resident(frozenset({*resident, *self.settings.residency.key_spaces}))
+
+    def _update_routes(self, now_s: float) -> None:
+        previous, self.routes, self.advertised = self.routes, {}, {}
+        peers, excluded = self.peers.linked, self.peers.left
+        trusted = set(filter(self.trusts, self.linked))
+        for origin in [origin for origin in self.standings if origin not in excluded]:
+            for partition, offset in self.replica.cursors(origin).items():
+                key = OriginPartition(origin, partition)
+                route = self.routes[key] = previous.get(key) or Route(offset, now_s)
+                offers = [
+                    o for o in self._offers.get(key, ()) if o.via == origin or o.via in trusted
+                ]
+                before = route.chosen and route.chosen.source
+                route.update(offset, offers, now_s, is_peer=origin in peers)
+                if route.chosen and route.chosen.source != before and route.chosen.via != origin:
+                    log.info("gossip.route", **key._asdict(), via=route.chosen.via)
+                path = route.path(origin, now_s)
+                log_id = self.replica.origin_log_id(origin, partition)
+                self.advertised[key] = Advertisement(path and (*path, self.region), log_id)

@@ -1,28 +1,32 @@
-"""Reads a peer's Kafka directly while no link to the peer is open, and hands back to the link.
+"""Reads a peer's state topic from its own Kafka, for partitions that no link carries.
 
-The copy goes on from the same offsets as the link, and ends before a link's session begins, as an
-older session of the same peer does. So nothing is lost and nothing is there twice.
+It goes on from the same offsets as the link. Each partition is read on its own, so trouble with
+one leaves the others running.
 """
 
 import asyncio
 import contextlib
+import time
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
 import structlog
 
+from connectors.errors import LogDivergedError
 from connectors.log import Log, RecordRange
 from connectors.regions import check_owner, region_of
 from schemas.errors import DwcpError
 from streams import topics
-from streams.gossip.io.direct_copy import DirectCopy, finished
+from streams.gossip.io.directory_store import read_published
 from streams.gossip.io.exchange import Exchange
+from streams.gossip.io.relay import take_in_whole
+from streams.gossip.routes import Kind, Offer, OriginPartition
 from streams.links.status import FallbackStatus
 from streams.state.io.replica import Replica
 
 log = structlog.get_logger(__name__)
 
-WATCH_S: Final = 1.0
 RETRY_S: Final = 5.0
 
 
@@ -31,8 +35,7 @@ class FallbackSettings:
     """What the fallbacks of a node share.
 
     Attributes:
-        after_s: How long a peer has to be without a link.
-        exchange: Lets sessions and direct copies in, never both for the same peer.
+        after_s: How long a partition has to be without a link.
     """
 
     after_s: float
@@ -41,7 +44,7 @@ class FallbackSettings:
 
 
 class KafkaFallback:
-    """The fallback for one peer.
+    """The `Upstream` that one peer's Kafka is.
 
     Args:
         settings: Of the node.
@@ -50,69 +53,117 @@ class KafkaFallback:
     """
 
     def __init__(self, settings: FallbackSettings, peer: str, log_: Log) -> None:
-        self._settings = settings
-        self._log = log_
         self.peer = peer
         self.status = FallbackStatus()
+        self._after_s = settings.after_s
+        self._exchange = settings.exchange
+        self._replica = settings.replica
+        self._log = log_
+        self._unlinked_since_s: dict[int, float] = {}
+        self._reading: set[int] = set()
+        self._errors: dict[int, str] = {}
+        self._published_end: int | None = None
+        self._refreshed = asyncio.Event()
+
+    def offers(self) -> Iterator[tuple[OriginPartition, Offer]]:
+        """See `Upstream`."""
+        for partition in self._reading:
+            offer = Offer(Kind.KAFKA, self.peer, path=(self.peer,))
+            yield OriginPartition(self.peer, partition), offer
+
+    def follow_routes(self) -> None:
+        """See `Upstream`."""
+        self._refreshed.set()
 
     async def run(self) -> None:
-        """Copy whenever the link has been away for long enough; until cancelled."""
-        loop = asyncio.get_running_loop()
-        linked_s = loop.time()
-        while True:
-            await asyncio.sleep(WATCH_S)
-            has_left = self.peer not in self._settings.replica.regions
-            if has_left or self._settings.exchange.has_session(self.peer):
-                linked_s = loop.time()
-                self.status.state, self.status.error = "ready", ""
-            elif loop.time() - linked_s >= self._settings.after_s and self._settings.replica.held:
-                try:
-                    await self._copy()
-                except* DwcpError as group:
-                    error = group.exceptions[0]
-                    self.status.state, self.status.error = "failed", str(error)
-                    log.warning("fallback.failed", peer=self.peer, error=str(error))
-                    await asyncio.sleep(RETRY_S)
-
-    async def _copy(self) -> None:
-        """Copy until a session of the peer comes, or our partitions move."""
-        check_owner(self.peer, await region_of(self._log))
-        ids = await self._log.topic_ids([topics.STATE])
-        await self._settings.replica.note_origin(self.peer, ids[topics.STATE])
-        await self._settings.exchange.end_copies(self.peer)  # a relay brings no copied topics
-        if self._settings.exchange.has_session(self.peer):
-            return  # a link began while we asked
-        copy = DirectCopy(self.peer)
-        held = self._settings.replica.held
-        self.status.state, self.status.error = "copying", ""
-        log.warning("fallback.began", peer=self.peer, text="no link: reading the peer's Kafka")
-        with self._settings.exchange.copying(copy):
+        """Read each partition whose link has been away for long enough; until cancelled."""
+        readers: dict[int, asyncio.Task[None]] = {}
+        self._exchange.upstreams.append(self)
+        try:
             async with asyncio.TaskGroup() as tasks:
-                jobs = [
-                    tasks.create_task(self._take_state(held)),
-                ]
-                await copy.ending.wait()
-                for job in jobs:
-                    job.cancel()
-        self.status.state = "ready"
-        log.info("fallback.ended", peer=self.peer)
+                while await self._refreshed.wait():
+                    self._refreshed.clear()
+                    due = self._due_partitions()
+                    for partition in readers.keys() - due:
+                        readers.pop(partition).cancel()
+                    for partition in due - readers.keys():
+                        readers[partition] = tasks.create_task(self._keep_reading(partition))
+        finally:
+            self._exchange.upstreams.remove(self)
 
-    async def _take_state(self, partitions: frozenset[int]) -> None:
-        cursors = self._settings.replica.cursors(self.peer)
-        positions = {p: offset for p, offset in cursors.items() if p in partitions}
-        async with contextlib.aclosing(self._log.tail(topics.STATE, positions)) as tail:
+    def _due_partitions(self) -> set[int]:
+        now_s, exchange = time.monotonic(), self._exchange
+        self._unlinked_since_s = {
+            partition: self._unlinked_since_s.get(partition, now_s)
+            for partition in self._replica.held
+            if self.peer in exchange.peers.linked
+            and not exchange.has_link(OriginPartition(self.peer, partition))
+        }
+        return {
+            p for p, since_s in self._unlinked_since_s.items() if now_s - since_s >= self._after_s
+        }
+
+    async def _keep_reading(self, partition: int) -> None:
+        try:
+            while True:
+                try:
+                    await self._read(partition)
+                except DwcpError as error:
+                    log.warning("fallback.failed", peer=self.peer, error=str(error))
+                    self._note(partition, error=str(error))
+                    if isinstance(error, LogDivergedError):  # a retry would not notice it again
+                        await asyncio.Event().wait()
+                else:
+                    self._note(partition)
+                await asyncio.sleep(RETRY_S)
+        finally:
+            self._note(partition)
+
+    async def _read(self, partition: int) -> None:
+        """Copy a partition for as long as its region allows it."""
+        check_owner(self.peer, await region_of(self._log))
+        if not await self._is_replicated():
+            return
+        ids = await self._log.topic_ids([topics.STATE])
+        await self._replica.note_origin(self.peer, ids[topics.STATE])
+        offset = self._replica.cursors(self.peer).get(partition)
+        if offset is None:
+            return
+        await self._log.read(topics.STATE, partition, offset, offset)  # fails if it has expired
+        log.warning("fallback.began", peer=self.peer, partition=partition)
+        self._note(partition, is_reading=True)
+        async with contextlib.aclosing(self._log.tail(topics.STATE, {partition: offset})) as tail:
             async for ranges in tail:
-                self.status.records += await finished(self._append(ranges))
+                if not await self._is_replicated():
+                    return
+                await self._append(ranges)
 
-    async def _append(self, ranges: list[RecordRange]) -> int:
-        count = 0
-        residency, region = (
-            self._settings.exchange.settings.residency,
-            self._settings.replica.region,
-        )
-        for part in residency.withhold(ranges, region)[0]:
+    async def _is_replicated(self) -> bool:
+        """Look at the peer's switch and rules. After a fetch, they are as new as its records."""
+        end = (await self._log.end_offsets(topics.REGION))[0]
+        if end != self._published_end:
+            if update := await read_published(self.peer, self._log):
+                self._exchange.hear_entry(self.peer, update)
+                await self._exchange.store.save()
+            self._published_end = end
+        entry = self._exchange.directory.entries.get(self.peer)
+        return entry is None or entry.is_replicated
+
+    async def _append(self, ranges: list[RecordRange]) -> None:
+        region = self._replica.region
+        for part in self._exchange.policy(self.peer, region).residency.withhold(ranges, region)[0]:
             # A link leaves out what is larger, too: the origin writes it to its dead letters.
             records = [r for r in part.records if r.size_bytes <= topics.SHIPPED_BYTES_MAX]
-            shipped = part._replace(records=records)
-            count += await self._settings.replica.take_in(self.peer, shipped)
-        return count
+            count = await take_in_whole(self._replica, self.peer, part._replace(records=records))
+            self.status.records += count
+
+    def _note(self, partition: int, *, is_reading: bool = False, error: str = "") -> None:
+        self._reading.discard(partition)
+        self._errors.pop(partition, None)
+        if is_reading:
+            self._reading.add(partition)
+        if error:
+            self._errors[partition] = error
+        self.status.state = "copying" if self._reading else "failed" if self._errors else "ready"
+        self.status.error = "; ".join(sorted(set(self._errors.values())))
+        self._exchange.wake()

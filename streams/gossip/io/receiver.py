@@ -6,14 +6,17 @@ crash between append and acknowledgement applies nothing twice.
 
 import asyncio
 from collections.abc import Mapping
-from functools import partial
 
 from schemas.registry import Record
 from streams.gossip.io.exchange import Exchange
 from streams.gossip.io.relay import RelayTarget
 from streams.gossip.io.replica_writer import ReplicaWriter
+from streams.gossip.io.subscriber import Subscriber
+from streams.gossip.io.tunnels import TunnelTable
+from streams.gossip.routes import Kind
 from streams.links.channel import Channel, InboundPort
 from streams.state.io.transfer import StateTaker
+from streams.state.store import Digest
 from transport.frame import FrameType
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
 from transport.session.events import Event, HeartbeatReceived
@@ -22,17 +25,21 @@ from transport.session.events import Event, HeartbeatReceived
 class StateReceiver(Channel):
     """Receives state from one node of a peer."""
 
-    frames = (FrameType.RELAY,)
+    frames = (FrameType.GOSSIP, FrameType.RELAY)
     flows = (STATE_FLOW, BUCKET_FLOW)
 
     def __init__(self, exchange: Exchange, port: InboundPort) -> None:
         self._exchange = exchange
         self._port = port
         self._is_open = False
+        self._subscriber = Subscriber(exchange, port)
+        self._tunnels = TunnelTable(port)
         self._writer = ReplicaWriter(port.session, exchange.replica, port.flush)
+        self._writer.on_range = self._subscriber.on_range
+        self._writer.on_rewound = self._subscriber.on_rewound
         self._taker = StateTaker(exchange.transfers, self._ask_bucket)
         self._taker.peer = port.peer
-        self._relay = RelayTarget(exchange, exchange.replica, partial(port.send, FrameType.RELAY))
+        self._relay = RelayTarget(exchange.replica, self._subscriber, port)
 
     async def admit(self, log_id: str) -> None:
         """Refuse a peer whose log is not the one that our offsets refer to."""
@@ -43,7 +50,13 @@ class StateReceiver(Channel):
         port = self._port
         self._is_open = True
         self._exchange.linked.append(port.peer)
-        await self._exchange.end_copies(port.peer)
+        self._exchange.upstreams.append(self._subscriber)
+        if self._subscriber.kind is Kind.POLLED:
+            self._exchange.legacy.add(port.peer)
+        else:
+            self._exchange.legacy.discard(port.peer)
+            self._exchange.tunnels.tables.append(self._tunnels)
+        self._exchange.wake()
         offsets = self._exchange.replica.cursors(port.peer)
         cursors = {p: offset for p, offset in offsets.items() if p in port.partitions}
         self._writer.status = port.status
@@ -53,10 +66,12 @@ class StateReceiver(Channel):
     async def run(self) -> None:
         """Append until cancelled; units that have arrived by then are still appended."""
         writing = asyncio.ensure_future(self._writer.run())
-        helpers = [asyncio.ensure_future(self._taker.run())]
-        if self._port.peer in self._exchange.settings.relays:
-            relaying = self._relay.run(self._port.peer, self._port.partitions)
-            helpers.append(asyncio.ensure_future(relaying))
+        jobs = [self._taker.run()]
+        if self._subscriber.kind is Kind.POLLED:
+            jobs.append(self._relay.run())
+        else:
+            jobs += [self._subscriber.keep_subscribed(), self._subscriber.confirm_entries()]
+        helpers = [asyncio.ensure_future(job) for job in jobs]
         try:
             done, _ = await asyncio.wait((writing, *helpers), return_when=asyncio.FIRST_EXCEPTION)
             for task in done:
@@ -74,14 +89,21 @@ class StateReceiver(Channel):
         else:
             self._taker.on_unit(payload)
 
-    def on_message(self, _kind: FrameType, record: Record) -> None:
+    def on_message(self, kind: FrameType, record: Record) -> None:
         """See `Channel`."""
-        self._relay.on_answer(record)
+        if kind is FrameType.RELAY:
+            self._relay.on_answer(record)
+            return
+        self._subscriber.on_message(record)
+        for message in record["tunnels"]:
+            if tunnel := self._tunnels.on_record(message):
+                tunnel.close("only the listener opens tunnels")
 
     def on_event(self, event: Event) -> None:
         """See `Channel`."""
         if isinstance(event, HeartbeatReceived) and event.digest is not None:
             self._exchange.on_digest(self._port.peer, event.digest)
+            self._subscriber.on_digest(Digest.from_record(event.digest))
 
     def digest(self) -> Record:
         """See `Channel`."""
@@ -91,6 +113,11 @@ class StateReceiver(Channel):
         """See `Channel`."""
         if self._is_open:
             self._exchange.linked.remove(self._port.peer)
+            self._exchange.upstreams.remove(self._subscriber)
+            if self._tunnels in self._exchange.tunnels.tables:
+                self._exchange.tunnels.tables.remove(self._tunnels)
+            self._exchange.wake()
+        self._tunnels.close()
         self._taker.close()
 
     def _ask_bucket(self, partition: int, bucket: int) -> None:

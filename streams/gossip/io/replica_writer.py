@@ -52,6 +52,8 @@ class ReplicaWriter:
         waiting: Units not yet taken into a group; the credit bounds them.
         cursors: Next offset wanted of the origin's log, by partition.
         status: Where it is written what became of them.
+        on_range: Given the partition number of a range, returns its origin and real partition.
+        on_rewound: Told when a unit was refused.
     """
 
     def __init__(
@@ -59,6 +61,8 @@ class ReplicaWriter:
     ) -> None:
         self.cursors: dict[int, int] = {}
         self.status = ReceiverStatus("")
+        self.on_range: Callable[[int], tuple[str, int]] = lambda p: (session.peer_region, p)
+        self.on_rewound: Callable[[], None] = lambda: None
         self._session = session
         self._replica = replica
         self._flush = flush
@@ -142,6 +146,7 @@ class ReplicaWriter:
         self.status.refused_epochs += 1
         self.status.flows[topics.STATE].nacks += 1
         self._session.refuse_epoch(unit, str(error), self.cursors)
+        self.on_rewound()
 
     async def _append_all(self, ranges: Iterable[RecordRange]) -> None:
         """Append ranges, those of each partition in order, partitions side by side.
@@ -155,8 +160,11 @@ class ReplicaWriter:
 
     async def _append_each(self, ranges: Iterable[RecordRange]) -> None:
         for part in ranges:
-            self.status.records += await self._replica.take_in(self._session.peer_region, part)
-            self.cursors[part.partition] = max(self.cursors.get(part.partition, 0), part.to_offset)
+            origin, partition = self.on_range(part.partition)
+            count = await self._replica.take_in(origin, part._replace(partition=partition))
+            self.status.records += count
+            if origin == self._session.peer_region:
+                self.cursors[partition] = max(self.cursors.get(partition, 0), part.to_offset)
 
 
 def joined(ranges: Iterable[RecordRange]) -> dict[int, list[RecordRange]]:

@@ -1,22 +1,28 @@
-"""The channel that tails our state topic from a peer's offsets and sends it."""
+"""The channel that sends our state topic to a peer, and the logs that the peer subscribes to."""
 
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncGenerator
 from functools import partial
 from typing import Final
 
 import structlog
 
+from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
 from connectors.log import Log, RecordRange
-from schemas.errors import DwcpError, LogError
+from schemas.errors import DwcpError, LogError, MalformedMessageError
 from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
 from streams import topics
+from streams.gossip.directory import REGIONS_MAX
+from streams.gossip.io.announcer import Announcer
 from streams.gossip.io.exchange import Exchange
+from streams.gossip.io.forwarder import Forwarder
+from streams.gossip.io.outbox import FULL_BYTES, Outbox
 from streams.gossip.io.relay import RelaySource
 from streams.gossip.io.timed_encoding import encode_timed
+from streams.gossip.io.tunnels import Tunnel, TunnelTable
+from streams.gossip.subscription import Obstacle, Subscription
 from streams.links.channel import Channel, OutboundPort
 from streams.links.control import STATE
 from streams.replication import encode_batch
@@ -24,6 +30,7 @@ from streams.state.io.transfer import StateGiver
 from streams.state.store import Digest
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
+from transport.messages import GOSSIP
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
 from transport.session.events import (
     Acked,
@@ -36,20 +43,17 @@ from transport.session.events import (
 
 log = structlog.get_logger(__name__)
 
-Tail = AsyncGenerator[list[RecordRange], None]
-
-FULL_BYTES: Final = 1 << 18  # a unit of this size gains nothing by waiting for more
 RETRY_S: Final = 1.0
 
 
 class StateSender(Channel):
     """Sends state to one node of a peer; `log_` is the region's Kafka."""
 
-    frames = (FrameType.RELAY,)
+    frames = (FrameType.GOSSIP, FrameType.RELAY)
 
     def __init__(self, exchange: Exchange, log_: Log, port: OutboundPort) -> None:
         self._exchange = exchange
-        self._settings = settings = exchange.settings
+        self._settings = exchange.settings
         self._log = log_
         self._port = port
         self._status = port.status
@@ -57,10 +61,13 @@ class StateSender(Channel):
         self._controller = port.status.control.controller(
             STATE, flow.modes, flow.bandwidth_threshold
         )
-        answer = partial(port.send, FrameType.RELAY)
-        self._relay = RelaySource(log_, port.peer, settings.residency, answer)
+        self._relay = RelaySource(exchange, port)
+        self._announcer = Announcer(exchange, port) if GOSSIP in port.session.capabilities else None
+        self._tunnels = TunnelTable(port)
+        self._opened_tunnels: asyncio.Queue[Tunnel] = asyncio.Queue()
+        self._reset_readers()
         submit = partial(port.submit, BUCKET_FLOW, Traffic.CATCH_UP)
-        self._giver = StateGiver(exchange.replica, submit) if settings.gives_snapshots else None
+        self._giver = StateGiver(exchange.replica, submit)
         self._next_offsets: dict[int, int] = {}
         self._end_offsets: dict[int, int] = {}
         self._credit = asyncio.Event()
@@ -70,28 +77,47 @@ class StateSender(Channel):
 
     async def admit(self, log_id: str) -> None:
         """Refuse a peer whose log was replaced: our entities would undo its new writes."""
-        if self._giver is not None:
+        if self._exchange.gives_snapshots:
             self._exchange.replica.check_origin(self._port.peer, log_id)
 
     async def run(self) -> None:
         """See `Channel`."""
+        if self._announcer is not None:
+            self._exchange.announcers.append(self._announcer.announce)
+            self._announcer.announce()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._relay.run())
-            if self._giver is not None:
-                tasks.create_task(self._giver.run())
-            while self._next_offsets and not self._is_finishing:
-                await self._send_epoch()
+            tasks.create_task(self._giver.run())
+            tasks.create_task(self._send_epochs())
+            while True:
+                tunnel = await self._opened_tunnels.get()
+                tasks.create_task(self._exchange.tunnels.serve(tunnel, self._port.peer))
 
     async def finish(self) -> None:
         """Read no more, and wait for the unit that is being encoded."""
         self._is_finishing = True
-        self._interrupt()
+        self._interrupted.set()
         async with self._encoding:
             pass
 
-    def on_message(self, _kind: FrameType, record: Record) -> None:
+    def on_message(self, kind: FrameType, record: Record) -> None:
         """See `Channel`."""
-        self._relay.on_request(record)
+        if kind is FrameType.RELAY:
+            self._relay.on_request(record)
+            return
+        if self._announcer is not None:
+            self._announcer.on_stored(record["stored"])
+        for alias in record["unsubscribe"]:
+            self._forwarder.unsubscribe(alias)
+        for wanted in record["subscribe"]:
+            self._subscribe(
+                Subscription(
+                    wanted["origin"], wanted["partition"], wanted["alias"], wanted["offset"]
+                )
+            )
+        for message in record["tunnels"]:
+            if tunnel := self._tunnels.on_record(message):
+                self._opened_tunnels.put_nowait(tunnel)
 
     def on_event(self, event: Event) -> None:
         """See `Channel`."""
@@ -108,61 +134,108 @@ class StateSender(Channel):
                 self._status.rewinds += 1
                 self._status.flows[topics.STATE].nacks += 1
                 self._next_offsets = {p: at for p, at in cursors.items() if p in self._next_offsets}
-                self._interrupt()
+                self._reset_readers()
+                self._interrupted.set()
             case HeartbeatReceived(digest=digest) if digest is not None:
                 self._exchange.on_digest(self._port.peer, digest)
-                if self._giver is not None:
-                    gone = self._exchange.left()
+                if self._exchange.gives_snapshots:
+                    gone = self._exchange.peers.left
                     self._giver.offer_rest(Digest.from_record(digest), gone, self._port.partitions)
-            case BucketWanted() if self._giver is not None:
+            case BucketWanted() if self._exchange.gives_snapshots:
                 self._giver.on_wanted(event)
 
     def digest(self) -> Record:
         """See `Channel`."""
         return self._exchange.digest()
 
-    def _interrupt(self) -> None:
-        self._interrupted.set()
-        self._credit.set()
+    def close(self) -> None:
+        """See `Channel`."""
+        self._tunnels.close()
+        if self._announcer is not None and self._announcer.announce in self._exchange.announcers:
+            self._exchange.announcers.remove(self._announcer.announce)
 
-    async def _send_epoch(self) -> None:
-        """Send until the peer rewinds us or the session ends."""
-        self._interrupted.clear()
-        async with contextlib.aclosing(self._own_ranges()) as tail:
-            while (ranges := await self._next(tail)) is not None:
-                await self._send_unit(ranges)
-        self._port.session.begin_epoch()
+    def _reset_readers(self) -> None:
+        """Forget what was read but not sent. After a rewind the peer subscribes again."""
+        self._outbox = Outbox()
+        self._forwarder = Forwarder(self._exchange, self._status, self._outbox, self._on_obstacle)
 
-    async def _own_ranges(self) -> Tail:
+    def _subscribe(self, subscription: Subscription) -> None:
+        count = self._exchange.replica.store.partition_count
+        is_alias = count <= subscription.alias < count * 4 * REGIONS_MAX
+        if not is_alias or subscription.partition not in self._port.partitions:
+            raise MalformedMessageError(f"{subscription} does not fit this session")
+        self._forwarder.subscribe(subscription)
+
+    def _on_obstacle(self, subscription: Subscription, obstacle: Obstacle) -> None:
+        """Refuse a subscription, and offer the entities where only the records are missing."""
+        refusal = {
+            "alias": subscription.alias,
+            "reason": f"{self._exchange.region} {obstacle.value}",
+        }
+        self._port.send(FrameType.GOSSIP, {"refusals": [refusal]})
+        if obstacle is Obstacle.MISSING and self._exchange.gives_snapshots:
+            _, vector = self._exchange.replica.applied(subscription.partition)
+            self._giver.offer(
+                subscription.partition, subscription.origin, vector.get(subscription.origin, 0)
+            )
+
+    async def _send_epochs(self) -> None:
+        """Send until the session ends; each rewind by the peer starts a new epoch."""
+        while not self._is_finishing:
+            self._interrupted.clear()
+            async with asyncio.TaskGroup() as tasks:
+                jobs = [
+                    tasks.create_task(self._read_own(self._outbox, self._next_offsets)),
+                    tasks.create_task(self._forwarder.run()),
+                    tasks.create_task(self._send_units(self._outbox)),
+                ]
+                await self._interrupted.wait()
+                async with self._encoding:  # a unit that has spent credit must be sent
+                    for job in jobs:
+                        job.cancel()
+            self._port.session.begin_epoch()
+
+    async def _read_own(self, outbox: Outbox, offsets: dict[int, int]) -> None:
         """Follow our log. Kafka's errors are retried here, so that other channels go on."""
-        while True:
+        while offsets:
             try:
-                await self._exclude_unreadable()
-                offsets = self._next_offsets  # a rewind replaces this dict
+                await self._exclude_unreadable(offsets)
                 async with contextlib.aclosing(self._log.tail(topics.STATE, {**offsets})) as tail:
                     async for ranges in tail:
                         offsets.update((part.partition, part.to_offset) for part in ranges)
-                        yield ranges
+                        allowed, withheld = self._settings.residency.withhold(
+                            ranges, self._port.peer
+                        )
+                        self._status.withheld += withheld
+                        is_backlog = any(
+                            r.to_offset < self._end_offsets[r.partition] for r in ranges
+                        )
+                        outbox.add(allowed, is_backlog=is_backlog)
+                        await outbox.room()
+            except (LogDivergedError, TopicIdChangedError, CorruptBatchError) as error:
+                # Reading on from the same offset would pass off another log as this one.
+                offsets.pop(error.partition, None)
+                self._note_trouble(error.partition, error)
             except LogError as error:
-                for partition in self._next_offsets:
+                for partition in offsets:
                     self._note_trouble(partition, error)
                 await asyncio.sleep(RETRY_S)
 
-    async def _exclude_unreadable(self) -> None:
+    async def _exclude_unreadable(self, offsets: dict[int, int]) -> None:
         """Drop partitions of which the peer wants an offset that our log does not have."""
-        partitions = sorted(self._next_offsets)
+        partitions = sorted(offsets)
         self._end_offsets = await self._log.end_offsets(topics.STATE, partitions)
         start_offsets = await self._log.start_offsets(topics.STATE, partitions)
-        for partition, wanted in sorted(self._next_offsets.items()):
+        for partition, wanted in sorted(offsets.items()):
             self._status.troubles.pop(partition, None)
             start, end = start_offsets[partition], self._end_offsets[partition]
             if start <= wanted <= end:
                 continue
-            del self._next_offsets[partition]
+            del offsets[partition]
             place = (topics.STATE, partition, wanted)
             if wanted > end:
                 self._note_trouble(partition, LogTruncatedError(*place, end))
-            elif self._giver is None:
+            elif not self._exchange.gives_snapshots:
                 self._note_trouble(partition, RetentionOverrunError(*place, start))
             else:
                 self._giver.offer(partition, self._port.session.identity.region, start)
@@ -173,36 +246,29 @@ class StateSender(Channel):
             log.error("link.trouble", peer=self._port.peer, reason=error.reason, text=str(error))
         self._status.troubles[partition] = text
 
-    async def _next(self, tail: Tail) -> list[RecordRange] | None:
-        """Wait for records; None when interrupted."""
-        records = asyncio.ensure_future(anext(tail))
-        interrupted = asyncio.ensure_future(self._interrupted.wait())
-        try:
-            await asyncio.wait((records, interrupted), return_when=asyncio.FIRST_COMPLETED)
-            return None if interrupted.done() else records.result()
-        finally:
-            records.cancel()
-            interrupted.cancel()
-            await asyncio.gather(records, interrupted, return_exceptions=True)
+    async def _send_units(self, outbox: Outbox) -> None:
+        while True:
+            await outbox.filled()
+            while not self._port.session.has_credit:
+                self._credit.clear()
+                await self._credit.wait()
+            if self._announcer is not None:
+                await self._announcer.rules_stored()
+            if self._interrupted.is_set():
+                return
+            ranges, is_backlog = outbox.take()
+            await self._send_unit(ranges, Traffic.CATCH_UP if is_backlog else Traffic.STATE)
 
-    async def _send_unit(self, ranges: list[RecordRange]) -> None:
+    async def _send_unit(self, ranges: list[RecordRange], traffic: Traffic) -> None:
         session, status = self._port.session, self._status
-        while not session.has_credit and not self._interrupted.is_set():
-            self._credit.clear()
-            await self._credit.wait()
-        if self._interrupted.is_set():
-            return
         due = time.monotonic() + self._settings.flush_ms / 1_000
-        ranges, withheld = self._settings.residency.withhold(ranges, status.peer)
-        status.withheld += withheld
         raw = encode_batch(ranges, topics.SHIPPED_BYTES_MAX)
-        is_behind = any(r.to_offset < self._end_offsets.get(r.partition, 0) for r in ranges)
         async with self._encoding:
             began_ns = time.monotonic_ns()
             unit, cpu_ns = await asyncio.to_thread(
                 encode_timed, session, raw, self._controller.mode
             )
-            self._port.submit(STATE_FLOW, Traffic.CATCH_UP if is_behind else Traffic.STATE, unit)
+            self._port.submit(STATE_FLOW, traffic, unit)
         status.note(topics.STATE, unit, len(raw), cpu_ns)
         self._controller.note(len(raw), len(unit), time.monotonic_ns() - began_ns)
         if len(raw) < FULL_BYTES:

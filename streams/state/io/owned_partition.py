@@ -6,6 +6,7 @@ none over newer ones.
 
 import asyncio
 import json
+from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -49,6 +50,8 @@ class OwnedPartition:
         positions: Next offset to fold, by topic.
         replica_start: Where the snapshot that was loaded, or an operator, left the replica topic.
         cursors: Next offset wanted of every origin's log, where it is beyond what is folded.
+        gaps: By origin, the offsets without a record that end at its cursor.
+        appending: By origin, held while its records are appended; several routes may bring them.
         logs: Ids of our topics, by name.
         origins: Ids of the logs that our offsets of other regions mean, by region.
         pauses: Topics of which nothing is applied now, and why.
@@ -64,6 +67,8 @@ class OwnedPartition:
         self.positions = dict.fromkeys(FOLDED, 0)
         self.replica_start = 0
         self.cursors: dict[str, int] = {}
+        self.gaps: dict[str, range] = {}
+        self.appending: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self.logs: dict[str, str] = {}
         self.origins: dict[str, str] = {}
         self.pauses: dict[str, Pause] = {}

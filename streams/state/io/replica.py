@@ -119,6 +119,7 @@ class Replica(Folding):
             state.reach(
                 state.floor(self.region)
             )  # mostly the logs were replayed beyond all of them
+            state.set_resident(self.store.resident)  # it may have changed meanwhile
             self.store.partitions[partition] = state
             await self._fold_left_out(holding)
         except LogTroubleError as error:
@@ -205,16 +206,33 @@ class Replica(Folding):
             PartitionNotHeldError: The partition has moved, or its writer failed.
             LogError: Kafka did not take it, or did not say; the partition is lost.
         """
-        holding = self._writable(part.partition)
-        cursor = holding.cursor(origin)
-        records = replica_records(origin, part, {part.partition: cursor})
-        if records:
-            try:
-                await self._append(holding, records)
-            except RecordTooLargeError:
-                await self._take_in_singly(holding, origin, part, records)
-        holding.cursors[origin] = max(cursor, part.to_offset)
-        return len(records)
+        async with self._writable(part.partition).appending[origin]:
+            holding = self._writable(part.partition)
+            cursor, gap = holding.cursor(origin), holding.gaps.get(origin)
+            gap_from = gap.start if gap and gap.stop == cursor else cursor
+            records = replica_records(origin, part, {part.partition: cursor}, gap_from)
+            if records:
+                try:
+                    await self._append(holding, records)
+                except RecordTooLargeError:
+                    await self._take_in_singly(holding, origin, part, records)
+                gap_from = part.records[-1].offset + 1
+            holding.cursors[origin] = max(cursor, part.to_offset)
+            holding.gaps[origin] = range(gap_from, holding.cursors[origin])
+            return len(records)
+
+    def applied(self, partition: int) -> tuple[int, dict[str, int]]:
+        """Return the next offset to apply of the replica topic, and of each origin's log.
+
+        Raises:
+            PartitionNotHeldError: The partition has moved.
+        """
+        holding = self._writable(partition)
+        return holding.positions[topics.REPLICA], dict(holding.state.vector)
+
+    def origin_log_id(self, origin: str, partition: int) -> str:
+        """Return the topic id that a held partition's offsets of an origin refer to, if known."""
+        return self._holdings[partition].origins.get(origin, "")
 
     def encode_bucket(self, partition: int, bucket: int) -> list[bytes]:
         """Return a bucket for another region, in chunks.

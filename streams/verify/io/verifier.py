@@ -44,7 +44,9 @@ class Asking:
         self, comparing: Comparing, session: InboundSession, flush: Callable[[], None]
     ) -> None:
         self.peer = session.peer_region
+        self.partitions = session.partitions
         self.wanted = asyncio.Event()
+        self._requested: set[int] = set()
         self._comparing = comparing
         self._session = session
         self._flush = flush
@@ -55,8 +57,9 @@ class Asking:
         """Take an answer of the peer."""
         self._answers.put_nowait(answer)
 
-    async def verdict(self) -> dict[str, Any]:
-        """Compare now and return what came of it, as JSON values."""
+    async def verdict(self, partition: int | None = None) -> dict[str, Any]:
+        """Compare now, at least one partition or all; returns what came of it, as JSON values."""
+        self._requested |= self.partitions if partition is None else {partition}
         self.wanted.set()
         return await asyncio.shield(self._next)
 
@@ -81,7 +84,7 @@ class Asking:
 
     async def _compare(self) -> dict[str, Any]:
         began, bytes_before = time.monotonic(), self._session.long_bytes[FrameType.VERIFY]
-        partitions = sorted(self._session.partitions)
+        partitions, self._requested = sorted(self._requested or self.partitions), set()
         verdict = await _run(self._comparing.compare(partitions), self._ask)
         found = {
             "peer": self.peer,
@@ -155,6 +158,13 @@ class Verifier:
         verdicts = (one.verdict() for one in [*self._asking])
         found = await asyncio.gather(*verdicts, return_exceptions=True)
         return [one for one in found if isinstance(one, dict)]
+
+    async def verify_partition(self, peer: str, partition: int) -> dict[str, Any]:
+        """Compare one partition with one peer; raises `LinkClosedError` without a link."""
+        for asking in self._asking:
+            if asking.peer == peer and partition in asking.partitions:
+                return await asking.verdict(partition)
+        raise LinkClosedError(f"{self._folding.region} has no link from {peer}")
 
     def _asks(self, peer: str) -> bool:
         return self._folding.region < peer

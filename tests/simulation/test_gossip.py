@@ -1,0 +1,276 @@
+"""Any connected set of regions converges, and the guarantees count every origin."""
+
+import itertools
+
+import pytest
+
+from schemas.errors import BadUnitError, LinkClosedError
+from streams import topics
+from streams.federation.peers import EVICTED, LEFT, Peer
+from streams.gossip.directory import RegionEntry, Update
+from streams.gossip.io import replica_writer
+from streams.gossip.io.forwarder import Forwarder
+from streams.residency import Residency
+from tests.simulation.topology import Federation, random_schedule, simulate, simulated
+
+LINE = ["ab", "bc", "cd"]
+RING = [*LINE, "da"]
+
+
+async def converged(edges):
+    federation = Federation(edges)
+    federation.start()
+    await federation.write_everywhere()
+    await federation.converge()
+    await federation.sleep(1)
+    return federation
+
+
+def expire(region, topic):
+    for partition, (_, end) in enumerate(region.cluster.offsets(topic)):
+        region.cluster.truncate(topic, partition, end)
+
+
+@pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7, 12, 30])))
+def test_a_random_connected_graph_converges_with_links_cut_for_good(seed, region_count):
+    simulate(random_schedule(seed, region_count))
+
+
+def test_the_simulation_fails_without_forwarding(monkeypatch):
+    monkeypatch.setattr(Forwarder, "subscribe", lambda *_: None)
+    with pytest.raises(AssertionError, match="no convergence"):
+        simulate(random_schedule(0, 3))
+
+
+@simulated
+async def test_a_ring_routes_around_a_cut_and_returns_to_the_link():
+    ring = await converged(RING)
+    ring.cut("a", "b")
+    await ring.write_everywhere()
+    await ring.converge(within_s=10)
+    await ring.sleep(2)
+    assert ring["b"].origin("a")["path"] == list("adcb")
+
+    ring.heal("a", "b")
+    await ring.sleep(8)
+    assert ring["b"].origin("a")["route"] == "link"
+
+
+@pytest.mark.parametrize("edges", [RING, list(itertools.combinations("abcd", 2))])
+@simulated
+async def test_each_change_crosses_into_a_region_once(edges, monkeypatch):
+    decode, keys = replica_writer.decode_batch, []
+
+    def counting(raw):
+        ranges = decode(raw)
+        keys.extend(record.key for part in ranges for record in part.records if record.key)
+        return ranges
+
+    monkeypatch.setattr(replica_writer, "decode_batch", counting)
+    federation = await converged(edges)
+    assert len(keys) == 3 * len(federation.written)
+
+
+@simulated
+async def test_nodes_with_different_partitions_or_none_all_have_sessions():
+    line = Federation(LINE[:2], partition_count=3)
+    line["a"].shares, line["b"].shares = [(0,), (1, 2)], [(0, 1), (2,), ()]
+    line.start()
+    await line.write_everywhere(12)
+    await line.converge()
+
+    for node in line["b"].nodes:
+        assert sorted(node.exchange.linked) == ["a", "a", "c"]
+
+
+@simulated
+async def test_a_subscriber_resumes_deep_in_the_neighbour_s_topic_after_the_origin_died():
+    line = await converged(LINE[:2])
+    await line.write("a", 700)
+    await line.converge()
+    line.kill("c")
+    await line.write("a", 700)
+    await line.converge()
+    line.kill("a")
+    line.start("c")
+    await line.converge()
+
+    assert sum(b"/a-" in (r.key or b"") for r in line["c"].records(topics.REPLICA)) == 1_404
+
+
+@simulated
+async def test_transaction_markers_are_not_mistaken_for_missing_records():
+    line = Federation(LINE)
+    for region in line.regions.values():
+        region.configure(gives_snapshots=False)
+    line.start()
+    writer = await line["a"].node.log.open_writer("service")
+    for _ in range(3):
+        await line.write("a", 4, log=writer)
+        await line.converge()
+
+    assert any("dwcp-origin-gap" in dict(r.headers) for r in line["d"].records(topics.REPLICA))
+
+
+@simulated
+async def test_forwarding_resumes_after_a_unit_was_refused(monkeypatch):
+    line = await converged(LINE[:2])
+    decode = replica_writer.decode_timed
+
+    def damaged_once(session, unit):
+        if session.identity.region != "c":
+            return decode(session, unit)
+        monkeypatch.undo()
+        raise BadUnitError("damaged")
+
+    monkeypatch.setattr(replica_writer, "decode_timed", damaged_once)
+    await line.write_everywhere()
+    await line.converge(within_s=2)
+    assert [sender.status.rewinds for sender in line["b"].node.senders] == [0, 1]
+
+
+@pytest.mark.parametrize("is_origin_gone", [False, True])
+@simulated
+async def test_late_joiners_get_entities_whose_records_have_expired(is_origin_gone):
+    line = Federation(LINE)
+    line.start("a", "b")
+    await line.write("a", 10)
+    await line.converge()
+    if is_origin_gone:
+        line.kill("a")
+        await line.sleep(1)
+    expire(line["b"], topics.REPLICA)
+    line.start("c", "d")
+    await line.converge(within_s=25)
+
+    await line.write("b" if is_origin_gone else "a", 4)
+    await line.converge()
+
+
+@simulated
+async def test_an_origin_that_is_known_but_not_received_names_the_remedy():
+    line = Federation(LINE[:2])
+    line["c"].configure(is_gossip_enabled=False)
+    line.start()
+    await line.write("a", 4)
+    await line.sleep(10)
+
+    assert (line["b"].entities(), line["c"].entities()) == (line.written, set())
+    assert line["c"].origin("a")["state"] == "down"
+    assert "`gossip: {enabled: true}` in c" in line["c"].origin("a")["reason"]
+    assert "a" in line["c"].node.replica.regions
+    with pytest.raises(LinkClosedError, match="c does not let b forward"):
+        await line["a"].node.remote.offsets("c", 0)
+
+
+@simulated
+async def test_a_node_restarted_without_links_still_waits_for_every_origin():
+    line = await converged(LINE)
+    line.kill("a")
+    line.kill("b")
+    line.start("a")
+    await line.sleep(1)
+
+    assert line["a"].node.replica.regions == line["a"].node.replica.members == set("abcd")
+
+
+@pytest.mark.parametrize(("state", "members"), [(LEFT, "abcd"), (EVICTED, "abc")])
+@simulated
+async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, members):
+    line = await converged(LINE)
+    replica = line["a"].node.replica
+    line.kill("d")
+    await line.sleep(3)
+    assert "federation evict d" in line["a"].origin("d")["reason"]
+    assert "d" in replica.regions
+
+    line["c"].peers.known["d"] = Peer(state=state)
+    await line.sleep(3)
+    assert (replica.regions, replica.members) == (set("abc"), set(members))
+
+
+@simulated
+async def test_a_region_that_we_evicted_does_not_come_in_through_a_neighbour():
+    line = await converged(LINE[:2])
+    line["c"].peers.known["a"] = Peer(state=EVICTED)
+    await line.sleep(1)
+    later = await line.write("a", 4)
+    await line.sleep(8)
+
+    assert later <= line["b"].entities()
+    assert later.isdisjoint(line["c"].entities())
+
+
+@simulated
+async def test_nothing_waits_for_a_region_that_keeps_its_state_and_it_still_forwards():
+    line = Federation(LINE)
+    line["b"].configure(is_replicated=False, gives_snapshots=False)
+    line.start()
+    shared = await line.write("a", 4)
+    await line.write("b", 4)
+    await line.sleep(12)
+
+    for name in "acd":
+        assert line[name].entities() == shared
+        assert line[name].node.replica.regions == line[name].node.replica.members == set("acd")
+
+
+@pytest.mark.parametrize(("allowed", "holders"), [("", "a"), ("b", "ab"), ("bc", "abc")])
+@simulated
+async def test_the_origin_s_residency_holds_on_hops_that_have_no_rule(allowed, holders):
+    line = Federation(LINE)
+    line["a"].configure(residency=Residency(key_spaces={"patients": tuple(allowed)}))
+    line.start()
+    await line.write("a", 4, "patients")
+    public = await line.write("a", 4)
+    await line.sleep(8)  # the first comparisons have run
+
+    for name in "bcd":
+        assert line[name].entities() == (line.written if name in holders else public)
+        assert ("patients/" in str(line[name].records(topics.REPLICA))) == (name in holders)
+        assert not line[name].node.digests.contradictions
+
+
+@simulated
+async def test_restricted_changes_take_a_route_that_may_hold_them_or_status_says_why_not():
+    ring = Federation(RING)
+    ring["a"].configure(residency=Residency(key_spaces={"patients": ("c", "d")}))
+    ring.start("a", "b", "c")
+    await ring.write("a", 8, "patients")
+    await ring.sleep(5)
+    assert "b may not hold" in ring["c"].origin("a")["reason"]
+
+    ring.start("d")
+    await ring.sleep(5)
+    assert (ring["b"].entities(), ring["c"].entities()) == (set(), ring.written)
+    assert ring["c"].origin("a")["path"] == list("adc")
+
+
+@simulated
+async def test_an_untrusted_neighbour_cannot_rewrite_a_peer_s_entry():
+    line = Federation(LINE[:2])
+    line["b"].configure(is_gossip_enabled=False)
+    line.start()
+    await line.sleep(2)
+    wrong = RegionEntry(is_replicated=False).model_dump_json()
+    line["c"].node.exchange.store.merge(Update("a", 1 << 62, wrong))
+    await line.sleep(2)
+
+    assert "a" not in line["c"].node.replica.regions
+    assert "a" in line["b"].node.replica.regions
+
+
+@simulated
+async def test_a_far_region_reports_its_offsets_and_verifies_with_its_neighbour():
+    line = await converged(LINE)
+    remote, state = line["a"].node.remote, line["d"].node.replica.store.partitions[0]
+    lost = state.entities.pop(min(state.entities))
+    state.buckets[lost.bucket].remove(lost)
+
+    assert (await remote.offsets("d", 0)).keys() == set("abcd")
+    verdict = await remote.verify("d", 0)
+    assert [finding["entity"] for finding in verdict["findings"]] == [lost.entity_id]
+    line.kill("d")
+    await line.sleep(1)
+    with pytest.raises(LinkClosedError, match="c has no link from d"):
+        await remote.offsets("d", 0)
