@@ -16,7 +16,7 @@ import json
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from connectors.log import Headers, LogRecord, NewRecord
+from connectors.log import EpochOffset, Headers, LogRecord, NewRecord
 from streams.mirror.offsets import OffsetMap
 
 _OFFSETS: Final = "offsets"
@@ -34,6 +34,7 @@ class Position(NamedTuple):
         topic_id: Of the source's topic.
         target_id: Of the copy.
         leader_epoch: Of the last batch copied; -1 if unknown, as in Kafka's protocol.
+        target_end: The end of the copy after our last write to it, if known.
         caught_up_ms: When the copy last had no lag; 0 if unknown.
         warnings: What status keeps reporting about the copy.
     """
@@ -42,6 +43,7 @@ class Position(NamedTuple):
     topic_id: str
     target_id: str
     leader_epoch: int = -1
+    target_end: EpochOffset | None = None
     caught_up_ms: int = 0
     warnings: tuple[str, ...] = ()
 
@@ -93,6 +95,8 @@ def read_positions(
 def _decode_position(value: bytes, headers: Headers) -> Position:
     fields = json.loads(dict(headers).get(_HEADER, b"{}")) | json.loads(value)
     fields["warnings"] = tuple(fields.get("warnings", ()))
+    if fields.get("target_end"):
+        fields["target_end"] = EpochOffset(*fields["target_end"])
     return Position(**{name: fields[name] for name in Position._fields if name in fields})
 
 
