@@ -5,19 +5,24 @@ from which offsets; the source follows them and ships their batches; the target 
 transaction, together with the source offsets they reach to. After a crash of either side the
 target begins where its last transaction ended.
 
-===============  ===================================================================
-module           holds
-===============  ===================================================================
-`rules`          which topics are mirrored, and what they are called here
-`lag`            how far a target is behind, in records and seconds
-`units`          what crosses the link: batches, through a zstd window if that pays
-`offsets`        which offset of a copy a source offset became, and back
-`groups`         consumer groups that change region: homes, and what speaks against a move
-`io.source`      follows topics for one session with a node of another region
-`io.target`      asks for topics and takes them in, within one session
-`io.slots`       writers and positions of the partitions that this node owns
-`io.peer_lags`   counts what other regions lack, also while they are away and after a restart
-`io.group_sync`  carries committed offsets of consumer groups from their homes
-`io.translator`  translates them, also where the offset map has holes
-===============  ===================================================================
+==================  ================================================================
+module              holds
+==================  ================================================================
+`rules`             which topics are mirrored, and their names here
+`commands`          what add, remove, pause and resume change
+`topic`             which settings of a mirror topic would drop or change records
+`partition`         the state machine of one partition
+`problems`          causes, and their remedies
+`evidence`, `lag`   a partition's status at the target, and at the source
+`status`            the rows that all readers share
+`messages`, `units` what crosses the link
+`positions`         the records of `dwcp.mirror`
+`offsets`, `groups` offset translation, and consumer groups that change region
+`io.task`           a node's partitions of one source region; outlives its upstreams
+`io.router`         which `io.upstream` (a link, or the source's Kafka) feeds each
+`io.provisioner`    creates and checks mirror topics; `io.target_checks`: their ends
+`io.writer`         transactions, on the writers and positions of `io.slots`
+`io.source`         serves one session: `io.catalog`, `io.shipper`, `io.lag_reporter`
+`io.peer_lags`      what other regions lack, also while they are away
+==================  ================================================================
 """

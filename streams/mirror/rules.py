@@ -2,7 +2,7 @@
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Any, Final
@@ -36,6 +36,7 @@ _FIELDS: Final[Mapping[str, type | tuple[type, ...]]] = {
     "follow_acls": bool,
     "schema_ids": bool,
     "paused": bool,
+    "keep_retention": bool,
 }
 # Release 0.1.0 ignores a stored rule that has any other field.
 _BASE_FIELDS: Final = (
@@ -52,7 +53,14 @@ _BASE_FIELDS: Final = (
     "resumed_ms",
 )
 _NAME: Final = re.compile(r"[A-Za-z0-9._*?-]{1,249}")
-_OWN: Final = ("__*", "dwcp.*")  # Kafka's own topics and ours
+_HIDDEN: Final = ("__", "dwcp.")  # patterns skip topics that begin so
+_KAFKAS_OWN: Final = (
+    "__consumer_offsets",
+    "__transaction_state",
+    "__share_group_state",
+    "__cluster_metadata",
+    "__remote_log_metadata",
+)
 # Settings of the source that a copy must not have: they change times, refuse records, or speak of
 # the source's brokers.
 _NOT_COPIED: Final = (
@@ -64,6 +72,8 @@ _NOT_COPIED: Final = (
     "min.insync.",
     "unclean.leader.",
 )
+# Set where the cluster permits. Without them a partition may stop, but never differs unnoticed.
+SAFEGUARDS: Final = {**FOREIGN_TIMES, "unclean.leader.election.enable": "false"}
 BATCH_BYTES_MAX: Final = 32 << 20
 
 
@@ -85,6 +95,7 @@ class Rule:
             the source has and the copy lacks, behind the `latest`, or at the `next` behind one
             that is too large; empty: where they ended.
         resumed_ms: When that was said.
+        keep_retention: A mirror topic may keep records for a shorter time than its source.
     """
 
     source: str
@@ -98,6 +109,7 @@ class Rule:
     paused: bool = False
     resume_at: str = ""
     resumed_ms: int = 0
+    keep_retention: bool = False
 
     @property
     def key(self) -> str:
@@ -148,7 +160,14 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
         raise InvalidChangeError("from", source, "that is this region itself: name another one")
     if not _NAME.fullmatch(topic):
         raise InvalidChangeError(
-            "topic", topic, "give a topic's name; * and ? stand for any characters"
+            "topic",
+            topic,
+            "; ".join(
+                filter(
+                    None,
+                    ("give a topic's name; * and ? stand for any characters", regex_hint(topic)),
+                )
+            ),
         )
     if is_internal(topic):
         raise InvalidChangeError("topic", topic, "this topic is Kafka's or DWCP's own")
@@ -165,7 +184,32 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
 
 def is_internal(topic: str) -> bool:
     """Tell whether a topic is Kafka's or DWCP's own, and not copied."""
-    return topic not in _COPIED_OWN and any(fnmatchcase(topic, own) for own in _OWN)
+    if topic.startswith("__"):
+        return topic in _KAFKAS_OWN or is_pattern(topic)
+    return topic.startswith("dwcp.") and topic not in _COPIED_OWN
+
+
+def match_rules(rules: Iterable[Rule], topics: Iterable[str]) -> dict[str, Rule]:
+    """Return the rule of each topic that has one; patterns cover no internal topic."""
+    by_name = {rule.topic: rule for rule in rules}
+    patterns = [name for name in by_name if is_pattern(name)]
+    matches = {}
+    for topic in topics:
+        name = topic if topic in by_name else most_specific(patterns, topic)
+        if name is not None and (name == topic or not topic.startswith(_HIDDEN)):
+            matches[topic] = by_name[name]
+    return matches
+
+
+def regex_hint(pattern: str) -> str:
+    """Return advice if a pattern looks like a regular expression; otherwise an empty string."""
+    if not re.search(r"\.[*+?]|[][()|^$\\]", pattern):
+        return ""
+    wildcard = re.sub(r"(?<!\\)\.[*+]", "*", pattern.strip("^$")).replace("\\.", ".")
+    example = (
+        f": did you mean '{wildcard}'?" if wildcard != pattern and _NAME.fullmatch(wildcard) else ""
+    )
+    return f"patterns are not regular expressions, only * and ? are wildcards{example}"
 
 
 def rule_for(rules: Iterable[Rule], topic: str) -> Rule | None:
@@ -198,15 +242,34 @@ def wanted_topics(
     Patterns leave out Kafka's and our own topics, and copies of other regions' topics: those come
     from where they were written.
     """
-    wanted = tuple(patterns)
-    copies = tuple(f"{region}.*" for region in regions)
-    found = []
-    for topic in sorted(existing):
-        is_named = topic in wanted
-        is_hidden = any(fnmatchcase(topic, one) for one in (*_OWN, *copies))
-        if is_named or (not is_hidden and any(fnmatchcase(topic, one) for one in wanted)):
-            found.append(topic)
-    return found
+    named = {*patterns}
+    wildcards = [pattern for pattern in named if is_pattern(pattern)]
+    hidden = (*_HIDDEN, *(f"{region}." for region in regions))
+    return sorted(
+        topic
+        for topic in existing
+        if topic in named
+        or (
+            not topic.startswith(hidden)
+            and any(fnmatchcase(topic, pattern) for pattern in wildcards)
+        )
+    )
+
+
+def left_out_topics(
+    patterns: Collection[str], existing: Iterable[str], own_rules: "Rules", regions: Iterable[str]
+) -> list[str]:
+    """Return the topics that patterns skip as mirror topics although no rule fills them."""
+    matching = {*wanted_topics(patterns, existing, ())} - {*patterns}
+    left_out = []
+    for region in regions:
+        names = {
+            topic.removeprefix(f"{region}.") for topic in matching if topic.startswith(f"{region}.")
+        }
+        left_out += [
+            f"{region}.{name}" for name in names - match_rules(own_rules.of(region), names).keys()
+        ]
+    return sorted(left_out)
 
 
 def refusal(topic: str, own_rules: "Rules", regions: Iterable[str]) -> str:
@@ -258,7 +321,7 @@ def target_settings(source: Mapping[str, str], replication_factor: int) -> dict[
         **kept,
         "max.message.bytes": str(largest),
         "min.insync.replicas": str(replication_factor // 2 + 1),
-        **FOREIGN_TIMES,
+        **SAFEGUARDS,
     }
 
 
@@ -311,7 +374,7 @@ class Rules:
 
         A pattern does not tell: our own topics may match it, too.
         """
-        for rule in self.all():
+        for rule in self.all() if self.same_named else ():
             is_copied = rule.same_name and f"{rule.source}/{copy}" in self.same_named
             if is_copied and fnmatchcase(copy, rule.topic):
                 return rule.source
@@ -325,6 +388,11 @@ class Rules:
         """
         found = rule_for(self.of(source), topic)
         return self.get(source, topic) if found is None else replace(found, topic=topic)
+
+    def find(self, source: str, topic: str) -> Rule | None:
+        """Return the rule that a file or a command made for a topic or pattern, if any."""
+        key = f"{source}/{topic}"
+        return self._changed.get(key, self._configured.get(key))
 
     def get(self, source: str, topic: str) -> Rule:
         """Return the rule that was made for a topic or pattern.

@@ -1,133 +1,175 @@
-"""What is known of copied topics, for whoever shows it. Pure."""
+"""The mirror's status model, which the CLI, HTTP, health, console and metrics all read. Pure.
 
-from collections.abc import Iterable, Mapping
+A row describes one topic between two regions. Its state is the worst of its partitions', and its
+lag is unknown (None) if that of any partition is.
+"""
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
-from streams.mirror.rules import Rule
+from streams.mirror.problems import Problem
 
 CATCHING_UP_S: Final = 2.0  # the copy of a busy topic is always a moment behind
+FRESH_S: Final = 7.0  # an older answer of the other region is no evidence
 
 UP: Final = "up"
-WAITING: Final = "waiting"  # for what comes by itself: the source's topic, a broker
 CATCHING_UP: Final = "catching up"
-DOWN: Final = "down"
+STARTING: Final = "starting"
 PAUSED: Final = "paused"
+WAITING: Final = "waiting"  # for something that is retried: a topic, a broker, a transaction
+DOWN: Final = "down"
 STOPPED: Final = "stopped"
-_WORST_FIRST: Final = (STOPPED, DOWN, PAUSED, WAITING, CATCHING_UP, UP)
+STATES: Final = (STOPPED, DOWN, WAITING, PAUSED, STARTING, CATCHING_UP, UP)  # worst first
 
-TOO_LARGE: Final = "RecordTooLarge"
-_GONE: Final = frozenset({"LogTruncated", "RetentionOverrun", "TopicRecreated", "UnknownPosition"})
-TROUBLES: Final = _GONE | {TOO_LARGE}  # what does not pass by itself: an operator decides
+Row = dict[str, Any]
 
 
 @dataclass(slots=True)
 class CopyStatus:
-    """One partition of a copied topic, as this node knows it.
+    """One mirrored partition at one moment.
 
     Attributes:
-        target: What the copy is called.
-        reason: Why it is paused or stopped, and what to do.
-        lag_records: Offsets that the copy lacks; None: not known.
-        offset: Of the source, up to which all is copied; only the source says it.
-        lag_s: Age of the oldest record that it lacks.
+        target: Name of the mirror topic.
+        reason: Why it is not `up`, and what to do; `cause` is the same in one word.
+        lag_records: Offsets between `offset` and the source's high watermark.
+        offset: Source offset up to which everything is copied.
+        lag_s: Age of the oldest missing record.
         records: Copied since this node started; `bytes` likewise.
-        trouble: What an operator has to decide, since records were stored last.
-        trouble_at: The source's offset that was stored then.
-        resumed_ms: Last decision that is done with, see `Rule`.
+        warnings: Ways in which the mirror topic may differ although copying goes on.
+        checked_s: Age of the last comparison with the source.
+        resume_offset: Where `resume --at next` would continue.
+        topic_id: Present id of the source topic; `target_id` of the mirror topic.
     """
 
     target: str
-    state: str = UP
+    state: str = STARTING
     reason: str = ""
     lag_records: int | None = None
     offset: int | None = None
-    lag_s: float = 0.0
+    lag_s: float | None = None
     records: int = 0
     bytes: int = 0
-    trouble: str = ""
-    trouble_at: int = -1
-    resumed_ms: int = 0
+    cause: str = ""
+    warnings: Sequence[str] = ()
+    checked_s: float | None = None
+    resume_offset: int | None = None
+    topic_id: str = ""
+    target_id: str = ""
 
-    def note_lag(self, records: int, age_s: float, *, is_going: bool = True) -> None:
-        """Take what the source says; a copy that is held up stays so."""
-        self.lag_records, self.lag_s = records, age_s
-        if records == 0 and is_going:
-            self.note_going()
-        if self.state in (UP, CATCHING_UP, DOWN):
-            self.state = CATCHING_UP if age_s > CATCHING_UP_S else UP
+    def set_state(self, state: str, problem: Problem | None) -> None:
+        """Set the state together with its cause and reason."""
+        self.state = state
+        self.cause, self.reason = (
+            ("", "") if problem is None else (str(problem.cause), str(problem))
+        )
 
-    def note_going(self) -> None:
-        """It is being copied: what held it up is over."""
-        if self.reason:
-            self.state, self.reason = UP, ""
+    def to_json(self) -> Row:
+        """Return the partition's entry in a row."""
+        return {
+            "state": self.state,
+            "cause": self.cause,
+            "reason": self.reason or next(iter(self.warnings), ""),
+            "warnings": [*self.warnings],
+            "offset": self.offset,
+            "lag_records": self.lag_records,
+            "lag_s": _rounded(self.lag_s),
+            "checked_s": _rounded(self.checked_s),
+            "resume_offset": self.resume_offset,
+        }
+
+
+def copying_state(lag_s: float) -> str:
+    """Return the state of a partition that nothing holds up."""
+    return CATCHING_UP if lag_s > CATCHING_UP_S else UP
 
 
 def topic_row(
-    source: str, target_region: str, topic: str, copies: Mapping[int, CopyStatus]
-) -> dict[str, Any]:
-    """Return one topic as JSON values: the worst state of its partitions, and their sums."""
-    worst = min(copies.values(), key=lambda one: _WORST_FIRST.index(one.state))
-    lags = [one.lag_records for one in copies.values() if one.lag_records is not None]
+    source: str,
+    target_region: str,
+    topic: str,
+    copies: Mapping[int, CopyStatus],
+    side: str = "target",
+) -> Row:
+    """Return the row of a topic; `side` says which of the two regions reports it."""
     return {
         "from": source,
         "to": target_region,
         "topic": topic,
-        "target": worst.target,
-        "state": worst.state,
-        "reason": worst.reason,
-        "lag_records": sum(lags) if lags else None,
-        "lag_s": round(max(one.lag_s for one in copies.values()), 3),
-        "records": sum(one.records for one in copies.values()),
-        "bytes": sum(one.bytes for one in copies.values()),
-        "partitions": {
-            str(partition): {
-                "state": one.state,
-                "reason": one.reason,
-                "offset": one.offset,
-                "lag_records": one.lag_records,
-                "lag_s": round(one.lag_s, 3),
-            }
-            for partition, one in sorted(copies.items())
-        },
+        "target": next(iter(copies.values())).target,
+        "side": side,
+        "records": sum(copy.records for copy in copies.values()),
+        "bytes": sum(copy.bytes for copy in copies.values()),
+        **_summary({str(number): copy.to_json() for number, copy in copies.items()}),
     }
 
 
-def lost_place(rows: Iterable[Mapping[str, Any]], rule: Rule, target: str) -> str:
-    """Name a topic that cannot go on where it ended, and why; empty: all can.
+def rule_row(source: str, target_region: str, pattern: str, status: CopyStatus) -> Row:
+    """Return the row of a rule for which no topic is known."""
+    return topic_row(source, target_region, pattern, {0: status}) | {"partitions": {}}
+
+
+def joined_rows(answers: Iterable[Iterable[Row]], expected: Iterable[Row] = ()) -> list[Row]:
+    """Join the rows of a region's nodes.
 
     Args:
-        rows: What is known of all topics.
-        rule: For which of them.
-        target: Region that they are copied to.
+        answers: Each node's rows. If two report a partition, the more recent evidence counts.
+        expected: What to show for partitions that no node reports.
     """
-    for row in rows:
-        is_of_rule = (row["from"], row["to"]) == (rule.source, target)
-        for one in row["partitions"].values() if is_of_rule else ():
-            is_lost = one["state"] == STOPPED and one["reason"].partition(":")[0] in _GONE
-            if is_lost and fnmatchcase(row["topic"], rule.topic):
-                return f"{row['topic']} is stopped: {one['reason']}"
-    return ""
+    rows: dict[tuple[str, str, str], Row] = {}
+    for row in (row for answer in answers for row in answer):
+        known = rows.get(_key(row))
+        rows[_key(row)] = row if known is None else _joined(known, row)
+    for row in expected:
+        known = rows.get(_key(row), row)
+        rows[_key(row)] = known | _summary(row["partitions"] | known["partitions"])
+    return [rows[key] for key in sorted(rows)]
 
 
-def joined_rows(answers: Iterable[Iterable[dict[str, Any]]]) -> list[dict[str, Any]]:
-    """Join what several nodes of a region say of the same topics."""
-    found: dict[tuple[str, str, str], dict[str, Any]] = {}
-    for row in (row for rows in answers for row in rows):
-        key = (row["from"], row["to"], row["topic"])
-        before = found.get(key)
-        found[key] = row if before is None else _joined(before, row)
-    return [found[key] for key in sorted(found)]
+def _joined(first: Row, second: Row) -> Row:
+    partitions = dict(first["partitions"])
+    for number, entry in second["partitions"].items():
+        partitions[number] = min(partitions.get(number, entry), entry, key=_evidence_age)
+    if not partitions:
+        return min(first, second, key=_severity)
+    sums = {name: first[name] + second[name] for name in ("records", "bytes")}
+    return second | first | sums | _summary(partitions)
 
 
-def _joined(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any]:
-    first, second = sorted((one, other), key=lambda row: _WORST_FIRST.index(row["state"]))
-    lags = [row["lag_records"] for row in (first, second) if row["lag_records"] is not None]
-    return first | {
-        "lag_records": sum(lags) if lags else None,
-        "lag_s": max(first["lag_s"], second["lag_s"]),
-        "records": first["records"] + second["records"],
-        "bytes": first["bytes"] + second["bytes"],
-        "partitions": first["partitions"] | second["partitions"],
+def _summary(partitions: Mapping[str, Row]) -> Row:
+    """Sum up partitions; entries from nodes of release 0.1.0 lack the newer keys."""
+    ordered = {number: partitions[number] for number in sorted(partitions, key=int)}
+    entries = ordered.values()
+    worst = min(entries, key=_severity)
+    lags = [entry["lag_records"] for entry in entries]
+    ages = [entry["lag_s"] for entry in entries]
+    warnings = [*dict.fromkeys(text for entry in entries for text in entry.get("warnings", ()))]
+    return {
+        "state": worst["state"],
+        "cause": worst.get("cause", ""),
+        "reason": worst["reason"] or next(iter(warnings), ""),
+        "warnings": warnings,
+        "lag_records": None if None in lags else sum(lags),
+        "lag_s": None if None in lags or None in ages else max(ages),
+        "partitions": ordered,
     }
+
+
+def _key(row: Row) -> tuple[str, str, str]:
+    return row["from"], row["to"], row["topic"]
+
+
+def _severity(entry: Row) -> tuple[int, bool]:
+    """Sort the worst first; a state that only a later release knows counts as the worst."""
+    rank = STATES.index(entry["state"]) if entry["state"] in STATES else 0
+    return rank, not entry.get("cause")
+
+
+def _evidence_age(entry: Row) -> float:
+    checked_s: float | None = entry.get("checked_s")
+    return math.inf if checked_s is None else checked_s
+
+
+def _rounded(seconds: float | None) -> float | None:
+    return None if seconds is None else round(seconds, 3)

@@ -20,6 +20,7 @@ from transport.messages import MIRROR_WINDOW_RESTART
 LATEST: Final = -1
 EARLIEST: Final = -2
 NOTHING: Final = -3  # ship no more of a partition
+NO_EPOCH: Final = -1  # as in Kafka's protocol
 
 _RAW: Final = b"\0"
 _WINDOW: Final = b"\1"
@@ -37,6 +38,7 @@ class Range(NamedTuple):
     Attributes:
         generation: Of the position that the target asked from.
         too_large_bytes: Size of the record at `to_offset`, if the partition cannot go on for it.
+        leader_epoch: Of the entry before `to_offset`.
     """
 
     topic: str
@@ -46,6 +48,7 @@ class Range(NamedTuple):
     to_offset: int
     batches: Sequence[bytes]
     too_large_bytes: int = 0
+    leader_epoch: int = NO_EPOCH
 
     @property
     def size_bytes(self) -> int:
@@ -69,11 +72,22 @@ def fitted(ranges: Sequence[Range], bytes_max: int) -> list[Range]:
         for piece in (piece for batch in one.batches for piece in pieces(batch, bytes_max)):
             header = read_header(piece)
             if len(piece) > bytes_max:
-                rest = rest._replace(to_offset=header.base_offset, too_large_bytes=len(piece))
+                rest = rest._replace(
+                    to_offset=header.base_offset,
+                    too_large_bytes=len(piece),
+                    leader_epoch=header.leader_epoch,
+                )
                 ended.add((one.topic, one.partition))
                 break
             end = header.next_offset
-            found.append(rest._replace(to_offset=end, batches=[piece], too_large_bytes=0))
+            found.append(
+                rest._replace(
+                    to_offset=end,
+                    batches=[piece],
+                    too_large_bytes=0,
+                    leader_epoch=header.leader_epoch,
+                )
+            )
             rest = rest._replace(from_offset=end)
         found.append(rest)
     return found
@@ -91,9 +105,11 @@ class UnitWriter:
 
     Args:
         has_window: Whether to encode by `window`, not `raw`, unless `write` is given a mode.
+        capabilities: Of the session.
     """
 
-    def __init__(self, *, has_window: bool) -> None:
+    def __init__(self, *, has_window: bool, capabilities: frozenset[str] = frozenset()) -> None:
+        self._capabilities = capabilities
         self._default_mode = window_modes(LEVEL)[0] if has_window else RAW
         self._window: WindowWriter | None = None
         self._level = LEVEL
@@ -103,13 +119,16 @@ class UnitWriter:
         """Return a unit; all units of a flow are read in the order they were written."""
         topic, mode = ranges[0].topic, mode or self._default_mode
         if mode == RAW:
-            return _RAW + _pack(ranges)
+            return raw_unit(ranges, self._capabilities)
         if self._goes_around(topic):
             self._unshrunk[topic] += 1
-            return _RAW + _pack(ranges)
-        plain = _pack([one._replace(batches=[*map(expanded, one.batches)]) for one in ranges])
+            return raw_unit(ranges, self._capabilities)
+        plain = _pack(
+            [one._replace(batches=[*map(expanded, one.batches)]) for one in ranges],
+            self._capabilities,
+        )
         if len(plain) > PLAIN_BYTES_MAX:  # a batch that compresses extremely well
-            return _RAW + _pack(ranges)
+            return raw_unit(ranges, self._capabilities)
         kind = _WINDOW if mode.level == self._level else _NEW_WINDOW
         if self._window is None or kind == _NEW_WINDOW:
             self._window, self._level = WindowWriter(mode.level, WINDOW_LOG), mode.level
@@ -125,15 +144,16 @@ class UnitWriter:
         return count >= _UNSHRUNK_MAX and count % _PROBE_EVERY > 0
 
 
-def beginning(topic: str, partition: int, generation: int, offset: int) -> bytes:
-    """Return a unit that says where a partition begins, whatever other units are being written."""
-    return _RAW + _pack([Range(topic, partition, generation, offset, offset, ())])
+def raw_unit(ranges: Sequence[Range], capabilities: frozenset[str]) -> bytes:
+    """Return a unit that bypasses the window, so it may be sent while another is being encoded."""
+    return _RAW + _pack(ranges, capabilities)
 
 
 class UnitReader:
     """The receiving end of one flow."""
 
-    def __init__(self) -> None:
+    def __init__(self, capabilities: frozenset[str] = frozenset()) -> None:
+        self._capabilities = capabilities
         self._window = WindowReader(WINDOW_LOG)
 
     def read(self, unit: bytes) -> list[Range]:
@@ -144,7 +164,7 @@ class UnitReader:
         """
         kind, start = unit[:1], 1 + _SIZE_BYTES
         if kind == _RAW:
-            return _unpack(unit[1:])
+            return _unpack(unit[1:], self._capabilities)
         plain_bytes = int.from_bytes(unit[1:start])
         if kind not in (_WINDOW, _NEW_WINDOW) or plain_bytes > PLAIN_BYTES_MAX:
             raise MalformedMessageError(
@@ -153,19 +173,19 @@ class UnitReader:
             )
         if kind == _NEW_WINDOW:
             self._window = WindowReader(WINDOW_LOG)
-        found = _unpack(self._window.read(unit[start:], plain_bytes))
+        found = _unpack(self._window.read(unit[start:], plain_bytes), self._capabilities)
         try:
             return [one._replace(batches=[*map(compressed, one.batches)]) for one in found]
         except LogError as error:
             raise MalformedMessageError(f"a batch of a mirror unit: {error}") from error
 
 
-def _pack(ranges: Sequence[Range]) -> bytes:
-    return encode_bare("MirrorUnit", {"ranges": [one._asdict() for one in ranges]})
+def _pack(ranges: Sequence[Range], capabilities: frozenset[str]) -> bytes:
+    return encode_bare("MirrorUnit", {"ranges": [one._asdict() for one in ranges]}, capabilities)
 
 
-def _unpack(plain: bytes) -> list[Range]:
+def _unpack(plain: bytes, capabilities: frozenset[str]) -> list[Range]:
     try:
-        return [Range(**one) for one in decode_bare("MirrorUnit", plain)["ranges"]]
+        return [Range(**one) for one in decode_bare("MirrorUnit", plain, capabilities)["ranges"]]
     except EventError as error:
         raise MalformedMessageError(f"MirrorUnit: {error}") from error

@@ -10,31 +10,28 @@ POST /mirror/remove           copies it no more; what was copied stays
 POST /mirror/pause            stops for a while
 POST /mirror/resume           goes on; "at": "earliest" or "latest" is needed where a
                               partition was stopped because records are gone; "next"
-                              leaves out a record that is too large
+                              leaves out a record that Kafka refuses
 ============================  ==========================================================
 
 Rules are changed at the region that the copy is in; every node of it follows them. A region that
 the field "to" does not name refuses. A topic that a pattern covers gets a rule of its own when it
-is paused or resumed.
+is paused or resumed. Answers add "warnings", "resumed" and "unchanged" where they apply.
 """
 
-import time
-from dataclasses import replace
 from typing import Any
 
-import structlog
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from streams.mirror.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
 from streams.mirror.io.mirror import Mirror
+from streams.mirror.io.timing import wall_ms
 from streams.mirror.rules import Rule, make_rule, target_name
-from streams.mirror.status import joined_rows, lost_place
+from streams.mirror.status import joined_rows
 from streams.web.checksums import add_checksum_routes
 from streams.web.groups import GroupRoutes
 from streams.web.server.body import read_fields
 from streams.web.server.forwarding import FORWARDED, KNOWN_S, SILENCE_S, Forwarder
-
-log = structlog.get_logger(__name__)
 
 
 def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: Forwarder) -> None:
@@ -51,7 +48,12 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         kept = mirror.residency.to_json()
         copies = await _copies(request, mirror, forwarder, within_s=KNOWN_S)
         rules = [rule.to_fields() | {"to": region} for rule in mirror.all_rules()]
-        found = {"topics": copies, "rules": rules, "residency": {region: kept}}
+        found = {
+            "topics": copies,
+            "rules": rules,
+            "residency": {region: kept},
+            "left_out": mirror.left_out(),
+        }
         return web.json_response(found)
 
     async def add(request: web.Request) -> web.Response:
@@ -59,18 +61,18 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         if rule.source not in mirror.regions:
             known = ", ".join(sorted(mirror.regions - {region})) or "none"
             raise InvalidChangeError("from", rule.source, f"no such region; linked are: {known}")
-        return await change(rule.source, rule.topic, rule)
+        return await carry_out(rule, plan_add(rule))
 
     async def remove(request: web.Request) -> web.Response:
         source, topic = _place(await read_fields(request, region))
-        mirror.rule(source, topic)
-        return await change(source, topic, None)
+        rule = mirror.rule(source, topic)
+        await mirror.change(source, topic, None)
+        return _answer(rule, region, {"warnings": removal_warnings(rule, mirror.rules_of(source))})
 
     async def pause(request: web.Request) -> web.Response:
         source, topic = _place(await read_fields(request, region))
-        return await change(
-            source, topic, replace(mirror.covering_rule(source, topic), paused=True)
-        )
+        rule = mirror.covering_rule(source, topic)
+        return await carry_out(rule, plan_pause(rule, mirror.rules_of(source)))
 
     async def resume(request: web.Request) -> web.Response:
         fields = await read_fields(request, region)
@@ -78,20 +80,17 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         source, topic = _place(fields)
         if at not in (None, "earliest", "latest", "next"):
             raise InvalidChangeError("at", at, "choose earliest, latest or next")
-        known = mirror.covering_rule(source, topic)
-        if at is None and (
-            text := lost_place(await _copies(request, mirror, forwarder), known, region)
-        ):
-            raise InvalidChangeError("at", at, f"choose earliest or latest (--at): {text}")
-        now_ms = time.time_ns() // 1_000_000
-        rule = replace(known, paused=False, resume_at=at or "", resumed_ms=now_ms)
-        return await change(source, topic, rule)
+        rule = mirror.covering_rule(source, topic)
+        rows = [row for row in await _copies(request, mirror, forwarder) if row["from"] == source]
+        return await carry_out(
+            rule, plan_resume(rule, mirror.rules_of(source), rows, at or "", wall_ms())
+        )
 
-    async def change(source: str, topic: str, rule: Rule | None) -> web.Response:
-        await mirror.change(source, topic, rule)
-        log.info("mirror.changed", source=source, topic=topic, rule=rule and rule.to_json())
-        target = target_name(rule or Rule(source, topic), topic)
-        return web.json_response({"from": source, "to": region, "topic": topic, "target": target})
+    async def carry_out(named: Rule, plan: Plan) -> web.Response:
+        for rule in plan.rules:
+            await mirror.change(rule.source, rule.topic, rule)
+        notes = {"unchanged": not plan.rules, "warnings": plan.warnings, "resumed": plan.resumed}
+        return _answer(named, region, notes)
 
     app.router.add_get("/mirror", show)
     app.router.add_post("/mirror", add)
@@ -106,11 +105,22 @@ async def _copies(
     request: web.Request, mirror: Mirror, forwarder: Forwarder, within_s: float = SILENCE_S
 ) -> list[dict[str, Any]]:
     """Return what all nodes of the region know of each topic."""
-    rows = [mirror.to_json()]
-    if FORWARDED not in request.headers:
-        others = await forwarder.ask_others("/mirror", within_s=within_s)
-        rows += [answer["topics"] for answer in others]
-    return joined_rows(rows)
+    if FORWARDED in request.headers:
+        return joined_rows([mirror.to_json()])
+    others, _ = await forwarder.ask_mirrors("/mirror", within_s=within_s)
+    return joined_rows(
+        [mirror.to_json(), *(answer["topics"] for answer in others)], mirror.expected_rows()
+    )
+
+
+def _answer(rule: Rule, region: str, notes: dict[str, Any]) -> web.Response:
+    names = {
+        "from": rule.source,
+        "to": region,
+        "topic": rule.topic,
+        "target": target_name(rule, rule.topic),
+    }
+    return web.json_response(names | {key: value for key, value in notes.items() if value})
 
 
 def _place(fields: dict[str, Any]) -> tuple[str, str]:

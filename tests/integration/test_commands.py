@@ -138,7 +138,7 @@ async def test_a_copy_that_lost_its_place_is_resumed_only_with_a_new_one(
     assert (await run("mirror", "add", *topic))[0] == 0
     await until(lambda: len(mirror.to_json()) == 1, 5, "the rule")
     copy = CopyStatus("eu-west.orders", "stopped", "RetentionOverrun: it begins at 15")
-    mirror._incoming.copies["eu-west", ("orders", 0)] = copy
+    mirror.to_json = lambda: [topic_row("eu-west", "us-east", "orders", {0: copy})]
 
     code, text = await run("mirror", "resume", *topic)
     assert (code, "choose earliest or latest (--at): orders is stopped" in text) == (3, True)

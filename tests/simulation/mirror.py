@@ -29,19 +29,22 @@ from schemas.errors import (
     OutcomeUnknownError,
     SchemaRegistryError,
 )
-from schemas.registry import Record
+from schemas.registry import Record, decode_bare, encode_bare
 from streams import topics
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.io.registry import Registry
 from streams.mirror.io.slots import Place
 from streams.mirror.io.source import MirrorSource
-from streams.mirror.io.target import MirrorTarget
+from streams.mirror.io.upstream import Upstream
+from streams.mirror.messages import SourceNode
 from streams.mirror.rules import Rule
 from tests.simulation.virtual_time import run
 from transport.amst.traffic import Traffic
+from transport.messages import supported_capabilities
 
 SIDES = ("source", "target")
 SLOTS = 3
+CAPABILITIES = supported_capabilities()
 TOPICS = ("orders", "payments")
 FRAMED = "orders"  # its keys name schemas
 OTHER_ID = 1_000  # between a schema's ids in the two registries
@@ -270,6 +273,10 @@ def _records(cluster: MemoryCluster, topic: str, partition: int) -> list[LogReco
     return cluster.read(topic, partition, start, end).records
 
 
+def over_the_wire(schema, message, capabilities):
+    return decode_bare(schema, encode_bare(schema, message, capabilities), capabilities)
+
+
 async def session(
     dice: random.Random,
     source: Mirror,
@@ -277,8 +284,9 @@ async def session(
     partitions: frozenset[int],
     *,
     is_calm: bool,
+    capabilities: frozenset[str] = CAPABILITIES,
 ) -> None:
-    """Run one session between two nodes until it is cancelled or fails."""
+    """Run one session until it is cancelled or fails; the source node holds `partitions`."""
     ends: dict[str, Any] = {}
     under_way = {end: asyncio.Queue[tuple[float, Callable[[Any], None]]]() for end in SIDES}
     delay_s = dice.random() * 0.1
@@ -298,21 +306,29 @@ async def session(
                 act(ends[end])
 
     def ask(request: Record) -> None:
+        request = over_the_wire("MirrorRequest", request, capabilities)
         send("source", lambda end: end.on_request(request))
 
     def answer(message: Record) -> None:
+        message = over_the_wire("MirrorAnswer", message, capabilities)
         send("target", lambda end: end.on_answer(message))
 
     def submit(traffic: Traffic, unit: bytes) -> None:
         send("target", lambda end: end.on_unit(traffic, unit))
 
-    def begun(end: MirrorSource | MirrorTarget) -> None:
+    def begun(end: MirrorSource | Upstream) -> None:
         ends["source" if isinstance(end, MirrorSource) else "target"] = end
 
     async with asyncio.TaskGroup() as tasks:
         regions = (source._settings.region, target._settings.region)
-        tasks.create_task(source.ship(regions[1], (answer, submit), begun))
-        tasks.create_task(target.take(regions[0], partitions, ask, begun))
+        tasks.create_task(source.ship(regions[1], (answer, submit), begun, capabilities))
+        tasks.create_task(
+            target.take(
+                SourceNode(regions[0], str(sorted(partitions)), partitions, capabilities),
+                ask,
+                begun,
+            )
+        )
         for end in SIDES:
             tasks.create_task(carry(end))
 
@@ -331,13 +347,16 @@ async def simulate(schedule: Schedule) -> MirrorReport:
         if world.dice.random() < 0.2:
             held = [everything, everything]  # one of them does not know that it is out
         lasting_s = world.dice.expovariate(1 / schedule.session_s)
-        ends = itertools.product(
-            zip(sources, _shares(world.dice), strict=True), zip(targets, held, strict=True)
-        )
-        await _link(world, lasting_s, [(a, b, ours & theirs) for (a, ours), (b, theirs) in ends])
+        for target, slots in zip(targets, held, strict=True):
+            if slots != target.slots:
+                target.hold(slots)
+        ends = itertools.product(zip(sources, _shares(world.dice), strict=True), targets)
+        await _link(world, lasting_s, [(source, target, slots) for (source, slots), target in ends])
     for mirror in (*sources, *targets):
         assert isinstance(mirror._log, FailingLog)
         mirror._log._kind.failures = 0.0
+    targets[1].hold(frozenset())
+    targets[0].hold(everything)
     await _link(world, 60, [(sources[0], targets[0], everything)], is_calm=True)
     wrong = world.differences()
     check = "each record once, in order" if wrong else ""

@@ -5,44 +5,44 @@ from typing import Final
 from tests.simulation.planting import Mutant
 
 _SLOT: Final = "streams.mirror.io.slots:Slot"
-_TARGET: Final = "streams.mirror.io.target:MirrorTarget"
+_PARTITION: Final = "streams.mirror.partition:Partition"
 
 MIRRORING: Final = (
     Mutant(  # found in the real code
         "mirror: positions are read up to the end that a broker tells",
         f"{_SLOT}._read_positions",
-        "at = starts[self._number]",
-        "at, offset = starts[self._number], (await self._log.end_offsets("
-        "topics.MIRROR, [self._number]))[self._number] - 1",
+        "{self._number: offset + 1}",
+        "await self._log.end_offsets(topics.MIRROR, [self._number])",
     ),
     Mutant(  # found in the real code
         "mirror: an operator's decision is carried out by each node",
-        f"{_TARGET}._resume",
-        "self._reached(copy) != known.trouble_at",
-        "False",
+        f"{_PARTITION}.load",
+        "self.restart(now_s)",
+        "self.rewind()",
     ),
     Mutant(
         "mirror: positions are stored behind the records, not with them",
         f"{_SLOT}._commit",
-        "await writer.append_all(appends)",
-        "await writer.append_all(appends[:-1] or appends); await writer.append_all(appends[-1:])",
+        "(topics.MIRROR, self._number), checkpoint)",
+        "(topics.MIRROR, self._number), lambda written: checkpoint(written)[:0]); "
+        "await writer.append_all([self._append(checkpoint([results[p] for p in appends]))])",
     ),
     Mutant(
         "mirror: writers of a slot with different transactional ids do not fence each other",
         f"{_SLOT}._read_positions",
-        "json.dumps([self._source])",
-        "json.dumps([self._source, writer._name])",
+        "claim_key(self._source)",
+        "claim_key(writer._name)",
     ),
     Mutant(
         "mirror: what another node stored meanwhile is not looked at",
-        f"{_TARGET}._is_next",
-        "slot.positions.get(copy.place) != copy.position",
-        "False",
+        f"{_PARTITION}.load",
+        "position == self.position",
+        "position == self.position or self.phase is Phase.COPYING",
     ),
     Mutant(
         "mirror: ranges whose schemas are known overtake others",
-        f"{_TARGET}._translate",
-        "async with copy.turn:",
+        "streams.mirror.io.upstream:Upstream._translate",
+        "async with self._turns.setdefault(partition, asyncio.Lock()):",
         "async with asyncio.Lock():",
     ),
 )

@@ -43,7 +43,11 @@ async def link(*pairs: tuple[Mirror, Mirror]) -> None:
     """Connect sources with targets for a minute."""
     world = World(Schedule(0, failures=0, records=0))
     everything = frozenset(range(SLOTS))
-    await _link(world, 60, [(*pair, everything) for pair in pairs], is_calm=True)
+    async with asyncio.TaskGroup() as tasks:
+        running = [tasks.create_task(target.run()) for _, target in pairs]
+        await _link(world, 60, [(*pair, everything) for pair in pairs], is_calm=True)
+        for task in running:
+            task.cancel()
 
 
 def test_a_pattern_that_keeps_names_does_not_hold_back_a_region_s_own_topics() -> None:

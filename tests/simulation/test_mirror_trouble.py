@@ -4,7 +4,8 @@ In virtual time: the product's loops, logs in memory.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Coroutine, Sequence
+import contextlib
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -76,9 +77,17 @@ class Copying:
                 if (topic, partition) != ORDERS:
                     self.write("later", to=(topic, partition))
 
+    async def restart(self) -> None:
+        """Kill the target node, and start one that knows only what Kafka holds."""
+        self.target._slots._slots.clear()  # it has no time to close them
+        await self.close()
+        self.target = self.world.node("west", "east", self.world.west)
+        self._running = asyncio.ensure_future(self.target.run())
+
     async def close(self) -> None:
         self._running.cancel()
-        await asyncio.wait([self._running])
+        with contextlib.suppress(asyncio.CancelledError):
+            await self._running
 
 
 def simulated(test: Callable[[Copying], Coroutine[Any, Any, None]]) -> None:
@@ -217,71 +226,40 @@ def test_only_records_that_are_too_large_are_left_out_one_at_a_time(
         copying.write_elsewhere()
         await copying.link(3)
         copying.assert_only_one_is_held_up("stopped", "RecordTooLarge")
-        assert "at offset 20 " in copying.row()["reason"]
+        assert "at offset 20" in copying.row()["reason"]
         assert copying.copied() == small
 
         await copying.resume("next")
         for _ in range(2):  # the decision is not carried out again
             await copying.link(3)
-            assert "at offset 22 " in copying.row()["reason"]
+            assert "at offset 22" in copying.row()["reason"]
 
         await copying.resume("next")
         await copying.link(3)
-        copying.target = copying.world.node("west", "east", copying.world.west)
+        await copying.restart()
         copying.write("last")
         await copying.link(3)
         assert (copying.copied(), copying.row()["state"]) == ([*small, "between", "last"], "up")
 
     if limited == "link":
-        monkeypatch.setattr("streams.mirror.io.source.BATCH_BYTES_MAX", 300)
+        monkeypatch.setattr("streams.mirror.io.shipper.BATCH_BYTES_MAX", 300)
     simulated(test)
 
 
-class LeaderlessLog(MemoryLog):
-    """Nobody leads one partition while `is_away`."""
-
-    is_away = True
-
-    async def open_writer(self, name: str, *_spare_names: str) -> MemoryWriter:
-        outer = self
-
-        class Writer(MemoryWriter):
-            async def check_partition(
-                self, topic: str, partition: int, wanted_bytes: int = 0
-            ) -> int:
-                if outer.is_away and (topic, partition) == ("east.orders", 0):
-                    raise NoLeaderError("no broker leads east.orders/0")
-                return await super().check_partition(topic, partition, wanted_bytes)
-
-        return Writer(self, self._cluster, name)
-
-    async def start_offsets(
-        self, topic: str, partitions: Collection[int] | None = None
-    ) -> dict[int, int]:
-        if self.is_away and topic.endswith("orders") and 0 in (partitions or [0]):
-            await asyncio.sleep(10)
-            raise LogUnavailableError(f"{topic}: no answer")
-        return await super().start_offsets(topic, partitions)
-
-
-@pytest.mark.parametrize(("side", "reason"), [("source", "LogUnavailable"), ("target", "NoLeader")])
-def test_a_partition_whose_broker_is_away(side: str, reason: str) -> None:
+@pytest.mark.parametrize("is_from_start", [True, False])
+@pytest.mark.parametrize("topic", ["orders", "east.orders"])
+def test_a_partition_whose_broker_is_away(topic, is_from_start):
     async def test(copying: Copying) -> None:
-        mirror = copying.source if side == "source" else copying.target
-        cluster = copying.world.east if side == "source" else copying.world.west
-        mirror._log = log = LeaderlessLog(cluster)
-        if side == "target":
-            mirror._slots._log = log
-            mirror._incoming = replace(mirror._incoming, log=log)
-        log.is_away = side == "source"
+        cluster = copying.world.east if topic == "orders" else copying.world.west
         linked = asyncio.ensure_future(copying.link(60))
-        await asyncio.sleep(2)
-        log.is_away = True
+        await asyncio.sleep(0 if is_from_start else 2)
         copying.write("a")
+        cluster.leaderless.add((topic, 0))
         copying.write_elsewhere()
         await asyncio.sleep(15)
-        copying.assert_only_one_is_held_up("waiting", reason)
-        log.is_away = False
+        copying.assert_only_one_is_held_up("waiting", "NoLeader")
+        cluster.leaderless.clear()
+        cluster.appended.set()
         await linked
         assert copying.copied() == ["a"]
         assert copying.row()["state"] == "up"
@@ -378,24 +356,17 @@ def test_the_lag_of_a_peer_that_is_away_outlives_the_node_that_counted_it() -> N
     simulated(test)
 
 
-def test_a_partition_without_a_leader_hides_no_lag_of_others(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    end_offsets = MemoryLog.end_offsets
-
-    async def all_but_one(log: MemoryLog, topic: str, partitions: Any = None) -> dict[int, int]:
-        if topic == "orders" and 1 in (partitions or [1]):
-            raise LogUnavailableError("no broker leads orders/1")
-        return await end_offsets(log, topic, partitions)
-
+def test_a_partition_without_a_leader_hides_no_lag_of_others() -> None:
     async def test(copying: Copying) -> None:
         await copying.link(2)
         copying.write("a", "b")
+        copying.world.east.leaderless.add(("orders", 1))
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(copying.source.run(), 5)
-        assert copying.row(mirror=copying.source)["lag_records"] == 2
+            await asyncio.wait_for(copying.source.run(), 7)
+        row = copying.row(mirror=copying.source)
+        assert [entry["lag_records"] for entry in row["partitions"].values()] == [2, None, 0, 0]
+        assert row["lag_records"] is None
 
-    monkeypatch.setattr(MemoryLog, "end_offsets", all_but_one)
     simulated(test)
 
 
@@ -405,7 +376,8 @@ def test_a_pattern_is_shown_while_its_region_has_not_answered() -> None:
         await asyncio.sleep(1)
         assert copying.row("new*")["state"] == "down"
         await copying.link(2)
-        assert {row["topic"] for row in copying.target.to_json()} == {"orders", "payments"}
+        row = copying.row("new*")
+        assert (row["state"], row["cause"], row["lag_s"]) == ("waiting", "NoMatchingTopic", None)
 
     simulated(test)
 
@@ -580,7 +552,7 @@ def test_no_copy_begins_before_its_acls_are_set(monkeypatch: pytest.MonkeyPatch)
         await copying.target.change("east", "orders", rule)
         copying.write("a")
         copying.write("b", to=("payments", 0))
-        fallback = copying.target.take_from_kafka("east", copying.source._log, EVERYTHING)
+        fallback = copying.target.take_from_kafka("east", copying.source._log)
         with pytest.raises(TimeoutError):  # it does not tell ACLs
             await asyncio.wait_for(fallback, 2)
         assert copying.row()["state"] == "stopped"

@@ -81,7 +81,7 @@ def test_after_a_kill_it_is_known_where_records_stand_though_none_came_since() -
         for texts, quiet_s in (("a", 3), ("bc", 15)):
             copying.write(*texts)
             await copying.link(quiet_s)
-            copying.target = copying.world.node("west", "east", copying.world.west)
+            await copying.restart()
             await copying.link(2)
             assert (await verified(copying))["records"] == len(copying.copied())
         map_ = copying.target._slots.get("east", 0).map(ORDERS)

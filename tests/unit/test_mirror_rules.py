@@ -31,7 +31,7 @@ def test_a_copy_has_the_settings_of_its_topic_but_for_those_of_its_brokers_and_t
     assert int(found["max.message.bytes"]) > 99
     assert found["message.timestamp.type"] == "CreateTime"
     assert found["min.insync.replicas"] == "1"  # else a copy with one replica takes no record
-    assert "unclean.leader.election.enable" not in found
+    assert found["unclean.leader.election.enable"] == "false"
     assert target_settings({}, 3)["min.insync.replicas"] == "2"
 
 

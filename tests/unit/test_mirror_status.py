@@ -1,18 +1,65 @@
-"""What a node says of copies whose partitions have moved to another node."""
+"""Rows of several nodes are joined, and commands claim only what they change."""
 
-from connectors.memory import MemoryCluster, MemoryLog
-from streams.mirror.io.mirror import Mirror, MirrorSettings
-from streams.mirror.status import CopyStatus
+from dataclasses import replace
+
+import pytest
+
+from schemas.errors import InvalidChangeError
+from streams.mirror.commands import plan_add, plan_pause, plan_resume, removal_warnings
+from streams.mirror.rules import Rule
+from streams.mirror.status import CopyStatus, joined_rows, topic_row
+
+RULE = Rule("east", "t")
+PATTERN = Rule("east", "*")
 
 
-async def test_a_node_reports_only_copies_of_partitions_that_it_holds() -> None:
-    mirror = Mirror(MirrorSettings("west", ("east",), 4), MemoryLog(MemoryCluster(lambda: 0)))
-    for partition in range(6):
-        status = CopyStatus("east.orders", lag_records=partition)
-        mirror._incoming.copies["east", ("orders", partition)] = status
+def row(state, partition=0, **fields):
+    return topic_row("east", "west", "t", {partition: CopyStatus("east.t", state, **fields)})
 
-    mirror.hold(frozenset({0, 1}))
 
-    (row,) = mirror.to_json()
-    assert [*row["partitions"]] == ["0", "1", "4", "5"]
-    assert row["lag_records"] == 0 + 1 + 4 + 5
+def test_one_unknown_lag_makes_the_sum_unknown():
+    (joined,) = joined_rows([[row("up", lag_records=0, lag_s=0)], [row("starting", 1)]])
+    assert (joined["state"], joined["lag_records"], joined["lag_s"]) == ("starting", None, None)
+
+
+def test_the_more_recent_evidence_counts_and_is_counted_once():
+    answers = [[row("down", lag_records=9)], [row("up", lag_records=1, checked_s=0.5)]]
+    for order in (answers, answers[::-1]):
+        (joined,) = joined_rows(order)
+        assert (joined["state"], joined["lag_records"]) == ("up", 1)
+
+
+@pytest.mark.parametrize(
+    ("state", "cause", "at", "text"),
+    [
+        ("up", "", "next", "no partition of t is stopped"),
+        ("waiting", "NoLeader", "latest", "no partition of t is stopped"),
+        ("stopped", "RetentionOverrun", "", "choose earliest or latest"),
+        ("stopped", "TopicRecreated", "next", "choose earliest or latest"),
+        ("stopped", "KafkaAccess", "", "goes on by itself"),
+    ],
+)
+def test_a_resume_that_cannot_help_is_refused(state, cause, at, text):
+    with pytest.raises(InvalidChangeError, match=text):
+        plan_resume(RULE, [RULE], [row(state, cause=cause)], at, 1)
+
+
+def test_repeating_pause_or_resume_stores_nothing():
+    assert not plan_resume(RULE, [RULE], [row("up")], "", 1).rules
+    assert not plan_pause(replace(RULE, paused=True), []).rules
+
+
+def test_resuming_a_pattern_reaches_a_topic_with_its_own_rule_despite_a_slow_clock():
+    own = replace(RULE, resumed_ms=100)
+    plan = plan_resume(PATTERN, [PATTERN, own], [row("stopped", cause="RecordRefused")], "next", 1)
+    assert (plan.rules, plan.resumed) == ([replace(own, resume_at="next", resumed_ms=101)], ["t/0"])
+
+
+def test_other_rules_that_undo_a_command_are_named():
+    assert plan_pause(PATTERN, [PATTERN, RULE]).warnings == ["t has a rule of its own and goes on"]
+    assert removal_warnings(RULE, [PATTERN]) == ["t is still covered by *: pause it instead"]
+
+
+@pytest.mark.parametrize(("pattern", "hints"), [(".*", 1), ("orders-.*", 1), ("payments.*", 0)])
+def test_adding_a_regular_expression_gives_a_hint(pattern, hints):
+    assert len(plan_add(Rule("east", pattern)).warnings) == hints

@@ -8,7 +8,8 @@ from schemas.registry import Record
 from streams.links.channel import Channel, InboundPort, OutboundPort
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.source import MirrorSource
-from streams.mirror.io.target import MirrorTarget
+from streams.mirror.io.upstream import Upstream
+from streams.mirror.messages import SourceNode
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
 from transport.session.control import MIRROR_FLOWS
@@ -26,26 +27,29 @@ class MirrorReceiver(Channel):
     def __init__(self, mirror: Mirror, port: InboundPort) -> None:
         self._mirror = mirror
         self._port = port
-        self._target: MirrorTarget | None = None
+        self._upstream: Upstream | None = None
 
     async def run(self) -> None:
         """See `Channel`."""
-        ask = partial(self._port.send, FrameType.MIRROR)
-        await self._mirror.take(self._port.peer, self._port.partitions, ask, self._attach)
+        port = self._port
+        node = SourceNode(
+            port.peer, port.peer_node, port.session.peer_partitions, port.session.capabilities
+        )
+        await self._mirror.take(node, partial(port.send, FrameType.MIRROR), self._attach)
 
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""
-        if self._target is not None:
-            self._target.on_answer(record)
+        if self._upstream is not None:
+            self._upstream.on_answer(record)
 
     def on_unit(self, flow: int, payload: bytes) -> None:
         """See `Channel`."""
-        if self._target is None:
+        if self._upstream is None:
             raise UnexpectedMessageError("nobody asked for topics")
-        self._target.on_unit(_TRAFFIC_OF[flow], payload)
+        self._upstream.on_unit(_TRAFFIC_OF[flow], payload)
 
-    def _attach(self, target: MirrorTarget) -> None:
-        self._target = target
+    def _attach(self, upstream: Upstream) -> None:
+        self._upstream = upstream
 
 
 class MirrorSender(Channel):
@@ -63,7 +67,9 @@ class MirrorSender(Channel):
     async def run(self) -> None:
         """See `Channel`."""
         link = (partial(self._port.send, FrameType.MIRROR), self._submit)
-        await self._mirror.ship(self._port.peer, link, self._attach)
+        await self._mirror.ship(
+            self._port.peer, link, self._attach, self._port.session.capabilities
+        )
 
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""

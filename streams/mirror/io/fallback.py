@@ -31,10 +31,9 @@ async def copy_from_kafka(
             continue
         try:
             check_owner(peer, await region_of(peer_log))
-            slots = mirror.slots
             async with asyncio.TaskGroup() as tasks:
-                copying = tasks.create_task(mirror.take_from_kafka(peer, peer_log, slots))
-                while is_cut_off() and slots == mirror.slots:
+                copying = tasks.create_task(mirror.take_from_kafka(peer, peer_log))
+                while is_cut_off():
                     await asyncio.wait([copying], timeout=WATCH_S)
                 copying.cancel()
         except* DwcpError as group:

@@ -1,8 +1,7 @@
-"""The mirror of one node: what its sessions share, and what it says of itself."""
+"""The mirror of one node: its tasks, the sessions that it serves, and its status."""
 
 import asyncio
-import math
-from collections import Counter
+import contextlib
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
@@ -13,36 +12,40 @@ import structlog
 from connectors.log import Log
 from schemas.errors import DwcpError, InvalidChangeError, LogError
 from schemas.registry import Record
-from streams.mirror import status
 from streams.mirror.groups import Home, Homes
+from streams.mirror.io import rows
 from streams.mirror.io.checksums import checksum
 from streams.mirror.io.group_sync import HOMES, GroupSync
-from streams.mirror.io.peer_lags import PeerLags, wall_ms
+from streams.mirror.io.peer_lags import PeerLags
 from streams.mirror.io.registry import Registry
-from streams.mirror.io.slots import Place, Slots
-from streams.mirror.io.source import MirrorSource, SourceSettings
-from streams.mirror.io.target import MirrorTarget, TargetSettings, TargetState
+from streams.mirror.io.schemas import KnownIds, SchemaTranslator
+from streams.mirror.io.slots import Slots
+from streams.mirror.io.source import Link, MirrorSource, SourceSettings
+from streams.mirror.io.task import MirrorTask, TaskContext
 from streams.mirror.io.translator import Translator
+from streams.mirror.io.upstream import Upstream
+from streams.mirror.messages import EVIDENCE, SourceNode
 from streams.mirror.rules import (
+    RULES,
     SAME_NAMED,
     Rule,
     Rules,
-    is_pattern,
     origin_of,
     rule_for,
-    target_name,
+    stored_rule,
 )
 from streams.mirror.schema_ids import without_id
-from streams.mirror.status import CopyStatus, topic_row
+from streams.mirror.status import Row
+from streams.ownership.assignment import Assignment
 from streams.residency import Residency
 from streams.settings_topic import follow_settings, load_settings, save_setting
 from transport.amst.traffic import Traffic
 
 log = structlog.get_logger(__name__)
 
-SILENT_S: Final = 5.0  # without an answer a region counts as down
-PREFIX: Final = "mirror/"  # of our keys in dwcp.settings
-MOVES: Final = "group-move/"  # likewise: what failovers did
+RETRY_S: Final = 1.0
+READ_BACK_S: Final = 2.0
+MOVES: Final = "group-move/"  # of keys in dwcp.settings: what failovers did
 RANGES: Final = 16  # of a partition, that are compared with their copies
 GROUPS_S: Final = 5.0  # for another region to say what its groups have read
 
@@ -77,7 +80,7 @@ class MirrorSettings:
 
 
 class Mirror:
-    """Copies topics in both directions, within the sessions that others open.
+    """Mirrors topics in both directions while `run` runs; sessions come and go.
 
     Args:
         settings: What an operator chose.
@@ -101,127 +104,107 @@ class Mirror:
         self._settings = settings
         self._log = log_
         self._rules = Rules(rules, settings.always)
-        self._slots = Slots(log_, settings.region)
-        copies: dict[tuple[str, Place], CopyStatus] = {}
+        self._slots = Slots(log_, settings.region, settings.partition_count)
+        self._tasks: dict[str, MirrorTask] = {}
+        self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
+        self._copies = rows.Copies(self._tasks)
         translator = Translator(
             log_,
             self._slots,
             settings.partition_count,
             lambda topic: origin_of(topic, self._rules, settings.region, settings.peers),
         )
-        self._groups = GroupSync(settings.region, log_, self.homes, translator, copies)
-        self._groups.held = range(settings.partition_count)
-        self._incoming = TargetState(
-            log_, self._slots, self._rules, self._groups, copies, registry=settings.registry
-        )
-        self._lags = PeerLags(log_, settings.peers, settings.partition_count)
-        self._shipping = Counter[str]()
-        self._began_ms = wall_ms()
-        self._ended_ms: dict[str, int] = {}  # of the last session with each peer
-        self._targets: set[MirrorTarget] = set()
-        self._held: asyncio.Queue[frozenset[int]] = asyncio.Queue()
+        self._groups = GroupSync(settings.region, log_, self.homes, translator, self._copies)
+        self._groups.held = self._slots.held
+        self._lags = PeerLags(log_, self._slots)
+        self._schema_ids: KnownIds = {}
+        self._has_rules = False
+        self._rules_changed = asyncio.Event()
+        self._loading = asyncio.Lock()
 
     async def run(self) -> None:
-        """Follow the rules that commands change, and the lag of peers that are away."""
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                following = follow_settings(self._log, PREFIX, self._on_rule, self._on_rules)
-                tasks.create_task(following)
-                learning = follow_settings(self._log, HOMES, self._groups.on_home, lambda: None)
-                tasks.create_task(learning)
-                tasks.create_task(self._lags.run())
-                tasks.create_task(self._groups.run())
-                while True:
-                    await self._slots.release(await self._held.get())
-        finally:
-            await self._slots.release(frozenset())
+        """Run the tasks, and follow the rules that commands change, until cancelled."""
+        await self._load_rules()
+        self._new_tasks = asyncio.Queue()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(follow_settings(self._log, "", self._on_setting, self._on_rules))
+            tasks.create_task(self._lags.run())
+            tasks.create_task(self._groups.run())
+            tasks.create_task(self._slots.run())
+            for task in self._tasks.values():
+                tasks.create_task(task.run())
+            while True:
+                tasks.create_task((await self._new_tasks.get()).run())
 
     async def take(
-        self,
-        source: str,
-        partitions: Collection[int],
-        ask: Callable[[Record], None],
-        begun: Callable[[MirrorTarget], None],
+        self, node: SourceNode, send: Callable[[Record], None], begun: Callable[[Upstream], None]
     ) -> None:
-        """Take topics in within a session; `begun` is told who takes its messages."""
-        one = self._settings
-        settings = TargetSettings(
-            one.region, one.partition_count, self.replication_factor, one.commit_s
-        )
-        target = MirrorTarget(settings, self._incoming, source, partitions, ask)
-        begun(target)
-        self._targets.add(target)
+        """Offer a source node to its region's task; `begun` is told who takes its messages."""
+        task = self._task(node.region)
+        schemas = SchemaTranslator(node.region, self._settings.registry, self._schema_ids, send)
+        upstream = Upstream(node, send, task, self._groups, schemas)
+        begun(upstream)
         try:
-            await target.run()
+            with task.attached(upstream):
+                await upstream.run()
         except* DwcpError as group:
             raise _first(group) from None
-        finally:
-            self._targets.remove(target)
 
     async def ship(
         self,
         peer: str,
-        link: tuple[Callable[[Record], None], Callable[[Traffic, bytes], None]],
+        link: Link,
         begun: Callable[[MirrorSource], None],
+        capabilities: frozenset[str] = frozenset(),
     ) -> None:
-        """Ship topics within a session; `begun` is told who takes its messages.
-
-        Raises:
-            LogError: Kafka is away.
-        """
-        lags = self._lags.by_peer[peer]
-        source = MirrorSource(self._source_settings(), self._log, peer, lags, link)
-        begun(source)
-        self._shipping[peer] += 1
-        try:
-            await load_settings(self._log, SAME_NAMED, self._on_same_name)
+        """Serve a node of another region; `begun` is told who takes its messages."""
+        with self._lags.session(peer) as lags:
+            source = MirrorSource(
+                self._source_settings(), self._log, peer, lags, link, capabilities
+            )
+            begun(source)
+            await self._load_rules()  # they say which of our topics are mirror topics
             await source.run()
-        finally:
-            self._shipping[peer] -= 1
-            self._ended_ms[peer] = wall_ms()
-            for lag in lags.values():
-                lag.is_read = False
 
-    async def take_from_kafka(self, source: str, log_: Log, partitions: Collection[int]) -> None:
-        """Take topics in from another region's Kafka itself: both ends of the session run here."""
-        one = self._settings
-        regions = tuple(sorted({one.region, *one.peers} - {source}))
-        # Only a link knows what the source takes from us, and refuses loops.
+    async def take_from_kafka(self, source: str, log_: Log) -> None:
+        """Offer another region's Kafka to its task: the source's end runs here, too."""
         settings = replace(
             self._source_settings(),
             has_window=False,
-            regions=regions,
-            own_rules=Rules(),
+            regions=sorted(self.regions - {source}),
+            own_rules=Rules(),  # only the source's own nodes know them, and refuse loops
             groups=None,
             registry=None,
         )
-        ends: list[MirrorTarget] = []
+        node = SourceNode(source, "", (), frozenset({EVIDENCE}), is_fallback=True)
+        upstreams: list[Upstream] = []
 
-        def ask(message: Record) -> None:
-            shipping.on_request(message | {"acls": []})  # they stay: we may not see theirs
-
-        def answer(message: Record) -> None:
-            ends[0].on_answer(message)
+        def send(answer: Record) -> None:
+            upstreams[0].on_answer(answer)
 
         def submit(traffic: Traffic, unit: bytes) -> None:
-            ends[0].on_unit(traffic, unit)
+            upstreams[0].on_unit(traffic, unit)
 
-        shipping = MirrorSource(settings, log_, one.region, {}, (answer, submit))
+        local_source = MirrorSource(
+            settings, log_, self._settings.region, {}, (send, submit), node.capabilities
+        )
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(shipping.run())
-                tasks.create_task(self.take(source, partitions, ask, ends.append))
+                tasks.create_task(self.take(node, local_source.on_request, upstreams.append))
+                tasks.create_task(local_source.run())
         except* DwcpError as group:
             raise _first(group) from None
 
+    def assign(self, assignment: Assignment) -> None:
+        """Follow a rebalance of the region's consumer group."""
+        self._slots.assign(assignment)
+        self._groups.held = self._slots.held
+        for task in self._tasks.values():
+            task.on_assignment()
+
     def hold(self, held: frozenset[int]) -> None:
-        """Take note that partitions moved: writers of those that are gone are closed by `run`."""
-        copies = self._incoming.copies
-        for source, place in [*copies]:
-            if place[1] % self._settings.partition_count not in held:
-                del copies[source, place]  # another node reports them now
-        self._groups.held = self._lags.held = held
-        self._held.put_nowait(held)
+        """Mirror all partitions of these slots, and no others."""
+        self.assign(Assignment(held))
 
     async def change(self, source: str, topic: str, rule: Rule | None) -> None:
         """Change a rule for all nodes of the region; None removes it.
@@ -233,11 +216,22 @@ class Mirror:
         if rule is not None and rule.schema_ids and self._settings.registry is None:
             remedy = "name this region's registry first: mirror.schema_registry.url"
             raise InvalidChangeError("schema_ids", True, remedy)  # noqa: FBT003 - the value
-        await save_setting(self._log, f"{PREFIX}{source}/{topic}", rule and rule.to_json())
+        for key, value in stored_rule(f"{source}/{topic}", rule).items():
+            await save_setting(self._log, key, value)
+        log.info("mirror.changed", source=source, topic=topic, rule=rule and rule.to_json())
+        with contextlib.suppress(TimeoutError):  # so that the operator's next command sees it
+            async with asyncio.timeout(READ_BACK_S):
+                while self._has_rules and self._rules.find(source, topic) != rule:
+                    self._rules_changed.clear()
+                    await self._rules_changed.wait()
 
     def all_rules(self) -> list[Rule]:
         """Return what this region wants of others, ordered."""
         return self._rules.all()
+
+    def rules_of(self, source: str) -> list[Rule]:
+        """Return the rules for one region's topics."""
+        return self._rules.of(source)
 
     def rule(self, source: str, topic: str) -> Rule:
         """Return the rule of a topic or pattern; raises InvalidChangeError if there is none."""
@@ -262,10 +256,10 @@ class Mirror:
         if rule_for(rules, topic) is None:
             self._rules.get(source, topic)  # refuses, and names what is copied
         names = ("from_offset", "to_offset", "target_from", "target_to")
-        for (region, place), copy in [*self._incoming.copies.items()]:
+        for (region, place), copy in [*self._copies.items()]:
             rule = rule_for(rules, place[0])
             if region == source and rule is not None and fnmatchcase(place[0], topic):
-                slot = self._slots.get(source, place[1] % self._settings.partition_count)
+                slot = self._slots.of(source, place[1])
                 one = {
                     "topic": place[0],
                     "partition": place[1],
@@ -328,11 +322,15 @@ class Mirror:
 
     async def _ask_groups(self, region: str) -> bool:
         """Ask a region what its groups have read until now; False if not all of it answers."""
-        targets = [target for target in self._targets if target.source == region]
-        asked = {number for target in targets for number in target.partitions}
+        links = [
+            upstream
+            for upstream in self._task(region).router.upstreams
+            if not upstream.node.is_fallback
+        ]
+        asked = {number for upstream in links for number in upstream.node.slots}
         try:
             async with asyncio.timeout(GROUPS_S):
-                await asyncio.gather(*(target.ask_groups() for target in targets))
+                await asyncio.gather(*(upstream.groups.ask() for upstream in links))
         except TimeoutError:
             return False
         return asked >= {*self._groups.held}
@@ -354,9 +352,37 @@ class Mirror:
             except LogError as error:  # the group has moved all the same
                 log.warning("group.move_not_noted", group=home.group, error=str(error))
 
-    def to_json(self) -> list[dict[str, Any]]:
-        """Return what this node knows of each topic, both ways, as JSON values."""
-        return [*self._rows_in(), *self._rows_out()]
+    def to_json(self) -> list[Row]:
+        """Return the status of the partitions that this node mirrors or serves, by topic."""
+        region, rules = self._settings.region, self._rules.all()
+        result = []
+        for source in sorted({*self._tasks, *(rule.source for rule in rules)}):
+            task = self._task(source)
+            result += rows.topic_rows(source, region, task.statuses(), "target")
+            result += rows.rule_rows(
+                task, region, [rule for rule in rules if rule.source == source]
+            )
+        for peer in self._settings.peers:
+            result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
+        return result
+
+    def expected_rows(self) -> list[Row]:
+        """Return what to show for partitions that no node reports; see `joined_rows`."""
+        region = self._settings.region
+        result = []
+        for source, task in self._tasks.items():
+            result += rows.topic_rows(source, region, rows.unreported(task), "target")
+        for peer in self._settings.peers:
+            result += rows.topic_rows(region, peer, self._lags.unreported(peer), "source")
+        return result
+
+    def left_out(self) -> list[Row]:
+        """Return the topics of other regions that patterns skip only because of their names."""
+        return [
+            row
+            for task in self._tasks.values()
+            for row in rows.left_out_rows(task, self._settings.region)
+        ]
 
     def _source_settings(self) -> SourceSettings:
         one = self._settings
@@ -371,53 +397,48 @@ class Mirror:
             one.registry,
         )
 
-    def _rows_in(self) -> list[dict[str, Any]]:
-        region, now_s = self._settings.region, asyncio.get_running_loop().time()
-        by_topic: dict[tuple[str, str], dict[int, CopyStatus]] = {}
-        for (source, (topic, partition)), copy in self._incoming.copies.items():
-            by_topic.setdefault((source, topic), {})[partition] = copy
-        rows = []
-        for (source, topic), copies in by_topic.items():
-            row = topic_row(source, region, topic, copies)
-            silent_s = now_s - self._incoming.heard.get(source, now_s)
-            if silent_s > SILENT_S and row["state"] in (status.UP, status.CATCHING_UP):
-                row["state"], row["reason"] = status.DOWN, f"no answer for {silent_s:.0f} s"
-                row["lag_s"] = round(row["lag_s"] + silent_s, 3)  # at most: it may have been quiet
-            rows.append(row)
-        for rule in self._rules.all() if 0 in self._groups.held else ():  # each topic has slot 0
-            is_down = now_s - self._incoming.heard.get(rule.source, -math.inf) > SILENT_S
-            known = (topic for source, topic in by_topic if source == rule.source)
-            is_shown = any(fnmatchcase(topic, rule.topic) for topic in known)
-            if is_shown or (is_pattern(rule.topic) and not is_down):
-                continue
-            waiting = CopyStatus(target_name(rule, rule.topic), status.WAITING)
-            waiting.reason = f"{rule.source} has no such topic yet, or its node may not read it"
-            if is_down:
-                waiting.state, waiting.reason = status.DOWN, f"{rule.source} does not answer"
-            rows.append(topic_row(rule.source, region, rule.topic, {0: waiting}))
-        return rows
+    def _task(self, source: str) -> MirrorTask:
+        if source not in self._tasks:
+            settings = self._settings
+            context = TaskContext(
+                settings.region,
+                self._log,
+                self._slots,
+                self._rules,
+                lambda: self.replication_factor,
+                settings.commit_s,
+            )
+            task = self._tasks[source] = MirrorTask(source, context)
+            self._new_tasks.put_nowait(task)
+            if self._has_rules:
+                task.on_rules()
+        return self._tasks[source]
 
-    def _rows_out(self) -> list[dict[str, Any]]:
-        now_ms = wall_ms()
-        by_topic: dict[tuple[str, str], dict[int, CopyStatus]] = {}
-        for peer, (topic, partition), lag in self._lags.all():
-            copy = CopyStatus(lag.target, offset=lag.durable)
-            copy.note_lag(lag.records, lag.age_ms(now_ms) / 1_000)
-            if not self._shipping[peer]:
-                down_s = (now_ms - self._ended_ms.get(peer, self._began_ms)) // 1_000
-                copy.state, copy.reason = status.DOWN, f"no link to {peer} for at least {down_s} s"
-            by_topic.setdefault((peer, topic), {})[partition] = copy
-        return [topic_row(self._settings.region, *key, copies) for key, copies in by_topic.items()]
+    async def _load_rules(self) -> None:
+        """Wait until the stored rules are read: a command may have removed a configured one."""
+        async with self._loading:
+            while not self._has_rules:
+                try:
+                    await load_settings(self._log, "", self._on_setting)
+                except LogError as error:
+                    log.warning("settings.unknown", error=str(error))
+                    await asyncio.sleep(RETRY_S)
+                else:
+                    self._has_rules = True
+                    self._on_rules()
 
-    def _on_rule(self, key: str, found: Any) -> None:
-        self._rules.change(key, found and Rule(**found))
-
-    def _on_same_name(self, name: str, _: Any) -> None:
-        self._rules.same_named.add(name)
+    def _on_setting(self, key: str, value: Any) -> None:
+        if key.startswith(RULES):
+            self._rules.load(key.removeprefix(RULES), value)
+        elif key.startswith(SAME_NAMED):
+            self._rules.same_named.add(key.removeprefix(SAME_NAMED))
+        elif key.startswith(HOMES):
+            self._groups.on_home(key.removeprefix(HOMES), value)
 
     def _on_rules(self) -> None:
-        for target in self._targets:
-            target.on_change()
+        self._rules_changed.set()
+        for task in self._tasks.values():
+            task.on_rules()
 
 
 def _first(group: BaseExceptionGroup[DwcpError]) -> DwcpError:

@@ -5,10 +5,10 @@ starts, or takes a slot over, goes on counting. No copy depends on these records
 """
 
 import asyncio
+import contextlib
 import json
-import time
-from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 import structlog
@@ -17,12 +17,17 @@ from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from schemas.errors import LogError
 from streams import topics
-from streams.mirror.io.slots import Place
+from streams.mirror import status
+from streams.mirror.io.slots import Place, Slots
+from streams.mirror.io.timing import wall_ms
 from streams.mirror.lag import Lag
+from streams.mirror.problems import Cause, Problem
+from streams.mirror.status import CopyStatus
 
 log = structlog.get_logger(__name__)
 
 WATCH_S: Final = 2.0  # between saves, and between looks at partitions that no session reads
+RECENT_MS: Final = 1_000  # watermarks that are younger are not asked for again
 _LAG: Final = "lag"  # ends our keys
 
 
@@ -34,9 +39,21 @@ class _Saved(NamedTuple):
     since_ms: int | None
 
 
-def wall_ms() -> int:
-    """Return the time that lags count in: one that a restart does not change."""
-    return time.time_ns() // 1_000_000
+async def refresh_watermarks(log_: Log, lags: Iterable[tuple[Place, Lag]]) -> None:
+    """Ask Kafka, in one request for each broker, where the partitions of these lags end."""
+    asked_ms = wall_ms()
+    stale = [(place, lag) for place, lag in lags if asked_ms - (lag.checked_ms or 0) >= RECENT_MS]
+    places = {place for place, _ in stale}
+    try:
+        bounds = await log_.partition_offsets(places) if places else {}
+    except LogError as error:
+        bounds = dict.fromkeys(places, error)
+    for place, lag in stale:
+        offsets = bounds[place]
+        if isinstance(offsets, LogError):
+            lag.problem = Problem(offsets.reason, f"at the source: {offsets}")
+        else:
+            lag.note_watermarks(offsets.high_watermark, offsets.last_stable_offset, asked_ms)
 
 
 class PeerLags:
@@ -44,25 +61,54 @@ class PeerLags:
 
     Args:
         log_: The region's log.
-        peers: All other regions; they may come and go.
-        slot_count: Partitions of `dwcp.state`.
+        slots: Say for which partitions this node saves the lag.
 
     Attributes:
         by_peer: Sessions add to it, and remove what is wanted no more.
-        held: The slots of this node.
     """
 
-    def __init__(self, log_: Log, peers: Collection[str], slot_count: int) -> None:
+    def __init__(self, log_: Log, slots: Slots) -> None:
         self.by_peer: dict[str, dict[Place, Lag]] = defaultdict(dict)
-        self.held: Collection[int] = range(slot_count)
         self._log = log_
-        self._peers = peers
-        self._slot_count = slot_count
+        self._slots = slots
+        self._sessions = Counter[str]()
+        self._began_ms = wall_ms()
+        self._unlinked_ms: dict[str, int] = {}  # when the last session with each peer ended
         self._saved: dict[int, dict[tuple[str, Place], _Saved]] = {}  # of slots that were loaded
 
-    def all(self) -> list[tuple[str, Place, Lag]]:
-        """Return peer, place and lag of each partition that this node reports."""
-        return [one for one in self._of_slots(self.held) if one[0] in self._peers]
+    @contextlib.contextmanager
+    def session(self, peer: str) -> Iterator[dict[Place, Lag]]:
+        """Count a session with a peer as open, and yield the peer's lags."""
+        self._sessions[peer] += 1
+        try:
+            yield self.by_peer[peer]
+        finally:
+            self._sessions[peer] -= 1
+            self._unlinked_ms[peer] = wall_ms()
+            for lag in () if self._sessions[peer] else self.by_peer[peer].values():
+                lag.linked_ms = None
+
+    def statuses(self, peer: str) -> dict[Place, CopyStatus]:
+        """Return the partitions that this node serves, and those of its slots that nobody does."""
+        now_ms = wall_ms()
+        outage = Problem(Cause.NO_NODE, f"no node of {peer} asks for the partition")
+        if not self._sessions[peer]:
+            down_s = (now_ms - self._unlinked_ms.get(peer, self._began_ms)) // 1_000
+            outage = Problem(Cause.NO_LINK, f"no link to {peer} for at least {down_s} s")
+        copies = {}
+        for place, lag in self.by_peer[peer].items():
+            state = lag.live_state(now_ms)
+            if self._holds(place) if state is None else state["is_routed"]:
+                copies[place] = lag.status(now_ms, outage)
+        return copies
+
+    def unreported(self, peer: str) -> dict[Place, CopyStatus]:
+        """Return what to show for partitions if no node of this region reports them."""
+        problem = Problem(Cause.NO_NODE, "no node of this region reports the partition")
+        return {
+            place: CopyStatus(lag.target, status.DOWN, str(problem), cause=str(problem.cause))
+            for place, lag in self.by_peer[peer].items()
+        }
 
     async def run(self) -> None:
         """Load, save and count until cancelled."""
@@ -70,15 +116,22 @@ class PeerLags:
             tasks.create_task(self._keep())
             while True:
                 await asyncio.sleep(WATCH_S)
-                await self._look_at_ends()
+                now_ms = wall_ms()
+                lags = self._of_slots(self._slots.held)
+                await refresh_watermarks(
+                    self._log,
+                    [(place, lag) for _, place, lag in lags if lag.live_state(now_ms) is None],
+                )
+
+    def _holds(self, place: Place) -> bool:
+        return self._slots.number(place[1]) in self._slots.held
 
     async def _keep(self) -> None:
         while True:
-            gone = {*range(self._slot_count)} - {*self.held}
-            for peer, place, _ in [*self._of_slots(gone)]:
-                del self.by_peer[peer][place]
-            self._saved = {slot: one for slot, one in self._saved.items() if slot not in gone}
-            for slot in self.held:
+            self._saved = {
+                slot: saved for slot, saved in self._saved.items() if slot in self._slots.held
+            }
+            for slot in self._slots.held:
                 try:
                     await (self._save(slot) if slot in self._saved else self._load(slot))
                 except (LogError, TimeoutError) as error:
@@ -88,7 +141,7 @@ class PeerLags:
     def _of_slots(self, slots: Collection[int]) -> Iterator[tuple[str, Place, Lag]]:
         for peer, lags in self.by_peer.items():
             for place, lag in lags.items():
-                if place[1] % self._slot_count in slots:
+                if self._slots.number(place[1]) in slots:
                     yield peer, place, lag
 
     async def _load(self, slot: int) -> None:
@@ -98,10 +151,15 @@ class PeerLags:
         newest = {record.key: record.value async for _, record in records}
         saved = {}
         for key, value in newest.items():
-            if key and value and (names := json.loads(key))[3:] == [_LAG]:
-                peer, topic, partition, _ = names
-                one = saved[peer, (topic, partition)] = _Saved(**json.loads(value))
-                self.by_peer[peer].setdefault((topic, partition), Lag(*one))
+            if key and value and key.endswith(f', "{_LAG}"]'.encode()):
+                peer, topic, partition, _ = json.loads(key)
+                fields = json.loads(value)  # a later release may have added some
+                one = saved[peer, (topic, partition)] = _Saved(
+                    *(fields[name] for name in _Saved._fields)
+                )
+                lag = self.by_peer[peer].setdefault((topic, partition), Lag(*one))
+                if lag.durable is None or lag.live_state(wall_ms()) is None:
+                    lag.note_durable(max(one.durable, lag.durable or 0))
         self._saved[slot] = saved
 
     async def _save(self, slot: int) -> None:
@@ -109,6 +167,7 @@ class PeerLags:
         now = {
             (peer, place): _Saved(lag.durable, lag.target, lag.since_ms)
             for peer, place, lag in self._of_slots([slot])
+            if lag.durable is not None
         }
         changed = [key for key in before | now if before.get(key) != now.get(key)]
         records = [_record(*key, now.get(key)) for key in changed]
@@ -116,26 +175,6 @@ class PeerLags:
         async with asyncio.timeout(WATCH_S):
             await self._log.append(topics.MIRROR, slot, records)
         self._saved[slot] = now
-
-    async def _look_at_ends(self) -> None:
-        unread: dict[str, list[tuple[int, Lag]]] = defaultdict(list)
-        for _, (topic, partition), lag in self.all():
-            if not lag.is_read:
-                unread[topic].append((partition, lag))
-        for topic, lags in unread.items():
-            if not await self._note_ends(topic, lags) and lags[1:]:  # perhaps one has no leader
-                await asyncio.gather(*(self._note_ends(topic, [one]) for one in lags))
-
-    async def _note_ends(self, topic: str, lags: list[tuple[int, Lag]]) -> bool:
-        """Ask where partitions end; returns whether Kafka said it."""
-        try:
-            ends = await self._log.end_offsets(topic, {partition for partition, _ in lags})
-        except LogError as error:
-            log.info("mirror.lag_unknown", topic=topic, error=str(error))
-            return False
-        for partition, lag in lags:
-            lag.note_end(ends[partition], wall_ms())
-        return True
 
 
 def _record(peer: str, place: Place, saved: _Saved | None) -> NewRecord:

@@ -255,14 +255,18 @@ class Slot:
 
     async def _begun(self, stored: Sequence[Stored]) -> dict[Place, OffsetMap]:
         """Return new maps for copies whose offsets mean other records from now on."""
-        found = {}
-        for place, copy, batches, position in stored:
-            if _is_anew(self.positions.get(place), position):
-                found[place] = OffsetMap()
-                if not batches:  # what comes will stand behind what the copy holds already
-                    end = (await self._log.end_offsets(copy, [place[1]]))[place[1]]
-                    found[place].add(Span(position.offset, position.offset, end, 0))
-        return found
+        begun = [item for item in stored if _is_anew(self.positions.get(item.place), item.position)]
+        maps = {item.place: OffsetMap() for item in begun}
+        # Where no record is written yet, the next one will follow what the copy holds already.
+        empty = {(item.target, item.place[1]): item for item in begun if not item.batches}
+        for target, bounds in (
+            await self._log.partition_offsets([*empty]) if empty else {}
+        ).items():
+            if isinstance(bounds, LogError):
+                raise bounds
+            offset = empty[target].position.offset
+            maps[empty[target].place].add(Span(offset, offset, bounds.last_stable_offset, 0))
+        return maps
 
     def _append(self, records: Sequence[NewRecord]) -> Append:
         return Append(topics.MIRROR, self._number, records)
@@ -398,8 +402,3 @@ class Slots:
                         await self._assigned.wait()
         finally:
             await asyncio.gather(*map(Slot.close, (*self._revoked, *self._slots.values())))
-
-    async def release(self, held: frozenset[int]) -> None:
-        """Close the slots that another node has now."""
-        gone = [key for key in self._slots if key[1] not in held]
-        await asyncio.gather(*(self._slots.pop(key).close() for key in gone))

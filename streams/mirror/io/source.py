@@ -1,85 +1,42 @@
-"""Ships topics of this region, within one session with a node of another one."""
+"""The source's end of one session: serves whichever partitions the target asks for."""
 
 import asyncio
-import contextlib
-from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
 from typing import Final
 
-import structlog
-
-from connectors.log import BatchReader, FetchedBatches, Log, TopicAcl, TopicInfo
-from schemas.access_errors import KafkaAccessError
+from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
+from connectors.log import FetchedBatches, Log, PartitionOffsets
 from schemas.errors import (
     DwcpError,
     LogError,
     OffsetOutOfRangeError,
     ResidencyError,
+    UnknownPartitionError,
 )
-from schemas.log_trouble import (
-    HINT,
-    LogTruncatedError,
-    RetentionOverrunError,
-    TopicRecreatedError,
-)
+from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
-from streams.mirror.groups import Home
-from streams.mirror.io.acls import readers
-from streams.mirror.io.group_sync import Committed, GroupSync
-from streams.mirror.io.peer_lags import wall_ms
+from streams.mirror.io.catalog import Catalog
+from streams.mirror.io.group_exchange import GroupSender
+from streams.mirror.io.group_sync import GroupSync
+from streams.mirror.io.lag_reporter import LagReporter
 from streams.mirror.io.registry import Registry
 from streams.mirror.io.schemas import describe_schema
-from streams.mirror.io.slots import Place
+from streams.mirror.io.shipper import Flight, Shipper, Shipping
 from streams.mirror.lag import Lag
-from streams.mirror.rules import (
-    BATCH_BYTES_MAX,
-    PRIORITIES,
-    Rules,
-    is_internal,
-    refusal,
-    wanted_topics,
-)
-from streams.mirror.units import (
-    EARLIEST,
-    LATEST,
-    NOTHING,
-    Range,
-    UnitWriter,
-    beginning,
-    fitted,
-    largest_batch,
-)
+from streams.mirror.messages import EVIDENCE, answer
+from streams.mirror.partition import Start
+from streams.mirror.positions import Place
+from streams.mirror.problems import Problem
+from streams.mirror.rules import PRIORITIES, Rules, is_internal, refusal
+from streams.mirror.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
 from streams.residency import Residency
 from transport.amst.traffic import Traffic
 
-log = structlog.get_logger(__name__)
+REPORT_S: Final = 1.0
 
-LIST_S: Final = 10.0  # between looks for new topics and partitions
-LAG_S: Final = 1.0
-GROUPS_S: Final = 1.0
-UNIT_BYTES: Final = 1 << 20  # a larger batch has a unit of its own
-ENCODED_INLINE_BYTES: Final = 65_536  # more is encoded in a thread
-END_TRIES: Final = 10  # before a log counts as truncated
-PARTITION_SHARE: Final = 4  # one partition may fill this part of the window, one in so many
-
-
-@dataclass(slots=True)
-class _Flight:
-    """One partition that is being shipped.
-
-    Attributes:
-        bytes_per_s: Of the whole topic, at most; 0: no limit.
-        sent: (offset behind, bytes) of each range that is not durable at the target yet.
-    """
-
-    traffic: Traffic
-    generation: int
-    lag: Lag
-    bytes_per_s: int = 0
-    sent: deque[tuple[int, int]] = field(default_factory=deque)
-    bytes: int = 0
+Link = tuple[Callable[[Record], None], Callable[[Traffic, bytes], None]]
+"""Sends a `MirrorAnswer`; queues a unit of a class of traffic."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,18 +65,15 @@ class SourceSettings:
 
 
 class MirrorSource:
-    """The source's end of one session.
+    """Answers one target node. Errors of Kafka are reported to it and never end the session.
 
     Args:
         settings: Of the node.
-        log_: The region's log.
+        log_: The source region's log.
         target: Region that asks.
-        lags: How far it is behind, by place; outlives the session.
-        answer: Sends a `MirrorAnswer`.
-        submit: Queues a unit of a class of traffic.
-
-    Attributes:
-        shipped_bytes: Size of all batches shipped, as producers compressed them.
+        lags: How far it is behind; outlives the session.
+        link: To the target.
+        capabilities: Of the session.
     """
 
     def __init__(
@@ -128,388 +82,227 @@ class MirrorSource:
         log_: Log,
         target: str,
         lags: dict[Place, Lag],
-        link: tuple[Callable[[Record], None], Callable[[Traffic, bytes], None]],
+        link: Link,
+        capabilities: frozenset[str] = frozenset(),
     ) -> None:
         self._settings = settings
         self._log = log_
         self._target = target
-        self._lags = lags
-        self._answer, self._submit = link
-        self.shipped_bytes = 0
+        self._send, self._submit = link
+        self._capabilities = capabilities
+        self._catalog = Catalog(
+            log_, settings.own_rules, settings.regions, self._refusal, self._on_listing
+        )
+        self._reporter = LagReporter(log_, lags, has_evidence=EVIDENCE in capabilities)
+        self._groups = None if settings.groups is None else GroupSender(settings.groups, self._send)
+        self._shipper: Shipper | None = None  # opened with the first partition
+        self._tasks = asyncio.TaskGroup()
         self._requests: asyncio.Queue[Record] = asyncio.Queue()
-        self._group_questions: asyncio.Queue[int] = asyncio.Queue()
-        self._schema_questions: asyncio.Queue[Record] = asyncio.Queue()
-        self._patterns: list[str] = []
-        self._acls_of: list[str] = []
-        self._topics: dict[str, TopicInfo] = {}
-        self._told: list[Record] | None = None
-        self._flights: dict[Place, _Flight] = {}
-        self._paused: set[Place] = set()
-        self._paid_until_s: dict[str, float] = {}  # by topic: what was sent of it takes so long
-        self._under_way = dict.fromkeys(PRIORITIES.values(), 0)
-        self._writers = {
-            traffic: UnitWriter(has_window=settings.has_window) for traffic in PRIORITIES.values()
-        }
-        self._reader: BatchReader | None = None
-        self._opening = asyncio.Lock()
-        self._is_reading = asyncio.Event()
-        self._list_due_s: float | None = None  # not before the target has said what it wants
+        self._failures: asyncio.Queue[tuple[FetchedBatches, int]] = asyncio.Queue()
+
+    @property
+    def shipped_bytes(self) -> int:
+        """Size of all batches shipped, as producers compressed them."""
+        return 0 if self._shipper is None else self._shipper.shipped_bytes
 
     def on_request(self, request: Record) -> None:
         """Take a `MirrorRequest`."""
-        for one in request["durable"]:  # at once: it lets the next units go
-            self._on_durable((one["topic"], one["partition"]), one["offset"])
-        if asked := request.get("groups_asked"):
-            self._group_questions.put_nowait(asked)
-        for one in request.get("schemas", ()):
-            self._schema_questions.put_nowait(one)
-        if request["topics"] is not None or request["positions"]:
+        if request["durable"] and self._shipper is not None:  # at once: it lets the next units go
+            for durable in request["durable"]:
+                self._shipper.acknowledge(_place(durable), durable["offset"])
+            self._shipper.resume()
+        if request["topics"] is not None:
+            self._catalog.want(request["topics"], request.get("acls", []))
+        if self._groups is not None:
+            self._groups.on_request(request)
+        if request["positions"] or request.get("states") or request.get("schemas"):
             self._requests.put_nowait(request)
 
     async def run(self) -> None:
-        """Answer and ship until cancelled.
-
-        Raises:
-            LogError: Kafka is away.
-        """
+        """Answer and ship until cancelled."""
         try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._ship_all(tasks))
-                tasks.create_task(self._tell_lag())
-                tasks.create_task(self._tell_schemas(tasks))
-                if self._settings.groups is not None:
-                    tasks.create_task(self._tell_groups(self._settings.groups))
+            async with self._tasks as tasks:
+                tasks.create_task(self._catalog.run())
+                tasks.create_task(self._reporter.run())
+                tasks.create_task(self._keep_reporting())
+                tasks.create_task(self._explain_failures())
+                if self._groups is not None:
+                    tasks.create_task(self._groups.run())
                 while True:
-                    await self._take_requests()
+                    await self._serve(await self._requests.get())
         finally:
-            if self._reader is not None:
-                await self._reader.close()
-
-    async def _take_requests(self) -> None:
-        request: Record = {"topics": None, "positions": []}
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(self._list_due_s):
-                request = await self._requests.get()
-        if request["topics"] is not None:
-            self._patterns, self._told = request["topics"], None
-            self._acls_of = request.get("acls", [])
-        if request["topics"] is not None or not request["positions"]:
-            self._list_due_s = asyncio.get_running_loop().time() + LIST_S
-            try:
-                await self._list_topics()
-            except LogError as error:  # what is being shipped goes on
-                log.warning("mirror.topics_unknown", error=str(error))
-        # The last word on each partition, all at once: one whose broker is away takes its time.
-        last = {(one["topic"], one["partition"]): one for one in request["positions"]}
-        await asyncio.gather(*(self._follow_or_say(*item) for item in last.items()))
-
-    async def _follow_or_say(self, place: Place, position: Record) -> None:
-        try:
-            await self._follow(place, position)
-        except DwcpError as error:
-            self._say(place, position["generation"], error)
-
-    def _say(self, place: Place, generation: int, error: DwcpError) -> None:
-        """Tell the target why a partition comes no more."""
-        one = {
-            "topic": place[0],
-            "partition": place[1],
-            "generation": generation,
-            "reason": error.reason,
-            "text": str(error).removesuffix(f"; {HINT}"),  # a copy has another way out
-        }
-        self._answer({"topics": None, "lag": [], "errors": [one]})
-
-    async def _list_topics(self) -> None:
-        """Tell the target which of our topics it asked for, if that has changed."""
-        if not self._patterns:
-            found: list[TopicInfo] = []
-        else:
-            regions = self._settings.regions
-            names = wanted_topics(self._patterns, await self._log.list_topics(), regions)
-            found = await self._log.describe_topics(names) if names else []
-        self._stop_recreated({one.name: one for one in found})
-        for place in [one for one in self._lags if one[0] not in self._topics]:
-            del self._lags[place]  # the target wants it no more
-        acls, no_acls = await self._topic_acls()
-        topics = [
-            one._asdict()
-            | {
-                "settings": dict(one.settings),
-                "acls": readers(acls, one.name) if self._has_acls(one.name) else None,
-                "no_acls": no_acls,
-                "refusal": self._refusal(one.name),
-            }
-            for one in found
-        ]
-        if topics != self._told:
-            self._told = topics
-            self._answer({"topics": topics, "lag": [], "errors": []})
-
-    def _has_acls(self, topic: str) -> bool:
-        return any(fnmatchcase(topic, one) for one in self._acls_of)
-
-    async def _topic_acls(self) -> tuple[list[TopicAcl], str]:
-        """Return who may read our topics, if that is wanted, or why we cannot say it."""
-        try:
-            return (await self._log.topic_acls() if self._acls_of else []), ""
-        except KafkaAccessError as error:
-            return [], f"{error.reason}: at the source: {error}"
+            if self._shipper is not None:
+                await self._shipper.reader.close()
 
     def _refusal(self, topic: str) -> str:
         """Return why a topic must not go there, whatever the target's configuration says."""
         if is_internal(topic):
             return "it is Kafka's or DWCP's own topic"
-        return self._settings.residency.refusal(topic, self._target) or refusal(
-            topic, self._settings.own_rules, self._settings.regions
+        settings = self._settings
+        return settings.residency.refusal(topic, self._target) or refusal(
+            topic, settings.own_rules, settings.regions
         )
 
-    def _stop_recreated(self, found: Mapping[str, TopicInfo]) -> None:
-        for place, flight in list(self._flights.items()):
-            known, now = self._topics.get(place[0]), found.get(place[0])
-            if known is not None and now is not None and known.topic_id != now.topic_id:
-                self._forget(place)
-                error = TopicRecreatedError(*place, known.topic_id, now.topic_id)
-                self._say(place, flight.generation, error)
-        self._topics = dict(found)
+    def _on_listing(self, listing: Record) -> None:
+        self._reporter.keep_only(self._catalog.topics)
+        self._send(answer(**listing, kafka_error=""))
 
-    async def _follow(self, place: Place, position: Record) -> None:
-        """Ship a partition from a position on, or no more of it.
+    async def _serve(self, request: Record) -> None:
+        for schema in request.get("schemas", ()):
+            self._tasks.create_task(self._describe_schema(schema))
+        positions = {_place(position): position for position in request["positions"]}
+        for place, position in positions.items():
+            if self._shipper is not None:
+                self._shipper.forget(place)
+            self._reporter.note_request(place, position)
+        for state in request.get("states", ()):
+            self._reporter.note_state(_place(state), state)
+        wanted = {
+            place: position
+            for place, position in positions.items()
+            if position["offset"] != NOTHING
+        }
+        if wanted:
+            await self._follow_all(wanted)
 
-        Raises:
-            DwcpError: The log is not what it was.
-        """
-        self._forget(place)
-        offset = position["offset"]
-        if offset == NOTHING:
-            if not position["target"]:
-                self._lags.pop(place, None)
+    async def _follow_all(self, positions: Mapping[Place, Record]) -> None:
+        """Start at once where the offset is given; looking up the others may wait for a broker."""
+        try:
+            if self._shipper is None:
+                settings = self._settings
+                shipping = Shipping(
+                    settings.has_window, settings.window_bytes, settings.flush_s, self._capabilities
+                )
+                reader = await self._log.open_batches()
+                self._shipper = Shipper(
+                    shipping,
+                    reader,
+                    self._submit,
+                    lambda fetch, generation: self._failures.put_nowait((fetch, generation)),
+                )
+                self._tasks.create_task(self._shipper.run())
+        except LogError as error:
+            for place, position in positions.items():
+                self._fail(place, position["generation"], error)
             return
-        if text := self._refusal(place[0]):  # a target that was told so does not ask
-            raise ResidencyError(text)
-        topic = self._topics.get(place[0])
-        if topic is not None and position["topic_id"] not in ("", topic.topic_id):
-            raise TopicRecreatedError(*place, position["topic_id"], topic.topic_id)
-        if offset == EARLIEST:
-            offset = (await self._log.start_offsets(place[0], [place[1]]))[place[1]]
-        elif offset == LATEST:
-            offset = (await self._log.end_offsets(place[0], [place[1]]))[place[1]]
-        async with self._opening:
-            if self._reader is None:
-                self._reader = await self._log.open_batches()
-                self._is_reading.set()
-        lag = self._lags.get(place)
-        if lag is None or not lag.durable <= offset <= lag.end:  # else it is as old as it was
-            lag = self._lags[place] = Lag(offset)
-        lag.note_durable(offset)
-        lag.is_read, lag.generation, lag.target = True, position["generation"], position["target"]
-        traffic = PRIORITIES.get(position["priority"], Traffic.BULK)
-        if offset != position["offset"]:  # the target stores it: it may not be the same tomorrow
-            self._submit(traffic, beginning(*place, position["generation"], offset))
-        rate = position["bytes_per_s"]
-        self._flights[place] = _Flight(traffic, position["generation"], lag, rate)
-        self._reader.follow(*place, offset)
+        unresolved = {}
+        for place, position in positions.items():
+            if position["offset"] in (EARLIEST, LATEST):
+                unresolved[place] = position
+            else:
+                self._follow(
+                    place, position, position["offset"], position.get("leader_epoch", NO_EPOCH)
+                )
+        if unresolved:
+            self._tasks.create_task(self._look_up_and_follow(unresolved))
 
-    def _forget(self, place: Place) -> None:
-        flight = self._flights.pop(place, None)
-        if flight is not None:
-            assert self._reader is not None, "it was followed"
-            self._reader.unfollow(*place)
-            flight.lag.is_read = False
-            self._paused.discard(place)
-            self._under_way[flight.traffic] -= flight.bytes
-            self._resume()
-
-    async def _ship_all(self, tasks: asyncio.TaskGroup) -> None:
-        await self._is_reading.wait()
-        assert self._reader is not None, "it is there"
-        while True:
-            found = await self._reader.read()
-            due = asyncio.get_running_loop().time() + self._settings.flush_s
-            for one in found:
-                flight = self._flights.get((one.topic, one.partition))
-                if flight is not None and one.error is not None:
-                    self._forget((one.topic, one.partition))
-                    tasks.create_task(self._give_up(one, one.error, flight.generation))
-            for traffic, ranges in self._ranges(found).items():
-                for group in _groups(await self._fitted(ranges)):
-                    await self._ship(traffic, group)
-            await asyncio.sleep(due - asyncio.get_running_loop().time())
-
-    def _ranges(self, found: Sequence[FetchedBatches]) -> dict[Traffic, list[Range]]:
-        ranges: dict[Traffic, list[Range]] = {}
-        now_ms = wall_ms()
-        for one in found:
-            place = (one.topic, one.partition)
-            flight = self._flights.get(place)
-            if flight is None:
+    async def _look_up_and_follow(self, positions: Mapping[Place, Record]) -> None:
+        for place, bounds in (await self._bounds(positions)).items():
+            position = positions[place]
+            if self._reporter.requests.get(place) is not position:
                 continue
-            flight.lag.note_end(max(one.end_offset, one.to_offset), now_ms)
-            offsets = (one.from_offset, one.to_offset)
-            part = Range(*place, flight.generation, *offsets, one.batches)
-            ranges.setdefault(flight.traffic, []).append(part)
-        return ranges
+            if isinstance(bounds, LogError):
+                self._fail(place, position["generation"], bounds)
+            elif position["offset"] == EARLIEST:
+                self._follow(place, position, bounds.start_offset, NO_EPOCH)
+            else:
+                self._follow(place, position, bounds.last_stable_offset, bounds.leader_epoch)
 
-    async def _fitted(self, ranges: list[Range]) -> list[Range]:
-        """Return ranges that the link carries; nothing is read behind a record that it does not."""
-        if largest_batch(ranges) <= BATCH_BYTES_MAX:
-            return ranges
-        assert self._reader is not None, "they were read"
-        ranges = await asyncio.to_thread(fitted, ranges, BATCH_BYTES_MAX)
-        for one in ranges:
-            flight = self._flights.get((one.topic, one.partition))
-            if one.too_large_bytes and flight is not None and flight.generation == one.generation:
-                self._reader.unfollow(one.topic, one.partition)
-        return ranges
-
-    async def _give_up(self, found: FetchedBatches, error: DwcpError, generation: int) -> None:
-        """Say why a partition cannot go on, while the others do."""
-        place = (found.topic, found.partition)
-        if isinstance(error, OffsetOutOfRangeError):
-            try:
-                error = await self._why_out_of_range(place, found.from_offset) or error
-            except LogError as other:
-                error = other
-        self._say(place, generation, error)
-
-    async def _why_out_of_range(self, place: Place, wanted: int) -> DwcpError | None:
-        known = self._topics.get(place[0])
-        await self._list_topics()
-        now = self._topics.get(place[0])
-        if known is not None and now is not None and known.topic_id != now.topic_id:
-            return TopicRecreatedError(*place, known.topic_id, now.topic_id)
-        start = (await self._log.start_offsets(place[0], [place[1]]))[place[1]]
-        if wanted < start:
-            return RetentionOverrunError(*place, wanted, start)
-        # A broker that was paused may take itself for the leader for a moment, and tell an old end.
-        for _ in range(END_TRIES):
-            end = (await self._log.end_offsets(place[0], [place[1]]))[place[1]]
-            if wanted <= end:
-                return None  # the target asks again
-            await asyncio.sleep(LAG_S)
-        return LogTruncatedError(*place, wanted, end)
-
-    async def _ship(self, traffic: Traffic, ranges: Sequence[Range]) -> None:
-        now_s = asyncio.get_running_loop().time()
-        for one in ranges:
-            flight = self._flights.get((one.topic, one.partition))
-            if flight is not None and flight.generation == one.generation:
-                size = one.size_bytes
-                flight.sent.append((one.to_offset, size))
-                flight.bytes += size
-                self._under_way[traffic] += size
-                if flight.bytes_per_s:
-                    paid_s = max(now_s, self._paid_until_s.get(one.topic, 0.0))
-                    self._paid_until_s[one.topic] = paid_s + size / flight.bytes_per_s
-        self._pause()
-        writer, size = self._writers[traffic], sum(one.size_bytes for one in ranges)
-        self.shipped_bytes += size
-        if size > ENCODED_INLINE_BYTES:
-            unit = await asyncio.to_thread(writer.write, ranges)
-        else:
-            unit = writer.write(ranges)
-        self._submit(traffic, unit)
-
-    def _is_full(self, place: Place) -> bool:
-        flight, window = self._flights[place], self._settings.window_bytes
-        if flight.bytes_per_s:
-            ahead_s = self._paid_until_s.get(place[0], 0.0) - asyncio.get_running_loop().time()
-            if ahead_s > LAG_S:  # looked at as often
-                return True
-        return self._under_way[flight.traffic] > window or flight.bytes > window / PARTITION_SHARE
-
-    def _pause(self) -> None:
-        """Read no more of what the target has not stored; others go on."""
-        assert self._reader is not None, "something was read"
-        for place in self._flights:
-            if place not in self._paused and self._is_full(place):
-                self._paused.add(place)
-                self._reader.pause(*place)
-
-    def _resume(self) -> None:
-        assert self._reader is not None, "something was read"
-        for place in [p for p in self._paused if not self._is_full(p)]:
-            self._paused.remove(place)
-            self._reader.resume(*place)
-
-    def _on_durable(self, place: Place, offset: int) -> None:
-        flight = self._flights.get(place)
-        if flight is None:
+    def _follow(self, place: Place, position: Record, offset: int, leader_epoch: int) -> None:
+        assert self._shipper is not None, "it was opened"
+        if text := self._refusal(place[0]):  # a target that was told so does not ask
+            self._fail(place, position["generation"], ResidencyError(text))
             return
-        flight.lag.note_durable(offset)
-        while flight.sent and flight.sent[0][0] <= offset:
-            size = flight.sent.popleft()[1]
-            flight.bytes -= size
-            self._under_way[flight.traffic] -= size
-        self._resume()
+        lag = self._reporter.lag_of(place, position["target"])
+        lag.note_durable(offset)
+        flight = Flight(
+            PRIORITIES.get(position["priority"], Traffic.BULK),
+            position["generation"],
+            lag,
+            position["bytes_per_s"],
+        )
+        # The target stores where "earliest" or "latest" was: tomorrow it may be elsewhere.
+        start = Start(offset, position["topic_id"], leader_epoch)
+        self._shipper.follow(place, flight, start, announce=offset != position["offset"])
 
-    async def _tell_lag(self) -> None:
-        told: dict[Place, tuple[int, int, int]] = {}  # with the generation: one asked anew is told
+    async def _bounds(
+        self, places: Collection[Place]
+    ) -> Mapping[Place, PartitionOffsets | LogError]:
+        try:
+            return await self._log.partition_offsets([*places]) if places else {}
+        except LogError as error:
+            return dict.fromkeys(places, error)
+
+    async def _explain_failures(self) -> None:
+        """Tell the target why partitions cannot go on; a deleted topic fails all of its own."""
         while True:
-            await asyncio.sleep(LAG_S)
-            if self._paused:
-                self._resume()
-            now_ms = wall_ms()
-            lags = {
-                place: (lag.generation, lag.records, lag.age_ms(now_ms))
-                for place, lag in self._lags.items()
-            }
-            changed = [
-                {"topic": place[0], "partition": place[1], "records": lag[1], "age_ms": lag[2]}
-                for place, lag in lags.items()
-                if told.get(place) != lag
-            ]
-            told = lags
-            if self._patterns:  # also when nothing changed: the target hears that we are here
-                self._answer({"topics": None, "lag": changed, "errors": []})
+            failures = [await self._failures.get()]
+            failures += [self._failures.get_nowait() for _ in range(self._failures.qsize())]
+            if any(
+                isinstance(fetch.error, TopicIdChangedError | UnknownPartitionError)
+                for fetch, _ in failures
+            ):
+                await self._catalog.refresh()  # an operator's decision needs the new topic id
+            bounds = await self._bounds(
+                {fetch[:2] for fetch, _ in failures if _is_out_of_range(fetch)}
+            )
+            for fetch, generation in failures:
+                assert fetch.error is not None, "it has failed"
+                error = (
+                    _why_out_of_range(fetch, bounds[fetch[:2]])
+                    if _is_out_of_range(fetch)
+                    else fetch.error
+                )
+                self._fail(fetch[:2], generation, error)
 
-    async def _tell_schemas(self, tasks: asyncio.TaskGroup) -> None:
-        """Answer questions about schemas, each on its own."""
+    def _fail(self, place: Place, generation: int, error: DwcpError) -> None:
+        cause, text, resume_offset = Problem.of(error)
+        if isinstance(error, CorruptBatchError):
+            text, resume_offset = f"{place[0]}/{place[1]}: {text}", error.next_offset
+        elif isinstance(error, LogDivergedError):
+            resume_offset = error.diverged_at
+        record = {
+            "topic": place[0],
+            "partition": place[1],
+            "generation": generation,
+            "reason": cause,
+            "text": text,
+            "resume_offset": resume_offset,
+        }
+        self._send(answer(errors=[record]))
+
+    async def _keep_reporting(self) -> None:
+        """Send what has changed. An empty report confirms all earlier ones."""
         while True:
-            tasks.create_task(self._tell_schema(await self._schema_questions.get()))
+            await asyncio.sleep(REPORT_S)
+            if self._shipper is not None:
+                self._shipper.resume()
+            changes = self._reporter.changes(self._shipper)
+            if self._catalog.patterns:
+                self._send(answer(lag=changes, kafka_error=self._catalog.error))
 
-    async def _tell_schema(self, asked: Record) -> None:
+    async def _describe_schema(self, asked: Record) -> None:
         if text := self._refusal(asked["topic"]):
-            found = {**asked, "versions": [], "error": text}
+            schema = {**asked, "versions": [], "error": text}
         else:
-            found = await describe_schema(self._settings.registry, asked)
-        self._answer({"topics": None, "lag": [], "errors": [], "schemas": [found]})
-
-    async def _tell_groups(self, groups: GroupSync) -> None:
-        """Tell what groups that are at home here have read: changes, and all anew when asked."""
-        homes: list[Home] = []
-        told: dict[str, Committed] = {}
-        while True:
-            asked = 0
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(GROUPS_S):
-                    asked = await self._group_questions.get()
-            if asked:
-                try:
-                    await groups.look()
-                except LogError as error:
-                    log.warning("groups.unknown", error=str(error))
-                    continue
-            now = dict.fromkeys(told, Committed(has_members=False, offsets={})) | groups.at_home
-            changed = {group: one for group, one in now.items() if told.get(group) != one}
-            if asked or changed or (groups.homes.is_complete and groups.homes.all() != homes):
-                homes, told = groups.homes.all(), now
-                said = {
-                    "asked": asked,
-                    "homes": [home.to_json() for home in homes],
-                    "groups": [one.to_record(group) for group, one in changed.items()],
-                }
-                self._answer({"topics": None, "lag": [], "errors": [], "groups": said})
+            schema = await describe_schema(self._settings.registry, asked)
+        self._send(answer(schemas=[schema]))
 
 
-def _groups(ranges: Sequence[Range]) -> list[list[Range]]:
-    """Group ranges into units of about `UNIT_BYTES`."""
-    groups: list[list[Range]] = [[]]
-    room = UNIT_BYTES
-    for one in ranges:
-        if groups[-1] and one.size_bytes > room:
-            groups.append([])
-            room = UNIT_BYTES
-        groups[-1].append(one)
-        room -= one.size_bytes
-    return groups
+def _place(record: Record) -> Place:
+    return record["topic"], record["partition"]
+
+
+def _is_out_of_range(fetch: FetchedBatches) -> bool:
+    return isinstance(fetch.error, OffsetOutOfRangeError) and not isinstance(
+        fetch.error, LogDivergedError
+    )
+
+
+def _why_out_of_range(fetch: FetchedBatches, bounds: PartitionOffsets | LogError) -> DwcpError:
+    """A log that has since grown past the offset again was truncated all the same."""
+    if isinstance(bounds, LogError):
+        return bounds
+    if fetch.to_offset < bounds.start_offset:
+        return RetentionOverrunError(*fetch[:2], fetch.to_offset, bounds.start_offset)
+    return LogTruncatedError(*fetch[:2], fetch.to_offset, bounds.high_watermark)

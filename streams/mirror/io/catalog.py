@@ -1,0 +1,150 @@
+"""The source's list of the topics that a target has asked for."""
+
+import asyncio
+from collections.abc import Callable, Collection
+from fnmatch import fnmatchcase
+from typing import Final
+
+import structlog
+
+from connectors.log import Log, TopicAcl, TopicDescription, TopicInfo
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import LogError
+from schemas.registry import Record
+from streams.mirror.io.acls import readers
+from streams.mirror.io.timing import Wakeup
+from streams.mirror.problems import Cause, Problem
+from streams.mirror.rules import SAME_NAMED, Rules, left_out_topics, wanted_topics
+from streams.mirror.topic import COMPACTION_DEFAULTS
+from streams.settings_topic import load_settings
+
+log = structlog.get_logger(__name__)
+
+LIST_S: Final = 5.0  # between looks for new topics, partitions and settings
+RETRY_S: Final = 1.0
+
+
+class Catalog:
+    """Lists topics for one session. A topic that cannot be described is refused by name.
+
+    Args:
+        log_: The source's log.
+        own_rules: What the source itself mirrors.
+        regions: The source's peers.
+        refusal: Returns why a topic must not go to the target; empty if it may.
+        on_change: Called with the fields of a `MirrorAnswer` when the list has changed.
+
+    Attributes:
+        patterns: What the target wants; None until it has said so.
+        topics: Those that match.
+        error: Why the last attempt to list them failed.
+    """
+
+    def __init__(
+        self,
+        log_: Log,
+        own_rules: Rules,
+        regions: Collection[str],
+        refusal: Callable[[str], str],
+        on_change: Callable[[Record], None],
+    ) -> None:
+        self.patterns: list[str] | None = None
+        self.topics: dict[str, TopicInfo] = {}
+        self.error = ""
+        self._log = log_
+        self._own_rules = own_rules
+        self._regions = regions
+        self._refusal = refusal
+        self._on_change = on_change
+        self._acl_patterns: list[str] = []
+        self._failing: set[str] = set()
+        self._sent: Record | None = None
+        self._wakeup = Wakeup()
+        self._listing = asyncio.Lock()
+
+    def want(self, patterns: list[str], acl_patterns: list[str]) -> None:
+        """Take the target's patterns; it gets an answer even if the list stays the same."""
+        self.patterns, self._acl_patterns, self._sent = patterns, acl_patterns, None
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        """List again and again, until cancelled."""
+        while True:
+            await self._wakeup.sleep(RETRY_S if self.error else LIST_S)
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """List now. If Kafka fails, the last list stays and `error` says why."""
+        async with self._listing:
+            if self.patterns is None:
+                return
+            try:
+                listing = await self._list(self.patterns, self._acl_patterns)
+            except LogError as error:
+                if not self.error:
+                    log.warning("mirror.topics_unknown", error=str(error))
+                self.error = str(Problem.of(error))
+                return
+            self.error = ""
+            if listing != self._sent:
+                self._sent = listing
+                self._on_change(listing)
+
+    async def _list(self, patterns: list[str], acl_patterns: list[str]) -> Record:
+        existing = await self._log.list_topics() if patterns else []
+        names = wanted_topics(patterns, existing, self._regions)
+        if {*names} - self.topics.keys() and any(rule.same_name for rule in self._own_rules.all()):
+            # Another node may just have created one of them as a mirror topic.
+            await load_settings(
+                self._log, SAME_NAMED, lambda name, _: self._own_rules.same_named.add(name)
+            )
+        descriptions = await self._log.inspect_topics(names) if names else {}
+        acls, acl_error = await self._acls() if acl_patterns else ([], "")
+        topics, records = {}, []
+        for name, description in sorted(descriptions.items()):
+            problem = Problem(Cause.REFUSED, self._refusal(name))
+            if isinstance(description, TopicDescription):
+                info = _with_compaction_settings(description)
+            else:
+                info = self.topics.get(name, TopicInfo(name, "", 1, {}))
+                if isinstance(description, KafkaAccessError) or (
+                    name in self._failing and not info.topic_id
+                ):
+                    problem = Problem(description.reason, f"at the source: {description}")
+                elif not info.topic_id:
+                    continue  # most likely so new that not every broker knows it
+            topics[name] = info
+            has_acls = any(fnmatchcase(name, pattern) for pattern in acl_patterns)
+            records.append(
+                info._asdict()
+                | {
+                    "acls": readers(acls, name) if has_acls else None,
+                    "no_acls": acl_error,
+                    "refusal": problem.text,
+                    "cause": str(problem.cause) if problem.text else "",
+                }
+            )
+        self.topics = topics
+        self._failing = {
+            name for name, outcome in descriptions.items() if isinstance(outcome, LogError)
+        }
+        left_out = left_out_topics(patterns, existing, self._own_rules, self._regions)
+        return {"topics": records, "patterns": patterns, "left_out": left_out}
+
+    async def _acls(self) -> tuple[list[TopicAcl], str]:
+        """Return who may read our topics, or why we cannot say."""
+        try:
+            return await self._log.topic_acls(), ""
+        except KafkaAccessError as error:
+            return [], f"{error.reason}: at the source: {error}"
+
+
+def _with_compaction_settings(description: TopicDescription) -> TopicInfo:
+    """Add broker defaults that decide how long compaction spares records and tombstones."""
+    effective = description.effective_settings
+    unusual = {
+        name: effective[name]
+        for name, usual in COMPACTION_DEFAULTS.items()
+        if effective.get(name, usual) != usual
+    }
+    return description.info._replace(settings={**description.info.settings, **unusual})

@@ -1,0 +1,165 @@
+"""The source's evidence about the partitions of one session, and the target's word on them."""
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from connectors.log import Log, ReadStatus, TopicInfo
+from schemas.registry import Record
+from streams.mirror import status
+from streams.mirror.io.peer_lags import WATCH_S, refresh_watermarks
+from streams.mirror.io.shipper import Shipper
+from streams.mirror.io.timing import now_s, wall_ms
+from streams.mirror.lag import Lag
+from streams.mirror.positions import Place
+from streams.mirror.problems import Cause, Problem
+from streams.mirror.units import NOTHING
+
+# A target of release 0.1.0 sends no states. All we know is whether it asks for records.
+_REQUESTED: Final[Record] = {
+    "is_routed": True,
+    "state": status.UP,
+    "cause": "",
+    "reason": "",
+    "warnings": [],
+}
+_NOT_REQUESTED: Final[Record] = _REQUESTED | {
+    "state": status.WAITING,
+    "cause": str(Cause.NO_PROGRESS),
+    "reason": f"{Cause.NO_PROGRESS}: the target asks for no records: see its status",
+}
+
+
+class LagReporter:
+    """Keeps the lags of a session current.
+
+    Args:
+        log_: The source's log.
+        lags: Of the target region; shared with the sessions of its other nodes.
+        has_evidence: Whether the target sends states and understands watermarks.
+
+    Attributes:
+        requests: The last `MirrorPosition` of each partition that the target routes through us.
+    """
+
+    def __init__(self, log_: Log, lags: dict[Place, Lag], *, has_evidence: bool) -> None:
+        self.requests: dict[Place, Record] = {}
+        self._log = log_
+        self._lags = lags
+        self._has_evidence = has_evidence
+        self._states: dict[Place, Record] = {}
+        self._topics: Mapping[str, TopicInfo] = {}
+        self._sent: dict[Place, Record] = {}
+        self._unfetched: dict[Place, Lag] = {}
+
+    def lag_of(self, place: Place, target: str) -> Lag:
+        """Return the lag of a partition that is mirrored to a topic of this name."""
+        if place not in self._lags:
+            self._lags[place] = Lag(None)
+        self._lags[place].target = target
+        return self._lags[place]
+
+    def note_request(self, place: Place, position: Record) -> None:
+        """Take a `MirrorPosition`."""
+        self.requests[place] = position
+        if not self._has_evidence:
+            self._states[place] = _NOT_REQUESTED if position["offset"] == NOTHING else _REQUESTED
+
+    def note_state(self, place: Place, state: Record) -> None:
+        """Take a `MirrorState`."""
+        position = self.requests.get(place)
+        is_shipped = position is not None and position["offset"] != NOTHING
+        if not is_shipped and (state["state"] is None or not state["is_routed"]):
+            self.requests.pop(place, None)
+        if state["state"] is None:
+            self._states.pop(place, None)
+            self._drop_unlisted([place])
+            return
+        lag = self.lag_of(place, state["target"])
+        self._states[place] = lag.target_state = state
+        lag.linked_ms = wall_ms()
+        if state["offset"] is not None and not is_shipped:
+            lag.note_durable(state["offset"])
+
+    def keep_only(self, topics: Mapping[str, TopicInfo]) -> None:
+        """Forget the lags of partitions that are gone, or that the target wants no more."""
+        self._topics = topics
+        self._drop_unlisted([*self._lags])
+
+    def _drop_unlisted(self, places: list[Place]) -> None:
+        for place in places:
+            topic = self._topics.get(place[0])
+            is_listed = topic is not None and place[1] < topic.partition_count
+            # Another of our nodes may have listed a new topic before we do.
+            if not is_listed and not (self._has_evidence and place in self._states):
+                self._lags.pop(place, None)
+
+    async def run(self) -> None:
+        """Ask for the watermarks that no fetch brings, until cancelled."""
+        while True:
+            await asyncio.sleep(WATCH_S / 2)
+            await refresh_watermarks(self._log, self._unfetched.items())
+
+    def changes(self, shipper: Shipper | None) -> list[Record]:
+        """Return a `MirrorLag` for each partition of which the target lacks the latest."""
+        now_ms = wall_ms()
+        for place, state in self._states.items():
+            if (lag := self._lags.get(place)) is not None:
+                lag.target_state, lag.linked_ms = state, now_ms
+        reports, self._unfetched = {}, {}
+        for place, position in self.requests.items():
+            report = self._report_on(place, position, shipper, now_ms)
+            if report is not None and (self._has_evidence or not report["cause"]):
+                reports[place] = report
+        changes = [report for place, report in reports.items() if self._sent.get(place) != report]
+        self._sent = reports
+        return changes
+
+    def _report_on(
+        self, place: Place, position: Record, shipper: Shipper | None, now_ms: int
+    ) -> Record | None:
+        """Return a partition's report; None until Kafka has answered or failed."""
+        flight = None if shipper is None else shipper.flights.get(place)
+        lag = self._lags.get(place) if flight is None else flight.lag
+        if lag is None or (flight is None and position["offset"] != NOTHING):
+            return None  # it is about to be read, or the target is about to hear why not
+        if shipper is not None and flight is not None and flight.fetching_since_s is not None:
+            is_known = _note_fetch(
+                lag, shipper.reader.status(*place), flight.fetching_since_s, now_ms
+            )
+        else:
+            self._unfetched[place] = lag
+            is_known = lag.checked_ms is not None or lag.problem is not None
+        return _report(position, lag, lag.doubt(now_ms), now_ms) if is_known else None
+
+
+def _note_fetch(lag: Lag, fetch: ReadStatus, since_s: float, now_ms: int) -> bool:
+    """Take the outcome of the last fetch; returns False while the first is still to come."""
+    if fetch.error is not None:
+        lag.problem = Problem(fetch.error.reason, f"at the source: {fetch.error}")
+    elif now_s() - max(since_s, fetch.answered_s or 0.0) > status.FRESH_S:
+        lag.problem = Problem(
+            Cause.NOT_CHECKED, "the partition's leader at the source does not answer"
+        )
+    elif (
+        fetch.answered_s is None or fetch.high_watermark is None or fetch.last_stable_offset is None
+    ):
+        return False
+    else:
+        answered_ms = now_ms - round((now_s() - fetch.answered_s) * 1_000)
+        lag.note_watermarks(fetch.high_watermark, fetch.last_stable_offset, answered_ms)
+    return True
+
+
+def _report(position: Record, lag: Lag, problem: Problem | None, now_ms: int) -> Record:
+    return {
+        "topic": position["topic"],
+        "partition": position["partition"],
+        "generation": position["generation"],
+        "records": lag.records,
+        "age_ms": lag.age_ms(now_ms),
+        "high_watermark": lag.end,
+        "last_stable_offset": lag.last_stable_offset,
+        "cause": "" if problem is None else str(problem.cause),
+        "text": "" if problem is None else problem.text,
+    }

@@ -1,0 +1,104 @@
+"""Turns what a task knows into the rows of the status model."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
+
+from streams.mirror import status
+from streams.mirror.evidence import OVERDUE_S, Verdict
+from streams.mirror.io.task import MirrorTask
+from streams.mirror.io.timing import now_s
+from streams.mirror.positions import Place
+from streams.mirror.problems import Cause, Problem
+from streams.mirror.rules import Rule, is_pattern, regex_hint, target_name
+from streams.mirror.status import CopyStatus, Row, rule_row, topic_row
+
+
+class Copies(Mapping[tuple[str, Place], CopyStatus]):
+    """A live view of the status of this node's partitions, by source region and partition."""
+
+    def __init__(self, tasks: Mapping[str, MirrorTask]) -> None:
+        self._tasks = tasks
+
+    def __getitem__(self, key: tuple[str, Place]) -> CopyStatus:
+        return self._tasks[key[0]].status_of(key[1])
+
+    def __iter__(self) -> Iterator[tuple[str, Place]]:
+        return (
+            (source, place) for source, task in self._tasks.items() for place in task.partitions
+        )
+
+    def __len__(self) -> int:
+        return sum(len(task.partitions) for task in self._tasks.values())
+
+
+def topic_rows(
+    source: str, target: str, copies: Mapping[Place, CopyStatus], side: str
+) -> list[Row]:
+    """Group partitions into one row for each topic."""
+    by_topic: dict[str, dict[int, CopyStatus]] = defaultdict(dict)
+    for (topic, number), copy in copies.items():
+        by_topic[topic][number] = copy
+    return [topic_row(source, target, *topic, side) for topic in by_topic.items()]
+
+
+def unreported(task: MirrorTask) -> dict[Place, CopyStatus]:
+    """Return what to show for the partitions of other nodes if those do not report them."""
+    copies: dict[Place, CopyStatus] = {}
+    problem = task.assignment_error or Problem(
+        Cause.NO_NODE, "no node of this region reports the partition"
+    )
+    for name, topic in task.topics.items():
+        copy = CopyStatus(topic.target_name)
+        copy.set_state(
+            status.DOWN if now_s() - topic.listed_s > OVERDUE_S else status.STARTING, problem
+        )
+        places = ((name, number) for number in range(topic.source.info.partition_count))
+        copies |= {place: copy for place in places if place not in task.partitions}
+    return copies
+
+
+def rule_rows(task: MirrorTask, region: str, rules: Iterable[Rule]) -> list[Row]:
+    """Return a row for each rule that has no topic to show."""
+    rows = []
+    for rule in rules:
+        has_topic = rule.topic in task.topics or (
+            is_pattern(rule.topic) and any(fnmatchcase(name, rule.topic) for name in task.topics)
+        )
+        if not has_topic or task.assignment_error:
+            copy = CopyStatus(target_name(rule, rule.topic))
+            copy.set_state(*_why_no_topic(task, rule))
+            rows.append(rule_row(task.source, region, rule.topic, copy))
+    return rows
+
+
+def left_out_rows(task: MirrorTask, region: str) -> list[Row]:
+    """Return the source's topics that patterns skip only because of their names."""
+    reason = "its name begins with that of a region, so it counts as a mirror topic"
+    names = () if task.listing is None else task.listing.left_out
+    return [{"from": task.source, "to": region, "topic": name, "reason": reason} for name in names]
+
+
+def _why_no_topic(task: MirrorTask, rule: Rule) -> Verdict:
+    listing, upstreams = task.listing, task.router.upstreams
+    is_new = now_s() - task.asked_s <= status.FRESH_S
+    if task.router.outage is not None and not (upstreams and is_new):
+        return status.DOWN, task.router.outage
+    if task.assignment_error is not None:
+        return status.WAITING, task.assignment_error
+    if upstreams and all(upstream.kafka_error for upstream in upstreams):
+        return status.WAITING, Problem(
+            Cause.NOT_CHECKED, f"{task.source} cannot list its topics: {upstreams[0].kafka_error}"
+        )
+    if listing is None or (listing.patterns is not None and rule.topic not in listing.patterns):
+        problem = Problem(Cause.NOT_CHECKED, f"{task.source} has not listed its topics yet")
+        return status.STARTING if is_new else status.WAITING, problem
+    missing = "no topic that matches" if is_pattern(rule.topic) else "no such topic"
+    texts = [
+        f"{task.source} has {missing} yet, or its node may not read it",
+        regex_hint(rule.topic),
+    ]
+    if left_out := [name for name in listing.left_out if fnmatchcase(name, rule.topic)]:
+        texts.append(f"left out because they are named like mirror topics: {', '.join(left_out)}")
+    state = status.PAUSED if rule.paused else status.WAITING
+    return state, Problem(Cause.NO_MATCHING_TOPIC, "; ".join(filter(None, texts)))

@@ -1,0 +1,211 @@
+"""Compares mirror partitions with their stored positions: before they start, and from then on."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from connectors.errors import LogDivergedError, TopicIdChangedError
+from connectors.log import Log, PartitionOffsets, TopicPartition
+from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
+from streams.mirror.io.provisioner import Provisioner
+from streams.mirror.io.slots import Slots
+from streams.mirror.io.timing import now_s, wall_ms
+from streams.mirror.partition import Partition
+from streams.mirror.problems import Cause, Problem
+
+SCAN_S: Final = 10.0  # for reading a range of a mirror partition up to its first record
+SCAN_ROUND_S: Final = 1.0  # after this, further scans wait for the next round
+
+
+class TargetChecks:
+    """The checks of one task. Each asks Kafka about many partitions at once.
+
+    A partition may change while Kafka answers. A result is used only if its generation has not.
+
+    Args:
+        log_: The region's log.
+        slots: Hold the offset maps.
+        provisioner: Knows which same-named topics are mirror topics.
+        check_topics: Has the mirror topics inspected soon, because one seems to be gone.
+    """
+
+    def __init__(
+        self, log_: Log, slots: Slots, provisioner: Provisioner, check_topics: Callable[[], None]
+    ) -> None:
+        self.check_topics = check_topics
+        self._log = log_
+        self._slots = slots
+        self._provisioner = provisioner
+        self._last_bounds: WeakKeyDictionary[Partition, PartitionOffsets] = WeakKeyDictionary()
+
+    async def start(self, partitions: Sequence[Partition]) -> list[Partition]:
+        """Start the idle partitions whose mirror partitions are as their positions say.
+
+        Returns:
+            Those that have no position although their mirror partition holds records.
+
+        Raises:
+            LogError: Kafka is unavailable.
+        """
+        generations = {partition: partition.generation for partition in partitions}
+        bounds, _ = await asyncio.gather(
+            self._log.partition_offsets([partition.target for partition in partitions]),
+            self.check_ends(partitions),
+        )
+        occupied = []
+        for partition, generation in generations.items():
+            if partition.generation != generation:
+                continue
+            try:
+                if not await self._start(partition, bounds[partition.target]):
+                    occupied.append(partition)
+            except LogError as error:
+                self.fail(partition, error)
+        return [
+            partition for partition in occupied if partition.generation == generations[partition]
+        ]
+
+    async def check_ends(self, partitions: Sequence[Partition]) -> None:
+        """Fail the partitions whose mirror partitions may have lost records; raises LogError."""
+        generations = {partition: partition.generation for partition in partitions}
+        ends = {partition.target: end for partition in partitions if (end := partition.target_end)}
+        errors = await self._log.check_positions(ends) if ends else {}
+        diverged = {
+            name for (name, _), error in errors.items() if isinstance(error, LogDivergedError)
+        }
+        topic_ids = await self._log.topic_ids(sorted(diverged)) if diverged else {}
+        for partition, generation in generations.items():
+            error, topic = errors.get(partition.target), partition.topic
+            if error is None or partition.generation != generation:
+                continue
+            if not isinstance(error, LogDivergedError):
+                self.fail(partition, error)
+            elif topic_ids[topic.target_name] != topic.target_id:
+                self.fail(
+                    partition, UnknownPartitionError(f"{topic.target_name} was created again")
+                )
+            else:
+                offset_map = self._slots.of(topic.rule.source, partition.number).map(
+                    partition.place
+                )
+                first_lost = offset_map.to_source(error.diverged_at) or None
+                partition.fail(Problem(Cause.TARGET_TRUNCATED, str(error), first_lost), now_s())
+
+    async def watch(self, partitions: Sequence[Partition]) -> None:
+        """Renew the evidence that the mirror partitions are intact; raises LogError."""
+        asked_s = now_s()
+        before = {
+            partition: (partition.generation, partition.target_end) for partition in partitions
+        }
+        bounds = await self._log.partition_offsets([partition.target for partition in partitions])
+        answered, suspects = {}, []
+        for partition, (_, end) in before.items():
+            offsets, last = bounds[partition.target], self._last_bounds.get(partition)
+            if isinstance(offsets, LogError):
+                partition.target_problem = Problem.of(offsets)
+                if isinstance(offsets, UnknownPartitionError):
+                    self.check_topics()
+                continue
+            answered[partition] = offsets
+            has_new_leader = last is None or last.leader_epoch != offsets.leader_epoch
+            if end is not None and (has_new_leader or offsets.high_watermark < end.offset):
+                suspects.append(partition)
+        await self.check_ends(suspects)
+        for partition, offsets in answered.items():
+            generation, end = before[partition]
+            if partition.generation == generation:
+                is_hidden = end is not None and offsets.last_stable_offset < end.offset
+                partition.target_problem = (
+                    self._open_transaction(partition, offsets) if is_hidden else None
+                )
+                partition.target_checked_s = asked_s
+                self._last_bounds[partition] = offsets
+                # With an empty queue no transaction of ours is under way.
+                if not partition.queue and offsets.last_stable_offset > partition.accounted_to:
+                    partition.unexplained.append(
+                        range(partition.accounted_to, offsets.last_stable_offset)
+                    )
+                    partition.accounted_to = offsets.last_stable_offset
+
+    async def find_foreign_records(self, partitions: Sequence[Partition]) -> None:
+        """Read offsets that we did not write. Mostly they hold only an aborted transaction."""
+        deadline_s = now_s() + SCAN_ROUND_S
+        for partition in partitions:
+            bounds = self._last_bounds.get(partition)
+            if any(warning.startswith(Cause.FOREIGN_RECORDS) for warning in partition.warnings):
+                partition.unexplained.clear()
+            while bounds and partition.unexplained and now_s() < deadline_s:
+                gap = partition.unexplained[0]
+                if gap.stop > bounds.last_stable_offset or partition.target_problem:
+                    break
+                try:
+                    offset = await self._first_record(
+                        partition.target, max(gap.start, bounds.start_offset), gap.stop
+                    )
+                except LogError as error:
+                    partition.target_problem = Problem.of(error)
+                    break
+                if gap not in partition.unexplained:
+                    break
+                partition.unexplained.remove(gap)
+                if offset is not None:
+                    text = (
+                        f"{partition.topic.target_name}/{partition.number} holds records "
+                        f"from offset {offset} on that the stored position does not account for, "
+                        "usually from another producer"
+                    )
+                    partition.warn(Problem(Cause.FOREIGN_RECORDS, text))
+
+    def fail(self, partition: Partition, error: LogError) -> None:
+        """Have a partition retried after an error of this region's Kafka."""
+        problem = Problem.of(error)
+        if problem.needs_decision:  # Kafka named no record, so none can be left out
+            problem = problem._replace(cause="BatchRefused")
+        partition.fail(problem, now_s())
+        if isinstance(error, UnknownPartitionError | TopicIdChangedError):
+            self.check_topics()
+
+    async def _start(self, partition: Partition, bounds: PartitionOffsets | LogError) -> bool:
+        if isinstance(bounds, LogError):
+            raise bounds
+        generation = partition.generation
+        if partition.valid_position is None and partition.decision is None:
+            first = await self._first_record(
+                partition.target, bounds.start_offset, bounds.last_stable_offset
+            )
+            if first is not None or await self._provisioner.is_local_topic(partition.topic):
+                return False
+        await self._provisioner.mark_as_mirror(partition.topic)
+        if partition.generation == generation and partition.is_due(now_s()):
+            partition.start(bounds.last_stable_offset, now_s(), wall_ms())
+        return True
+
+    def _open_transaction(self, partition: Partition, offsets: PartitionOffsets) -> Problem | None:
+        """Name a transaction that was already open at the last check; ours end sooner."""
+        last, stable = self._last_bounds.get(partition), offsets.last_stable_offset
+        if last is None or not last.high_watermark > last.last_stable_offset == stable:
+            return None
+        name, number = partition.target
+        text = f"an open transaction hides {name}/{number} from offset {stable} on"
+        return Problem(Cause.OPEN_TRANSACTION, text)
+
+    async def _first_record(self, target: TopicPartition, start: int, end: int) -> int | None:
+        """Return the offset of the first committed record in a range."""
+        if start >= end:
+            return None
+        name, number = target
+        try:
+            async with (
+                asyncio.timeout(SCAN_S),
+                contextlib.aclosing(self._log.tail(name, {number: start})) as tail,
+            ):
+                while start < end:
+                    for part in await anext(tail):
+                        if part.records and part.records[0].offset < end:
+                            return part.records[0].offset
+                        start = part.to_offset
+        except TimeoutError:
+            raise LogUnavailableError(f"{name}/{number} cannot be read") from None
+        return None

@@ -1,0 +1,339 @@
+"""A node's share of the topics of one source region. It outlives the upstreams that feed it."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import LogError
+from streams.mirror import status
+from streams.mirror.evidence import Surroundings, status_of
+from streams.mirror.io.provisioner import Provisioner
+from streams.mirror.io.router import Router
+from streams.mirror.io.slots import Slots
+from streams.mirror.io.target_checks import TargetChecks
+from streams.mirror.io.timing import Wakeup, now_s
+from streams.mirror.io.upstream import Upstream
+from streams.mirror.io.writer import SlotWriter
+from streams.mirror.messages import Listing
+from streams.mirror.partition import Partition, Phase
+from streams.mirror.positions import Place
+from streams.mirror.problems import Problem
+from streams.mirror.rules import Rule, Rules, match_rules
+from streams.mirror.status import CopyStatus
+from streams.mirror.topic import MirroredTopic
+from streams.mirror.units import Range
+
+log = structlog.get_logger(__name__)
+
+TICK_S: Final = 1.0
+WATCH_S: Final = 3.0  # between checks of the mirror partitions' ends
+PROVISION_S: Final = 5.0  # between checks of the mirror topics' ids and settings
+GATHER_S: Final = 0.1  # least time between two rounds of a loop that is woken often
+
+
+@dataclass(frozen=True, slots=True)
+class TaskContext:
+    """What the tasks of a node share.
+
+    Attributes:
+        region: Our region.
+        replication_factor: Returns that of new mirror topics.
+        commit_s: Least time between two transactions of a slot.
+    """
+
+    region: str
+    log: Log
+    slots: Slots
+    rules: Rules
+    replication_factor: Callable[[], int]
+    commit_s: float
+
+
+class MirrorTask:
+    """Keeps the partitions in line with the rules, the source's topics and the assignment.
+
+    Attributes:
+        topics: All mirrored topics of the source, including those that other nodes copy.
+        partitions: Those that this node owns.
+        listing: The source's last list of topics; kept while it is unreachable.
+        assignment_error: Why new topics cannot be shared out among the nodes.
+        asked_s: When the source was last asked for other topics.
+    """
+
+    def __init__(self, source: str, context: TaskContext) -> None:
+        self.source = source
+        self.topics: dict[str, MirroredTopic] = {}
+        self.partitions: dict[Place, Partition] = {}
+        self.listing: Listing | None = None
+        self.assignment_error: Problem | None = None
+        self.asked_s = now_s()
+        self.router = Router(source, self.partitions, context.slots.number)
+        self._context = context
+        self._rules: list[Rule] = []
+        self._has_rules = False  # until they are read; asking for nothing would erase saved lags
+        self._resumed_ms: dict[str, int] = {}  # by rule: one that is read again decides nothing
+        self._target_ids: dict[MirroredTopic, str] = {}
+        self._logged: set[tuple[str, str]] = set()
+        self._ticking, self._provisioning = Wakeup(), Wakeup()
+        self._provisioner = Provisioner(
+            context.log, context.rules, context.replication_factor, self._on_checked
+        )
+        self._checks = TargetChecks(
+            context.log, context.slots, self._provisioner, self._provisioning.set
+        )
+        self._writers = [
+            SlotWriter(
+                partial(context.slots.get, source, number),
+                self._checks,
+                self.router,
+                context.commit_s,
+            )
+            for number in range(context.slots.count)
+        ]
+        self._revoked: dict[Place, Partition] = {}
+
+    async def run(self) -> None:
+        """Run until cancelled. Errors of Kafka and of links end up in the status."""
+        async with asyncio.TaskGroup() as tasks:
+            for writer in self._writers:
+                tasks.create_task(writer.run())
+            tasks.create_task(self._keep_provisioning())
+            tasks.create_task(self._keep_watching())
+            while True:
+                await self._ticking.sleep(TICK_S)
+                self._tick()
+                await asyncio.sleep(GATHER_S)
+
+    @contextlib.contextmanager
+    def attached(self, upstream: Upstream) -> Iterator[None]:
+        """Use an upstream for the duration of the block."""
+        self.router.upstreams.append(upstream)
+        try:
+            if self._has_rules:
+                self._ask_for_topics(upstream)
+            yield
+        finally:
+            self.router.detach(upstream)
+            self._ticking.set()
+
+    def status_of(self, place: Place) -> CopyStatus:
+        """Return the status of one of our partitions."""
+        return self._status(self.partitions[place], self.router.outage)
+
+    def statuses(self) -> dict[Place, CopyStatus]:
+        """Return the status of all our partitions."""
+        outage = self.router.outage
+        return {
+            place: self._status(partition, outage) for place, partition in self.partitions.items()
+        }
+
+    def on_rules(self) -> None:
+        """Follow a change of the region's rules, whether or not the source is reachable."""
+        rules = self._context.rules.of(self.source)
+        if rules != self._rules or not self._has_rules:
+            self._rules, self._has_rules, self.asked_s = rules, True, now_s()
+            for upstream in self.router.upstreams:
+                self._ask_for_topics(upstream)
+            self._match_topics()
+            for rule in rules:
+                self._resumed_ms[rule.key] = max(rule.resumed_ms, self._resumed_ms.get(rule.key, 0))
+
+    def on_assignment(self) -> None:
+        """Give up all partitions at once; those that are still ours are taken up again."""
+        self._revoked |= self.partitions
+        for partition in [*self.partitions.values()]:
+            self._remove(partition)
+        for topic in self.topics.values():
+            topic.listed_s, topic.is_provisioned = now_s(), False
+        self.router.flush()
+        self._provisioning.set()
+
+    def on_listing(self) -> None:
+        """See `Receiver`."""
+        self._reroute()
+        listing = self.router.listing
+        if listing is not None and listing is not self.listing:
+            self.listing = listing
+            self._match_topics()
+
+    def on_reports(self) -> None:
+        """See `Receiver`."""
+        self._ticking.set()
+
+    def on_range(self, partition: Partition, part: Range) -> None:
+        """See `Receiver`."""
+        partition.queue.append(part)
+        self._writer(partition).schedule(partition)
+
+    def on_problem(self, partition: Partition, problem: Problem) -> None:
+        """See `Receiver`."""
+        partition.fail(problem, now_s())
+        self._ticking.set()
+
+    def _status(self, partition: Partition, outage: Problem | None) -> CopyStatus:
+        committed_s = self._writer(partition).committed_s
+        return status_of(
+            partition, Surroundings(self._context.region, now_s(), outage, committed_s)
+        )
+
+    def _writer(self, partition: Partition) -> SlotWriter:
+        return self._writers[self._context.slots.number(partition.number)]
+
+    def _partitions_of(self, topic: MirroredTopic) -> list[Partition]:
+        places = ((topic.name, number) for number in range(topic.source.info.partition_count))
+        return [self.partitions[place] for place in places if place in self.partitions]
+
+    def _ask_for_topics(self, upstream: Upstream) -> None:
+        acls = {rule.topic for rule in self._rules if rule.follow_acls}
+        # A fallback may not be allowed to see the source's ACLs; those that were set stay.
+        upstream.ask(
+            topics=sorted({rule.topic for rule in self._rules}),
+            acls=[] if upstream.node.is_fallback else sorted(acls),
+        )
+
+    def _tick(self) -> None:
+        self.on_listing()
+        self.router.deliver_reports()
+        for partition in self.partitions.values():
+            if partition.has_writes:
+                self._writer(partition).schedule(partition)
+        copies = self.statuses()
+        self.router.publish(copies)
+        held_up = {
+            (place[0], copy.cause): (place[1], copy)
+            for place, copy in copies.items()
+            if copy.state in (status.STOPPED, status.WAITING)
+        }
+        for topic, cause in sorted(held_up.keys() - self._logged):
+            number, copy = held_up[topic, cause]
+            log.warning(
+                "mirror.held_up", topic=topic, partition=number, state=copy.state, text=copy.reason
+            )
+        self._logged = {*held_up}
+
+    def _reroute(self) -> None:
+        if self.router.reroute():
+            for writer in self._writers:
+                writer.starting.set()
+
+    def _match_topics(self) -> None:
+        """Apply the rules to the source's topics."""
+        listed = {} if self.listing is None else self.listing.topics
+        topics = {}
+        for name, rule in match_rules(self._rules, listed).items():
+            topic = self.topics.get(name)
+            if topic is None or topic.rule.same_name != rule.same_name:
+                topic = MirroredTopic(rule, listed[name], now_s())
+            topic.source = listed[name]
+            topics[name] = topic
+            self._apply_rule(topic, rule)
+        self.topics = topics
+        self._target_ids = {topic: self._target_ids.get(topic, "") for topic in topics.values()}
+        for (name, number), partition in [*self.partitions.items()]:
+            topic = partition.topic
+            if topics.get(name) is not topic or number >= topic.source.info.partition_count:
+                self._remove(partition)
+            elif partition.phase is Phase.COPYING and not topic.accepts(number):
+                partition.rewind()
+        self.router.flush()
+        self._provisioning.set()
+
+    def _apply_rule(self, topic: MirroredTopic, rule: Rule) -> None:
+        old, topic.rule = topic.rule, rule
+        if rule == old:
+            return
+        if old.paused:
+            topic.is_provisioned = False
+        is_resumed = rule.resumed_ms > max(old.resumed_ms, self._resumed_ms.get(rule.key, 0))
+        partitions = self._partitions_of(topic)
+        has_stops = any(partition.phase is Phase.STOPPED for partition in partitions)
+        for partition in partitions:
+            if (old.paused and not rule.paused) or (
+                is_resumed and partition.phase is Phase.STOPPED
+            ):
+                partition.resume(rule.resume_at if is_resumed else "", now_s())
+            elif is_resumed and not rule.resume_at and not has_stops:
+                partition.warnings = ()
+            if _request_options(rule) != _request_options(old):
+                partition.rewind()
+
+    def _remove(self, partition: Partition) -> None:
+        del self.partitions[partition.place]
+        self._writer(partition).remove(partition)
+
+    async def _keep_provisioning(self) -> None:
+        while True:
+            try:
+                await self._take_partitions()
+                self.assignment_error = None
+            except LogError as error:
+                self.assignment_error = Problem.of(error)
+            ours = dict.fromkeys(partition.topic for partition in self.partitions.values())
+            topics = [topic for topic in ours if topic.refusal is None]
+            await self._provisioner.provision(topics)
+            is_settled = all(
+                topic.accepts(0) or topic.blocker or topic.rule.paused for topic in topics
+            )
+            await asyncio.sleep(GATHER_S if topics else 0)
+            await self._provisioning.sleep(
+                PROVISION_S if is_settled and not self.assignment_error else TICK_S
+            )
+
+    async def _take_partitions(self) -> None:
+        """Begin to mirror the partitions that are ours; raises LogError."""
+        slots = self._context.slots
+        counts = {name: topic.source.info.partition_count for name, topic in self.topics.items()}
+        await slots.register(self.source, counts)
+        for name, topic in self.topics.items():
+            for number in range(min(counts.get(name, 0), topic.source.info.partition_count)):
+                place = (name, number)
+                if place not in self.partitions and slots.owns(self.source, *place):
+                    partition = self._revoked.get(place)
+                    if partition is None or partition.topic is not topic:
+                        partition = Partition(topic, number, self.router.transitions, now_s())
+                    self.partitions[place] = self._writer(partition).partitions[place] = partition
+        self._revoked.clear()
+        self._reroute()
+
+    def _on_checked(self, topic: MirroredTopic, damage: Problem | None) -> None:
+        if topic not in self._target_ids:
+            return  # its rule was removed meanwhile
+        is_other = self._target_ids[topic] != topic.target_id
+        self._target_ids[topic] = topic.target_id
+        for partition in self._partitions_of(topic):
+            if is_other:
+                partition.restart(now_s())
+                partition.forget_target()
+            elif partition.phase is Phase.COPYING and not topic.accepts(partition.number):
+                partition.rewind()
+            if damage is not None:
+                partition.warn(damage)
+            if partition.is_due(now_s()):
+                self._writer(partition).starting.set()
+
+    async def _keep_watching(self) -> None:
+        while True:
+            await asyncio.sleep(WATCH_S)
+            copying = [
+                partition
+                for partition in self.partitions.values()
+                if partition.phase is Phase.COPYING
+            ]
+            try:
+                if copying:
+                    await self._checks.watch(copying)
+                    await self._checks.find_foreign_records(copying)
+            except LogError as error:
+                for partition in copying:
+                    partition.target_problem = Problem.of(error)
+
+
+def _request_options(rule: Rule) -> tuple[object, ...]:
+    """Return the options that cannot change while ranges are in flight."""
+    return rule.priority, rule.limit_mib_s, rule.schema_ids

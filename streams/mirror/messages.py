@@ -1,0 +1,114 @@
+"""Builds and reads the mirror's link messages, `MirrorRequest` and `MirrorAnswer`. Pure."""
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from schemas.registry import Record
+from streams.mirror import status
+from streams.mirror.partition import Partition, SourceReport, Start
+from streams.mirror.positions import Place
+from streams.mirror.problems import Problem
+from streams.mirror.topic import SourceTopic
+from streams.mirror.units import NOTHING
+
+EVIDENCE: Final = "mirror-evidence"  # capability: leader epochs, watermarks and states
+
+
+class SourceNode(NamedTuple):
+    """Who is at the other end.
+
+    Attributes:
+        slots: The state partitions that it holds.
+        capabilities: Of the session.
+        is_fallback: It is this node itself, reading the region's Kafka.
+    """
+
+    region: str
+    name: str
+    slots: Collection[int]
+    capabilities: frozenset[str]
+    is_fallback: bool = False
+
+
+class Listing(NamedTuple):
+    """The source's topics that match what the target asked for.
+
+    Attributes:
+        patterns: What it had been asked for; None if it does not say.
+        left_out: Topics that patterns skip only because their names look like mirror topics.
+    """
+
+    topics: Mapping[str, SourceTopic]
+    patterns: frozenset[str] | None = None
+    left_out: Sequence[str] = ()
+
+
+def request(**fields: Any) -> Record:
+    """Return a `MirrorRequest` that says nothing but these fields."""
+    return {"topics": None, "positions": [], "durable": [], **fields}
+
+
+def answer(**fields: Any) -> Record:
+    """Return a `MirrorAnswer` that says nothing but these fields."""
+    return {
+        "topics": None,
+        "lag": [],
+        "errors": [],
+        "groups": None,
+        "schemas": [],
+        "kafka_error": None,
+        **fields,
+    }
+
+
+def position_request(partition: Partition, start: Start | None) -> Record:
+    """Return the `MirrorPosition` that asks for a partition, or for no more of it."""
+    rule = partition.topic.rule
+    return {
+        "topic": partition.topic.name,
+        "partition": partition.number,
+        **(start or Start(NOTHING, ""))._asdict(),
+        "generation": partition.generation,
+        "priority": rule.priority,
+        "bytes_per_s": round(rule.limit_mib_s * (1 << 20)),
+        "target": partition.topic.target_name,
+    }
+
+
+def state_record(place: Place, copy: status.CopyStatus, *, is_routed: bool) -> Record:
+    """Return the `MirrorState` that tells a source node how a partition is doing.
+
+    The node that serves a healthy partition knows its offset and lag. They are left out, so that
+    nothing needs to be sent while all is well.
+    """
+    is_healthy = copy.state in (status.UP, status.CATCHING_UP) and not copy.cause
+    return {
+        "topic": place[0],
+        "partition": place[1],
+        "target": copy.target,
+        "is_routed": is_routed,
+        "state": status.UP if is_healthy else copy.state,
+        "cause": copy.cause,
+        "reason": copy.reason,
+        "warnings": [*copy.warnings],
+        "offset": None if is_healthy and is_routed else copy.offset,
+    }
+
+
+def read_listing(record: Record) -> Listing:
+    """Read the topics of a `MirrorAnswer`."""
+    topics = {topic["name"]: SourceTopic.from_record(topic) for topic in record["topics"]}
+    patterns = None if record["patterns"] is None else frozenset(record["patterns"])
+    return Listing(topics, patterns, record["left_out"])
+
+
+def read_report(record: Record) -> SourceReport:
+    """Read a `MirrorLag`."""
+    problem = Problem(record["cause"], record["text"]) if record["cause"] else None
+    return SourceReport(
+        record["records"],
+        record["age_ms"] / 1_000,
+        record["high_watermark"],
+        record["last_stable_offset"],
+        problem,
+    )

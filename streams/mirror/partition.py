@@ -1,0 +1,373 @@
+"""The state machine of one mirrored partition at its target. Pure: times are passed in.
+
+=========  =========  ==============================================================
+from       to         when
+=========  =========  ==============================================================
+IDLE       COPYING    `start`: the mirror topic and the stored position were checked
+COPYING    IDLE       `rewind`: its route, rule or stored position changed
+any        IDLE       `fail` with a problem that may pass; it is retried later
+any        STOPPED    `fail` with a problem that needs an operator's decision
+STOPPED    IDLE       `resume`, a new mirror topic, or another node moved the position
+=========  =========  ==============================================================
+
+Each transition begins a new generation. The source repeats the generation in everything it sends,
+so what was in flight for an earlier request is dropped.
+"""
+
+import itertools
+from collections import deque
+from enum import Enum, auto
+from typing import Final, NamedTuple
+
+from connectors.log import EpochOffset, TopicPartition, Written
+from connectors.record_batch import read_header
+from schemas.errors import MalformedMessageError
+from streams.mirror.positions import Place, Position
+from streams.mirror.problems import BAD_RECORD, Cause, Problem
+from streams.mirror.rules import BATCH_BYTES_MAX
+from streams.mirror.topic import MirroredTopic
+from streams.mirror.units import EARLIEST, LATEST, NO_EPOCH, Range
+
+RETRY_S: Final = (1.0, 2.0, 5.0, 10.0)  # by the number of failures in a row
+USUAL_DELAY_MS: Final = 3_000  # `caught_up_ms` is this old even when nothing is wrong
+SAVE_MS: Final = 60_000  # least time between commits that only store `caught_up_ms`
+
+
+class Phase(Enum):
+    """See the module's table."""
+
+    IDLE = auto()
+    COPYING = auto()
+    STOPPED = auto()
+
+
+class Start(NamedTuple):
+    """Where the source is asked to begin; `offset` may be `EARLIEST` or `LATEST`."""
+
+    offset: int
+    topic_id: str
+    leader_epoch: int = NO_EPOCH
+
+
+class SourceReport(NamedTuple):
+    """What the source says about a partition. Release 0.1.0 sends only the first two fields.
+
+    Attributes:
+        records: Its own count of the lag.
+        age_s: Age of the oldest record that is not acknowledged.
+        problem: Why it does not know where the partition ends.
+    """
+
+    records: int
+    age_s: float
+    high_watermark: int | None = None
+    last_stable_offset: int | None = None
+    problem: Problem | None = None
+
+
+class Transitions:
+    """Numbers the generations of a task's partitions, and notes whom the source must hear of."""
+
+    def __init__(self) -> None:
+        self.unsent: dict[Place, Partition] = {}
+        self._generations = itertools.count(1)
+
+    def note(self, partition: "Partition") -> int:
+        """Note a transition and return its generation."""
+        self.unsent[partition.place] = partition
+        return next(self._generations)
+
+
+class Partition:
+    """One partition that this node mirrors.
+
+    Attributes:
+        request: What the source was asked for, while it is COPYING.
+        decision: Where an operator wants it to continue, until that is stored.
+        problem: What holds it up; kept during a retry, until the retry has worked.
+        position: What is stored in `dwcp.mirror`.
+        queue: Ranges that wait for a transaction.
+        report: The source's last word, which was still true at `source_checked_s`.
+        target_checked_s: When the end of the mirror partition was last found intact.
+        target_problem: Why the latest such check failed.
+        accounted_to: The mirror partition holds no unnoticed foreign record before this offset...
+        unexplained: ...except perhaps in these ranges between our transactions.
+        active_s: When it last had a reason to be `starting`.
+    """
+
+    def __init__(
+        self, topic: MirroredTopic, number: int, transitions: Transitions, now_s: float
+    ) -> None:
+        self.topic = topic
+        self.number = number
+        self.place: Place = (topic.name, number)
+        self.phase = Phase.IDLE
+        self.request: Start | None = None
+        self.decision: Start | None = None
+        self.problem: Problem | None = None
+        self.retry_s = 0.0
+        self.position: Position | None = None
+        self.queue: deque[Range] = deque()
+        self.warnings: tuple[str, ...] = ()
+        self.report: SourceReport | None = None
+        self.source_checked_s: float | None = None
+        self.target_checked_s: float | None = None
+        self.target_problem: Problem | None = None
+        self.accounted_to = 0
+        self.unexplained: deque[range] = deque(maxlen=16)
+        self.active_s = now_s
+        self.records = self.bytes = 0
+        self._transitions = transitions
+        self.generation = transitions.note(self)
+        self._next_offset: int | None = None
+        self._failures = 0
+        self._caught_up_ms = 0  # all that the source had at this time is copied
+        self._goal: tuple[int, int] | None = None  # a high watermark, and when it was seen
+
+    @property
+    def target(self) -> TopicPartition:
+        """The partition of the mirror topic."""
+        return self.topic.target_name, self.number
+
+    @property
+    def valid_position(self) -> Position | None:
+        """The stored position, unless it belongs to an earlier mirror topic."""
+        is_valid = self.position is not None and self.position.target_id == self.topic.target_id
+        return self.position if is_valid else None
+
+    @property
+    def target_end(self) -> EpochOffset | None:
+        """How far the mirror partition must reach; an operator's decision accepts any end."""
+        position = self.valid_position
+        return None if position is None or self.decision is not None else position.target_end
+
+    @property
+    def has_writes(self) -> bool:
+        """Whether it has records to write, or news to store with its position."""
+        if self.queue:
+            return True
+        position = self.valid_position
+        if self.phase is not Phase.COPYING or position is None or self.decision is not None:
+            return False
+        tombstone_ms = self.topic.tombstone_ms
+        unsaved_ms = self._caught_up_ms - position.caught_up_ms
+        is_time_old = tombstone_ms is not None and unsaved_ms > max(tombstone_ms // 4, SAVE_MS)
+        return is_time_old or self.warnings != position.warnings
+
+    def is_due(self, now_s: float) -> bool:
+        """Tell whether it should be started."""
+        return (
+            self.phase is Phase.IDLE and self.retry_s <= now_s and self.topic.accepts(self.number)
+        )
+
+    def start(self, target_offset: int, now_s: float, now_ms: int) -> None:
+        """Ask for records, given the last stable offset of the mirror partition."""
+        assert self.phase is Phase.IDLE, self.phase
+        self._enter(Phase.COPYING)
+        position, end = self.valid_position, self.target_end
+        if self.decision is not None:
+            self.request = self.decision
+        elif position is not None:
+            self.request = Start(position.offset, position.topic_id, position.leader_epoch)
+        else:
+            self.request, self._caught_up_ms = Start(EARLIEST, self.topic.source.info.topic_id), 0
+        offset = self.request.offset
+        self._next_offset = None if offset in (EARLIEST, LATEST) else offset
+        if self.decision is not None and self._next_offset is not None:
+            # Stored at once, because perhaps no record follows.
+            self.queue.append(Range(*self.place, self.generation, offset, offset, ()))
+        self._caught_up_ms = self._caught_up_ms or now_ms
+        self.accounted_to = (
+            target_offset if end is None else max(self.accounted_to, _after_marker(end))
+        )
+        self.target_checked_s, self.target_problem = now_s, None
+
+    def rewind(self) -> None:
+        """Drop what is in flight, and continue from the stored position as soon as possible."""
+        self._enter(Phase.STOPPED if self.phase is Phase.STOPPED else Phase.IDLE)
+        self.retry_s = 0.0
+
+    def restart(self, now_s: float) -> None:
+        """Forget problems and evidence, and check everything again."""
+        self._enter(Phase.IDLE)
+        self.problem = self.target_problem = self.decision = None
+        self.report = self.source_checked_s = self.target_checked_s = None
+        self.retry_s, self._failures, self.active_s = 0.0, 0, now_s
+
+    def fail(self, problem: Problem, now_s: float) -> None:
+        """Stop copying: for a while, or until an operator decides."""
+        if self.phase is Phase.STOPPED:
+            return
+        self._enter(Phase.STOPPED if problem.needs_decision else Phase.IDLE)
+        self.problem = problem
+        self.retry_s = now_s + RETRY_S[min(self._failures, len(RETRY_S) - 1)]
+        self._failures += 1
+
+    def resume(self, at: str, now_s: float) -> None:
+        """Carry out `dwcp mirror resume`; without a choice that applies, it only tries again."""
+        problem = self.problem if self.phase is Phase.STOPPED else None
+        decision = self.decision if problem is None else self._decide(problem, at)
+        self.restart(now_s)
+        self.decision = decision
+
+    def load(self, position: Position | None, now_s: float) -> None:
+        """Take the stored position; if it has moved without us, all we planned is outdated."""
+        if position == self.position:
+            return
+        saved = () if self.position is None else self.position.warnings
+        # What looked like foreign records may be what has moved the position.
+        unsaved = [
+            text
+            for text in self.warnings
+            if text not in saved and not text.startswith(Cause.FOREIGN_RECORDS)
+        ]
+        self.position = position
+        self.restart(now_s)
+        self.forget_target()
+        self.warnings = (*dict.fromkeys((*self.warnings, *unsaved)),)
+
+    def forget_target(self) -> None:
+        """Keep only what the stored position says about the present mirror topic."""
+        position = self.valid_position
+        self.warnings = () if position is None else position.warnings
+        self._caught_up_ms = 0 if position is None else position.caught_up_ms
+        self.accounted_to = 0
+        self.unexplained.clear()
+
+    def warn(self, problem: Problem) -> None:
+        """Keep a warning, one of each cause, until an operator clears it."""
+        if not any(warning.startswith(f"{problem.cause}:") for warning in self.warnings):
+            self.warnings += (str(problem),)
+
+    def receive(self, part: Range, now_ms: int) -> bool:
+        """Check a range from the source; returns False if it answers an earlier request.
+
+        Raises:
+            MalformedMessageError: It does not continue the last one.
+        """
+        if part.generation != self.generation or self.phase is not Phase.COPYING:
+            return False
+        if self._next_offset not in (None, part.from_offset):
+            raise MalformedMessageError(
+                f"{part.topic}/{part.partition}: {self._next_offset} is wanted, and the range "
+                f"begins at {part.from_offset}"
+            )
+        self._next_offset = part.to_offset
+        self._check_tombstones(part, now_ms)
+        return True
+
+    def note_report(self, report: SourceReport, heard_s: float, heard_ms: int) -> None:
+        """Take what the source says about the current request."""
+        self.report, self.source_checked_s = report, heard_s
+        position = self.valid_position
+        if self.phase is not Phase.COPYING or position is None or report.problem or self.decision:
+            return
+        end = report.last_stable_offset
+        if end is None:
+            end = position.offset + report.records
+        if position.offset >= end and not self.has_writes:
+            self.problem, self._failures = None, 0
+        if position.offset >= end:
+            self._caught_up_ms, self._goal = heard_ms, None
+        elif self._goal is None or position.offset >= self._goal[0]:
+            if self._goal is not None:
+                self._caught_up_ms = self._goal[1]
+            self._goal = (end, heard_ms)
+
+    def next_write(self, bytes_max: int) -> tuple[Range, Position]:
+        """Join the first queued ranges into one; returns it and the position that it reaches."""
+        assert self.request is not None, "it has writes"
+        if not self.queue:
+            assert self.position is not None, "only its position is stored again"
+            offset, epoch = self.position.offset, self.position.leader_epoch
+            self.queue.append(
+                Range(*self.place, self.generation, offset, offset, (), leader_epoch=epoch)
+            )
+        parts = [self.queue.popleft()]
+        room = bytes_max - parts[0].size_bytes
+        while (
+            self.queue
+            and not parts[-1].too_large_bytes
+            and (room := room - self.queue[0].size_bytes) >= 0
+        ):
+            parts.append(self.queue.popleft())
+        batches = [batch for part in parts for batch in part.batches]
+        joined = parts[-1]._replace(from_offset=parts[0].from_offset, batches=batches)
+        self.queue.appendleft(joined)
+        return joined, Position(
+            joined.to_offset,
+            self.request.topic_id,
+            self.topic.target_id,
+            leader_epoch=joined.leader_epoch,
+            target_end=self.target_end,
+            caught_up_ms=self._caught_up_ms,
+            warnings=self.warnings,
+        )
+
+    def note_commit(self, part: Range, written: Written, position: Position, now_s: float) -> None:
+        """Take the outcome of `next_write`."""
+        self.records += sum(read_header(batch).record_count for batch in written.batches)
+        self.bytes += sum(map(len, written.batches))
+        if part.generation != self.generation:
+            self.load(position, now_s)
+            return
+        self.position, self.decision = position, None
+        self.problem, self._failures = None, 0
+        self.queue.popleft()
+        if written.end is not None and written.offsets:
+            self._account_for(written, written.end)
+            self.target_checked_s = now_s
+        if (refused := written.refused) is not None:
+            cause = Cause.RECORD_TOO_LARGE if refused.is_too_large else Cause.RECORD_REFUSED
+            self.fail(Problem(cause, str(refused), refused.offset + 1), now_s)
+        elif written.rest:
+            self.queue.appendleft(part._replace(from_offset=position.offset, batches=written.rest))
+        elif part.too_large_bytes:
+            text = (
+                f"{part.topic}/{part.partition}: the record at offset {part.to_offset} has "
+                f"{part.too_large_bytes:,} bytes, more than a link carries ({BATCH_BYTES_MAX:,})"
+            )
+            self.fail(Problem(Cause.RECORD_TOO_LARGE, text, part.to_offset + 1), now_s)
+
+    def _enter(self, phase: Phase) -> None:
+        self.phase, self.request, self._goal = phase, None, None
+        self.queue.clear()
+        self.generation = self._transitions.note(self)
+
+    def _decide(self, problem: Problem, at: str) -> Start | None:
+        topic_id = self.topic.source.info.topic_id
+        if at == "latest":
+            return Start(LATEST, topic_id)
+        refills = at == "earliest" and problem.cause == Cause.TARGET_TRUNCATED
+        if (at == "next" or refills) and problem.resume_offset is not None:
+            position = self.valid_position
+            return Start(problem.resume_offset, topic_id if position is None else position.topic_id)
+        if at == "earliest" and problem.cause not in BAD_RECORD:
+            return Start(EARLIEST, topic_id)
+        return None
+
+    def _account_for(self, written: Written, end: EpochOffset) -> None:
+        for batch, offset in zip(written.batches, written.offsets, strict=True):
+            if offset > self.accounted_to:
+                self.unexplained.append(range(self.accounted_to, offset))
+            self.accounted_to = offset + read_header(batch).record_count
+        self.accounted_to = _after_marker(end)
+
+    def _check_tombstones(self, part: Range, now_ms: int) -> None:
+        """Warn if the source may have cleaned away a tombstone before we could read it."""
+        tombstone_ms, behind_ms = self.topic.tombstone_ms, now_ms - self._caught_up_ms
+        if tombstone_ms is None or behind_ms <= max(tombstone_ms, USUAL_DELAY_MS):
+            return
+        record_count = sum(read_header(batch).record_count for batch in part.batches)
+        if record_count < part.to_offset - part.from_offset:
+            text = (
+                f"{part.topic} was behind for longer than its delete.retention.ms "
+                f"({tombstone_ms}), so deletes may be missing; "
+                f"delete {self.topic.target_name} to have it copied again"
+            )
+            self.warn(Problem(Cause.DELETES_MAY_BE_MISSING, text))
+
+
+def _after_marker(end: EpochOffset) -> int:
+    """Return the offset after the commit marker that follows a transaction's last record."""
+    return end.offset + 1

@@ -1,0 +1,101 @@
+"""Why a partition is not being mirrored, and what an operator can do about it. Pure."""
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+from schemas.errors import DwcpError
+from schemas.log_trouble import HINT
+
+
+class Cause(StrEnum):
+    """Causes that the mirror finds itself; Kafka's errors go by their `DwcpError.reason`."""
+
+    RETENTION_OVERRUN = "RetentionOverrun"
+    TOPIC_RECREATED = "TopicRecreated"
+    LOG_TRUNCATED = "LogTruncated"
+    TARGET_TRUNCATED = "TargetTruncated"
+    UNKNOWN_POSITION = "UnknownPosition"
+    RECORD_TOO_LARGE = "RecordTooLarge"
+    RECORD_REFUSED = "RecordRefused"
+    CORRUPT_BATCH = "CorruptBatch"
+
+    REFUSED = "Refused"
+    KAFKA_ACCESS = "KafkaAccess"
+    TOPIC_MISMATCH = "TopicMismatch"
+
+    NO_MATCHING_TOPIC = "NoMatchingTopic"
+    NO_LINK = "NoLink"
+    NO_NODE = "NoNode"
+    NOT_CHECKED = "NotChecked"
+    NO_PROGRESS = "NoProgress"
+    OPEN_TRANSACTION = "OpenTransaction"
+
+    DELETES_MAY_BE_MISSING = "DeletesMayBeMissing"
+    FOREIGN_RECORDS = "ForeignRecords"
+    PARTITION_COUNT_DIFFERS = "PartitionCountDiffers"
+    SETTING_CORRECTED = "SettingCorrected"
+    SETTING_REFUSED = "SettingRefused"
+    SHORTER_RETENTION = "ShorterRetention"
+    TIERED_SOURCE = "TieredSource"
+
+
+# The stored position no longer says what the mirror topic lacks.
+POSITION_LOST: Final = frozenset(
+    {
+        Cause.RETENTION_OVERRUN,
+        Cause.TOPIC_RECREATED,
+        Cause.LOG_TRUNCATED,
+        Cause.TARGET_TRUNCATED,
+        Cause.UNKNOWN_POSITION,
+    }
+)
+OFFSETS_INCOMPARABLE: Final = POSITION_LOST - {Cause.RETENTION_OVERRUN}  # so the lag is unknown
+# The position is good, but the next record cannot be copied.
+BAD_RECORD: Final = frozenset({Cause.RECORD_TOO_LARGE, Cause.RECORD_REFUSED, Cause.CORRUPT_BATCH})
+# A whole topic is stopped until a rule, a right or a setting changes.
+TOPIC_BLOCKED: Final = frozenset({Cause.REFUSED, Cause.KAFKA_ACCESS, Cause.TOPIC_MISMATCH})
+# Warnings about the past. They are stored with the position until an operator clears them.
+STORED_WARNINGS: Final = (
+    Cause.DELETES_MAY_BE_MISSING,
+    Cause.FOREIGN_RECORDS,
+    Cause.SETTING_CORRECTED,
+)
+
+
+class Problem(NamedTuple):
+    """A cause in one word, and what happened.
+
+    Attributes:
+        resume_offset: The source offset at which `resume --at next` continues, if there is one.
+    """
+
+    cause: str
+    text: str
+    resume_offset: int | None = None
+
+    @classmethod
+    def of(cls, error: DwcpError) -> "Problem":
+        """Describe an error, without the advice that applies only to DWCP's own topics."""
+        return cls(error.reason, str(error).removesuffix(f"; {HINT}"))
+
+    @property
+    def needs_decision(self) -> bool:
+        """Whether going on could lose or repeat records, so that an operator must choose."""
+        return self.cause in POSITION_LOST or self.cause in BAD_RECORD
+
+    def __str__(self) -> str:
+        if self.cause in (Cause.REFUSED, Cause.NO_LINK, Cause.NO_MATCHING_TOPIC):
+            return self.text  # scripts match the beginning of these
+        return f"{self.cause}: {self.text}"
+
+
+def remedy(problem: Problem, resume_command: str) -> str:
+    """Return the advice for a problem that needs a decision."""
+    if problem.cause in BAD_RECORD:
+        skipped = "batch" if problem.cause == Cause.CORRUPT_BATCH else "record"
+        advice = f"to leave out this {skipped}: `{resume_command} --at next`"
+    elif problem.cause == Cause.LOG_TRUNCATED and problem.resume_offset is not None:
+        advice = f"to go on where the logs diverge: `{resume_command} --at next`"
+    else:
+        advice = f"to go on: `{resume_command} --at earliest`, or latest"
+    return f"{advice}: see docs/mirror.md"

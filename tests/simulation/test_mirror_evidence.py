@@ -1,0 +1,204 @@
+"""Status rests on recent evidence, and a task outlives its upstreams. In virtual time."""
+
+import asyncio
+
+import pytest
+
+from connectors.log import TopicSpec
+from connectors.memory import MemoryLog, MemoryWriter
+from connectors.memory_reader import MemoryBatchReader
+from schemas.errors import LogUnavailableError
+from streams.mirror.io.upstream import Upstream
+from streams.mirror.rules import Rule
+from streams.mirror.status import joined_rows
+from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
+from tests.support.waiting import pause_s
+
+EIGHT = [("t", number) for number in range(8)]
+
+
+async def hang(*_):
+    await pause_s(60)
+    raise LogUnavailableError("no answer")
+
+
+def region_row(*nodes):
+    (row,) = joined_rows([node.to_json() for node in nodes], nodes[0].expected_rows())
+    return row
+
+
+@with_pair
+async def test_a_new_copy_is_starting_with_unknown_lag_until_it_was_compared(pair):
+    pair.write("a")
+    await pause_s(1)
+    await pair.target.change("east", "t", Rule("east", "t"))
+    seen = []
+    for _ in range(300):
+        row = region_row(pair.target)
+        seen.append((row["state"], row["lag_records"], row["lag_s"]))
+        await pause_s(0.01)
+    assert [*dict.fromkeys(seen)] == [("starting", None, None), ("up", 0, 0)]
+
+
+@with_pair
+async def test_an_open_transaction_at_the_source_counts_as_lag_and_is_named(pair):
+    await pair.mirror("a")
+    pair.east.open_transactions[SOURCE] = 1
+    pair.write("b c")
+    assert await pair.verdict() == ("waiting", "OpenTransaction")
+    assert (pair.row()["lag_records"], pair.row(node=pair.source)["lag_records"]) == (2, 2)
+    pair.east.open_transactions.clear()
+    assert (await pair.verdict(), pair.copied()) == (("up", ""), "a b c")
+
+
+@with_pair
+async def test_an_open_transaction_that_hides_the_copy_is_named(pair):
+    await pair.mirror("a")
+    pair.west.open_transactions[COPY] = 1
+    pair.write("b")
+    assert await pair.verdict() == ("waiting", "OpenTransaction")
+
+
+@pytest.mark.parametrize(("place", "lag"), [(SOURCE, None), (COPY, 0)])
+@with_pair
+async def test_an_idle_partition_without_a_leader_is_waiting(pair, place, lag):
+    await pair.mirror("a")
+    cluster = pair.east if place == SOURCE else pair.west
+    cluster.leaderless.add(place)
+    assert await pair.verdict() == ("waiting", "NoLeader")
+    assert (pair.row()["lag_records"], pair.row(node=pair.source)["lag_records"]) == (lag, lag)
+    cluster.leaderless.clear()
+    assert await pair.verdict() == ("up", "")
+
+
+@pytest.mark.parametrize(
+    ("stall", "cause"),
+    [
+        ((MemoryBatchReader, "_read", lambda *_: None), "NotChecked"),
+        ((Upstream, "on_unit", lambda *_: None), "NoProgress"),
+        ((MemoryWriter, "append_all", hang), "NoProgress"),
+        ((MemoryLog, "partition_offsets", hang), "NotChecked"),
+    ],
+    ids=["fetch", "link", "commit", "check"],
+)
+@with_pair
+async def test_a_stall_without_any_error_is_waiting(pair, stall, cause, monkeypatch):
+    await pair.mirror("a")
+    monkeypatch.setattr(*stall)
+    pair.write("b")
+    assert await pair.verdict() == ("waiting", cause)
+
+
+@with_pair
+async def test_without_a_link_only_the_source_knows_the_lag(pair):
+    await pair.mirror("a")
+    await pair.stop(pair.source, pair.target)
+    pair.write("b c")
+    assert await pair.verdict() == ("down", "NoLink")
+    assert (pair.row()["lag_records"], pair.row()["lag_s"]) == (None, None)
+    assert pair.row(node=pair.source)["lag_records"] == 2
+
+
+@pytest.mark.parametrize("is_linked", [True, False])
+@with_pair
+async def test_a_removed_rule_leaves_no_row_at_either_end(pair, is_linked):
+    await pair.mirror("a")
+    if not is_linked:
+        await pair.stop(pair.source, pair.target)
+    await pair.target.change("east", "t", None)
+    assert pair.row() is None
+    if not is_linked:
+        pair.link(pair.source, pair.target)
+    await pair.settled()
+    assert (pair.target.to_json(), pair.source.to_json(), pair.source.expected_rows()) == (
+        [],
+        [],
+        [],
+    )
+
+
+@pytest.mark.parametrize(
+    ("pattern", "text"),
+    [
+        ("missing", "no such topic"),
+        (".*", "did you mean '*'?"),
+        ("*.t", "like mirror topics: west.t"),
+    ],
+)
+@with_pair
+async def test_a_rule_that_matches_nothing_says_so(pair, pattern, text):
+    pair.east.create(TopicSpec("west.t", 1))
+    await pair.mirror("", pattern)
+    row = pair.row(pattern)
+    assert (row["state"], row["cause"], row["lag_s"]) == ("waiting", "NoMatchingTopic", None)
+    assert text in row["reason"]
+
+
+@with_pair
+async def test_a_topic_with_two_underscores_is_copied_only_by_name(pair):
+    pair.east.create(TopicSpec("__x", 1))
+    await pair.mirror("", "*")
+    assert pair.row("__x") is None
+    await pair.mirror("", "__x")
+    assert pair.row("__x")["state"] == "up"
+
+
+@with_pair
+async def test_source_nodes_share_the_work_and_stand_in_for_each_other(pair):
+    pair.east.grow("t", 8)
+    stateless = pair.start("east")
+    stateless.hold(frozenset())
+    pair.link(stateless, pair.target)
+    await pair.mirror("")
+    shares = [len(pair.row(node=node)["partitions"]) for node in (pair.source, stateless)]
+    assert (sum(shares), region_row(pair.source, stateless)["state"]) == (8, "up")
+
+    await pair.stop(pair.source, pair.target)
+    for place in EIGHT:
+        pair.write("a", to=place)
+    assert (await pair.settled())["state"] == region_row(pair.source, stateless)["state"] == "up"
+    assert [pair.copied(("east.t", number)) for _, number in EIGHT] == ["a"] * 8
+
+
+@with_pair
+async def test_a_previous_release_serves_all_slots_but_gives_evidence_only_for_its_own(pair):
+    pair.east.grow("t", 2)
+    await pair.stop(pair.source, pair.target)
+    pair.source.hold(frozenset({1}))
+    pair.link(pair.source, pair.target, capabilities=frozenset())
+    partitions = (await pair.mirror("a"))["partitions"].values()
+    assert [(entry["state"], entry["lag_records"]) for entry in partitions] == [
+        ("waiting", None),
+        ("up", 0),
+    ]
+    assert pair.copied() == "a"
+
+
+@with_pair
+async def test_a_node_reports_only_its_partitions_and_unowned_ones_are_down(pair):
+    pair.east.grow("t", 4)
+    await pair.mirror("a")
+    pair.target.hold(frozenset({0, 1}))
+    assert [*(await pair.settled())["partitions"]] == ["0", "1", "3"]
+    for row in (region_row(pair.target), region_row(pair.source)):
+        assert [entry["state"] for entry in row["partitions"].values()] == [
+            "up",
+            "up",
+            "down",
+            "up",
+        ]
+        assert row["cause"] == "NoNode"
+
+
+@with_pair
+async def test_link_and_fallback_may_overlap(pair):
+    await pair.mirror("a")
+    fallback = asyncio.ensure_future(pair.target.take_from_kafka("east", MemoryLog(pair.east)))
+    await pair.mirror("b")
+    await pair.stop(pair.source, pair.target)
+    assert ((await pair.mirror("c"))["state"], pair.copied()) == ("up", "a b c")
+    pair.link(pair.source, pair.target)
+    pair.write("d")
+    assert (await pair.verdict(), pair.copied()) == (("up", ""), "a b c d")
+    fallback.cancel()
+    await asyncio.wait([fallback])
