@@ -280,7 +280,8 @@ class Slot:
         The end that Kafka tells is not enough. It may lie before an open transaction of another
         region's writer, or come from a broker that was paused and does not know its successor.
         """
-        offset = await writer.claim(topics.MIRROR, self._number, claim_key(self._source))
+        key = claim_key(self._source)
+        offset = await writer.claim(topics.MIRROR, self._number, key, self._generation)
         starts = await self._log.start_offsets(topics.MIRROR, [self._number])
         newest: dict[bytes | None, LogRecord] = {}
         ends = {self._number: offset + 1}

@@ -1,0 +1,121 @@
+"""How the nodes of a region share the partitions of mirrored topics."""
+
+import asyncio
+
+import pytest
+
+from connectors.log import NewRecord, TopicSpec
+from connectors.memory import MemoryCluster, MemoryLog
+from schemas.errors import LogUnavailableError, WriterFencedError
+from streams import topics
+from streams.mirror.io.slots import Position, Slots, Stored
+from streams.ownership.assignment import (
+    CAPABILITIES,
+    MIRROR,
+    ROLES,
+    STATE,
+    Member,
+    assign,
+    assign_state,
+)
+
+SMALL_TOPICS = {f"small-{number}": 1 for number in range(40)}
+
+
+def members(roles):
+    return {
+        f"id-{number}": Member(f"node-{number}", "", frozenset(), CAPABILITIES, frozenset(role))
+        for number, role in enumerate(roles)
+    }
+
+
+def rebalance(nodes):
+    assignments = assign(members([ROLES] * len(nodes)), nodes[0].count)
+    for node, assignment in zip(nodes, assignments.values(), strict=True):
+        node.assign(assignment)
+
+
+async def region(node_count, slot_count=4):
+    log = MemoryLog(MemoryCluster(lambda: 0))
+    await log.create_topics(topics.topic_specs(topics.TopicSettings(slot_count)))
+    await log.create_topics([TopicSpec("copy", 2)])
+    nodes = [Slots(log, "west", slot_count) for _ in range(node_count)]
+    rebalance(nodes)
+    return log, nodes
+
+
+def owners(nodes, partition_counts):
+    """Return the owner of each partition, which must have exactly one."""
+    result = []
+    for topic, count in partition_counts.items():
+        for partition in range(count):
+            (owner,) = (node for node in nodes if node.owns("east", topic, partition))
+            result.append(owner)
+    return result
+
+
+@pytest.mark.parametrize(("node_count", "slot_count"), [(2, 4), (6, 4), (3, 1)])
+@pytest.mark.parametrize("counts", [SMALL_TOPICS, {"wide": 6}, {"a": 4, "b": 1, "c": 2}])
+async def test_nodes_differ_by_one_partition_at_most(node_count, slot_count, counts):
+    _, nodes = await region(node_count, slot_count)
+
+    async def discover(node, step):
+        for topic in [*counts][::step]:
+            await node.register("east", {topic: counts[topic]})
+
+    await asyncio.gather(*(discover(node, (-1) ** n) for n, node in enumerate(nodes)))
+
+    loads = [owners(nodes, counts).count(node) for node in nodes]
+    assert max(loads) - min(loads) <= 1
+
+
+async def test_new_topics_new_partitions_and_damaged_records_move_nothing():
+    log, nodes = await region(2)
+    await nodes[0].register("east", SMALL_TOPICS)
+    await nodes[1].refresh()
+    before = owners(nodes, SMALL_TOPICS)
+
+    await log.append(topics.SETTINGS, 0, [NewRecord(b"topic-order/x", v) for v in (None, b"[]")])
+    rebalance(nodes)
+    for node in nodes:
+        await node.register("east", {"a": 1, **SMALL_TOPICS, "small-0": 2})
+
+    assert owners(nodes, SMALL_TOPICS) == before
+    assert {*owners(nodes, {"small-0": 2})} == {*nodes}
+
+
+async def test_a_survivor_takes_over_positions_and_fences_the_expelled_node():
+    _, nodes = await region(2, slot_count=1)
+    slots = [node.of("east", 0) for node in nodes]
+    writes = [Stored(("orders", p), "copy", [], Position(7 + p, "", "")) for p in (0, 1)]
+    for slot in slots:
+        await slot.open()
+    for slot, write in zip(slots, writes, strict=True):
+        await slot.commit([write])
+
+    rebalance(nodes[:1])
+    successor = nodes[0].of("east", 1)
+    await successor.open()
+
+    assert successor.positions == {write.place: write.position for write in writes}
+    with pytest.raises(WriterFencedError):
+        await slots[1].commit(writes[1:])
+    with pytest.raises(LogUnavailableError, match="revoked"):
+        await slots[0].open()
+
+
+@pytest.mark.parametrize(
+    ("roles", "state_counts", "slot_counts", "share_numbers"),
+    [
+        ([ROLES, {MIRROR}], [4, 0], [4, 0], [0, 1]),
+        ([{STATE}, {MIRROR}], [4, 0], [0, 4], [None, 0]),
+        ([{STATE}, ROLES], [2, 2], [0, 4], [None, 0]),
+        ([{MIRROR}, {MIRROR}], [0, 0], [2, 2], [0, 1]),
+    ],
+)
+def test_work_goes_only_to_nodes_with_its_role(roles, state_counts, slot_counts, share_numbers):
+    assignments = assign(members(roles), 4).values()
+
+    assert [*map(len, assign_state(members(roles), 4).values())] == state_counts
+    assert [len(assignment.partitions) for assignment in assignments] == slot_counts
+    assert [a.share and a.share.number for a in assignments] == share_numbers
