@@ -71,6 +71,9 @@ docker-check: $(VENV)/.dev ## Check every file in docker/; with compose and an e
 kills: $(VENV)/.dev ## Kill nodes and brokers under load: ARGS="--kills 100 --seed 1 --json".
 	@$(BIN)/python -m tests.kills $(ARGS)
 
+mirror-faults: $(VENV)/.dev ## What operators do to mirrored topics, on real Kafka: ARGS="--sequences 200 --json".
+	@$(BIN)/python -m tests.mirror_faults $(ARGS)
+
 kills-counts: $(VENV)/.dev ## Counters and sets of three regions under faults: ARGS="--kills 20 --json".
 	@$(BIN)/python -m tests.kills.counts $(ARGS)
 

@@ -9,6 +9,7 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import access_options, asks_node, region_url, region_url_option
+from dwcp.cli.literal import visible
 from dwcp.cli.output import (
     FAILED,
     console,
@@ -46,23 +47,28 @@ def remove_group(group: str, url: str, access: NodeAccess, *, as_json: bool) -> 
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{group}: removed")
+        console.print(f"{', '.join(found.get('removed', [group]))}: removed")
 
 
 @click.command()
 @asks_node
 def groups(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Show consumer groups, their homes, and how far their offsets have come to this region."""
+    """Show consumer groups, their homes, and the state of their offset sync in this region."""
     found = asyncio.run(get_json(url, "/mirror/groups", access))
     if as_json:
         emit_json(found)
         return
-    table = Table("group", "home", "members in", box=None)
+    rows = [*found["groups"], *found.get("unmatched", ())]
+    table = Table("group", "home", "state", "members in", box=None)
     table.add_column("partitions", justify="right")
-    for row in found["groups"]:
-        members = ", ".join(row["members_in"]) or "-"
-        table.add_row(row["group"], row["home"], members, str(len(row["partitions"])))
+    for row in rows:
+        members = ", ".join(row.get("members_in", ())) or "-"
+        partitions = str(len(row.get("partitions", ())))
+        table.add_row(row["group"], row["home"], row.get("state", "-"), members, partitions)
     console.print(table)
+    for row in rows:
+        if row.get("reason"):
+            console.print(f"{visible(row['group'])}: {row['reason']}")
 
 
 def _moving(name: str, text: str) -> click.Command:
@@ -81,7 +87,9 @@ Exit code 1: it was not moved, or a dry run found problems.""",
     @click.argument("group")
     @click.option("--to", "target", required=True, help="Region in which it shall go on.")
     @click.option("--dry-run", is_flag=True, help="Only check, and say what would happen.")
-    @click.option("--force", is_flag=True, help="Move it in spite of problems: its home is lost.")
+    @click.option(
+        "--force", is_flag=True, help="Move it even if records are skipped or its home is lost."
+    )
     @click.option(
         "--wait",
         "wait_s",
@@ -127,7 +135,7 @@ async def _until_moved(
 
 
 def _show(found: dict[str, Any]) -> None:
-    for text in found["problems"]:
+    for text in (*found["problems"], *found.get("warnings", ())):
         console.print(text)
     for one in found["not_copied"]:
         place = f"{one['topic']}/{one['partition']} of {one['region']}"
@@ -135,12 +143,25 @@ def _show(found: dict[str, Any]) -> None:
         console.print(text)
     group, source, target = found["group"], found["from"], found["to"]
     if found["moved"]:
-        text = f"{group} is at home in {target} now: start its consumers there"
+        text = f"{group} is at home in {target} now: start its consumers there; {_outcome(found)}"
     elif found["problems"]:
         text = f"{group} stays in {source}"
     else:
-        text = f"{group} can go on in {target}: nothing would be skipped or repeated"
+        text = f"{group} can go on in {target}: {_outcome(found)}"
     console.print(text)
+
+
+def _outcome(report: dict[str, Any]) -> str:
+    """Promise only what the node has checked; a node of release 0.1.0 checks nothing."""
+    if report.get("exact"):
+        return f"nothing {'is' if report['moved'] else 'would be'} skipped or repeated"
+    if report.get("skipped"):
+        return f"about {report['skipped']:,} records are skipped"
+    if report.get("may_repeat") is None or report["problems"]:
+        return "its position could not be confirmed, so records may be repeated or skipped"
+    if report["may_repeat"]:
+        return f"up to {report['may_repeat']:,} records may be repeated"
+    return "no skip or repeat was found, but see the warnings above"
 
 
 GROUP_COMMANDS: Final = (

@@ -1,14 +1,23 @@
-"""`dwcp mirror verify`: is a copy the same as its source?"""
+"""`dwcp mirror verify`: is a mirror topic the same as its source?"""
 
 import asyncio
-from typing import Any
+import time
+from collections.abc import Iterator
+from typing import Any, Final
 from urllib.parse import urlencode
 
 import click
+from rich.progress import track
 
-from dwcp.cli.client import access_options, region_url, region_url_option
-from dwcp.cli.output import FAILED, console, emit_json, json_option
+from dwcp.cli.client import access_options, named_url, region_url, region_url_option
+from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess, get_json
+from schemas.errors import ConfigError, NodeError
+
+POLL_S: Final = 1.0
+_STALLED: Final = ("stopped", "down", "waiting")
+
+Json = dict[str, Any]
 
 
 @click.command(
@@ -16,65 +25,157 @@ from dwcp.client.http import NodeAccess, get_json
 Example:
   dwcp mirror verify orders --from eu-west --to us-east
 
-Exit code 1: they differ, or there are no records to compare."""
+Exit code 1: records differ or are not copied yet, the mirror is stalled, or there is nothing to
+compare."""
 )
 @click.argument("topic")
-@click.option("--from", "source", required=True, help="Region that the topic is of.")
-@click.option("--to", "target", required=True, help="Region that the copy is in.")
+@click.option("--from", "source", required=True, help="Source region.")
+@click.option("--to", "target", required=True, help="Region of the mirror topic.")
+@click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0),
+    default=10.0,
+    show_default=True,
+    help="Seconds that the mirror gets to copy what the source holds at the start.",
+)
 @region_url_option
-@click.option("--source-url", help="A node of the region that the topic is of. Default: likewise.")
+@click.option("--source-url", help="A node of the source region. Default: ask over the link.")
 @access_options
 @json_option
 def verify(topic: str, source: str, target: str, access: NodeAccess, **options: Any) -> None:
-    """Compare TOPIC with its copy: number and checksum of the records, range by range.
+    """Compare TOPIC with its mirror topic by record count and checksum, range by range.
 
-    * and ? stand for any characters. Only sums cross the WAN. What retention has deleted on either
-    side is left out.
+    * and ? are wildcards. Only checksums cross the WAN. Ranges that retention has deleted on either
+    side are left out.
     """
-    urls = (region_url(source, options["source_url"]), region_url(target, options["url"]))
-    found = asyncio.run(_verify(topic, source, urls, access))
-    is_compared = found["records"] or found["different"]
+    urls = (options["source_url"], region_url(target, options["url"]))
+
+    async def run() -> Json:
+        await _check_region("--url", urls[1], target, access)
+        if urls[0]:
+            await _check_region("--source-url", urls[0], source, access)
+        return await _verify(topic, source, urls, access, options["wait_s"])
+
+    result = asyncio.run(run())
     if options["as_json"]:
-        emit_json(found)
+        emit_json(result)
     else:
-        for one in found["different"]:
-            place = f"{one['topic']}/{one['partition']}, offsets {one['from_offset']:,}"
-            counts = f"{one['source'][0]:,} records, {one['copy'][0]:,} in the copy"
-            text = f"{place} to {one['to_offset']:,}: {counts}, and they differ"
-            console.print(text)
-        same = f"{found['records']:,} records are the same"
-        text = same if is_compared else "no records to compare: see `dwcp mirror status`"
-        gone = f"; {found['gone']} ranges skipped: deleted by retention" if found["gone"] else ""
-        console.print(f"{topic}: {text}{gone}")
-    if found["different"] or not is_compared:
+        for line in _lines(result):
+            console.print(line)
+    if not result["ok"]:
         raise SystemExit(FAILED)
 
 
 async def _verify(
-    topic: str, source: str, urls: tuple[str, str], access: NodeAccess
-) -> dict[str, Any]:
-    """Compare all ranges; `urls` are those of the source and of the copy."""
+    topic: str, source: str, urls: tuple[str | None, str], access: NodeAccess, wait_s: float = 0
+) -> Json:
+    """Compare all ranges; `urls` are those of the source, or None for the link, and the target."""
+    source_url, url = urls
+    path = "/mirror/ranges?" + urlencode({"from": source, "topic": topic})
+    plan = await get_json(url, path, access)
+    source_url = source_url or await _way_to_source(plan, source, url, access)
+    ends, deadline_s = _source_ends(plan), time.monotonic() + wait_s
+    while time.monotonic() < deadline_s and any(
+        partition["state"] not in ("stopped", "paused") for partition in _not_copied(plan, ends)
+    ):
+        await asyncio.sleep(POLL_S)
+        plan = await get_json(url, path, access)
+        ends = _source_ends(plan) | ends
 
-    async def checksum(url: str, name: str, one: dict[str, Any], first: int, end: int) -> Any:
-        query = {"topic": name, "partition": one["partition"]}
-        query |= {"from_offset": first, "to_offset": end}
-        if one["schema_ids"]:  # each region's registry has its own
+    async def checksum(url: str, range_: Json, **query: object) -> Any:
+        query["partition"] = range_["partition"]
+        if range_["schema_ids"]:  # each region's registry has its own
             query["schema_ids"] = "without"
         return (await get_json(url, f"/mirror/checksum?{urlencode(query)}", access))["sum"]
 
-    query = urlencode({"from": source, "topic": topic})
-    ranges = (await get_json(urls[1], f"/mirror/ranges?{query}", access))["ranges"]
-    found: dict[str, Any] = {"topic": topic, "records": 0, "gone": 0, "different": []}
-    for one in ranges:
-        offsets = (one["from_offset"], one["to_offset"])
+    result: Json = {"topic": topic, "records": 0, "gone": 0, "different": []}
+    is_quiet = not progress_console.is_terminal
+    for range_ in track(
+        plan["ranges"], "comparing", console=progress_console, transient=True, disable=is_quiet
+    ):
+        there = {name: range_[name] for name in ("topic", "from_offset", "to_offset")}
+        here = {"from_offset": range_["target_from"], "to_offset": range_["target_to"]}
         sums = await asyncio.gather(
-            checksum(urls[0], one["topic"], one, *offsets),
-            checksum(urls[1], one["target"], one, one["target_from"], one["target_to"]),
+            checksum(source_url, range_, region=source, **there),
+            checksum(url, range_, topic=range_["target"], **here),
         )
         if None in sums:
-            found["gone"] += 1
+            result["gone"] += 1
         elif sums[0] == sums[1]:
-            found["records"] += sums[0][0]
+            result["records"] += sums[0][0]
         else:
-            found["different"].append({**one, "source": sums[0], "copy": sums[1]})
-    return found
+            result["different"].append({**range_, "source": sums[0], "copy": sums[1]})
+    result |= {"not_copied": [*_not_copied(plan, ends)], "silent": plan.get("silent", [])}
+    has_faults = result["different"] or result["not_copied"] or result["silent"]
+    return result | {"ok": bool(result["records"]) and not has_faults}
+
+
+async def _way_to_source(plan: Json, source: str, target_url: str, access: NodeAccess) -> str:
+    """Return the node to ask for the source's checksums: the target's, if it has a link."""
+    if plan.get("source") is not None:
+        return target_url
+    try:
+        url = named_url(source)
+    except ConfigError:
+        why = plan.get("source_error", "the target's node runs an older release")
+        raise NodeError(f"cannot ask {source}: {why}; name its node with --source-url") from None
+    await _check_region("--source-url", url, source, access)
+    return url
+
+
+async def _check_region(option: str, url: str, region: str, access: NodeAccess) -> None:
+    actual = (await get_json(url, "/status", access)).get("region", region)
+    if actual != region:
+        raise ConfigError(option, url, f"this node is in {actual}: name a node of {region}")
+
+
+def _source_ends(plan: Json) -> dict[tuple[str, int], Json]:
+    """Return the bounds of each source partition; without a link, as the mirror's lag implies."""
+    if plan.get("source") is not None:
+        return {(row["topic"], row["partition"]): row for row in plan["source"]}
+    return {
+        (row["topic"], row["partition"]): {
+            "topic_id": row["topic_id"],
+            "start_offset": 0,
+            "high_watermark": row["copied_to"] + row["lag_records"],
+        }
+        for row in plan.get("partitions", ())
+        if None not in (row["copied_to"], row["lag_records"])
+    }
+
+
+def _not_copied(plan: Json, ends: dict[tuple[str, int], Json]) -> Iterator[Json]:
+    """Yield each partition that is stalled or short of the source's end."""
+    partitions = {(row["topic"], row["partition"]): row for row in plan.get("partitions", ())}
+    unreported = {"state": "starting", "reason": "no node mirrors it yet", "topic_id": None}
+    for tp in sorted(partitions.keys() | ends.keys()):
+        partition, offsets = partitions.get(tp, unreported), None
+        if end := ends.get(tp):
+            is_same_topic = partition["topic_id"] == end["topic_id"]
+            reached = partition["copied_to"] if is_same_topic else end["start_offset"]
+            offsets = max(0, end["high_watermark"] - reached)
+        if offsets != 0 or partition["state"] in _STALLED:
+            status = {name: partition[name] for name in ("state", "reason")}
+            yield {"topic": tp[0], "partition": tp[1], "offsets": offsets, **status}
+
+
+def _lines(result: Json) -> Iterator[str]:
+    for range_ in result["different"]:
+        place = f"{range_['topic']}/{range_['partition']}, offsets {range_['from_offset']:,}"
+        counts = f"{range_['source'][0]:,} records, {range_['copy'][0]:,} in the copy"
+        yield f"{place} to {range_['to_offset']:,}: {counts}, and they differ"
+    for row in result["not_copied"]:
+        count = "an unknown number of" if row["offsets"] is None else f"{row['offsets']:,}"
+        status = ": ".join(filter(None, (row["state"], row["reason"])))
+        yield f"{row['topic']}/{row['partition']}: {count} offsets are not copied yet ({status})"
+    for node in result["silent"]:
+        yield f"node {node} did not answer: its partitions were not compared"
+    text = f"{result['records']:,} records are the same"
+    if not result["records"] and not result["different"]:
+        text = "no records to compare: see `dwcp mirror status`"
+    elif result["not_copied"]:
+        text += ", but the copy is incomplete"
+    if result["gone"]:
+        text += f"; {result['gone']} ranges skipped: deleted by retention"
+    yield f"{result['topic']}: {text}"

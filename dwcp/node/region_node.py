@@ -252,6 +252,7 @@ class RegionNode:
             "origins": origins_json(self._exchange),
             "fallbacks": self._fallbacks.to_json(),
             "links_in": [s.to_json() for _, s in sorted(self._receiver.status.items())],
+            "group_sync": self._mirror.group_sync.state_counts(),
             "copies": self._mirror.to_json(),
         }
         parts = {name: tell() for name, tell in self._parts.items()}

@@ -23,6 +23,9 @@ module              holds
 `io.provisioner`    creates and checks mirror topics; `io.target_checks`: their ends
 `io.writer`         transactions, on the writers and positions of `io.slots`
 `io.source`         serves one session: `io.catalog`, `io.shipper`, `io.lag_reporter`
+`io.group_sync`     group offsets: `io.home_groups` reads, `io.group_carrier` commits
+`io.move_check`     compares a group's next records in both regions, by `alignment`
+`io.inspector`      hashes and bounds of any region's topics, through `io.queries`
 `io.peer_lags`      what other regions lack, also while they are away
 ==================  ================================================================
 """

@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.rules import is_pattern, most_specific
+from streams.mirror.rules import is_pattern, most_specific, regex_hint
 
 
 class Origin(NamedTuple):
@@ -39,6 +39,11 @@ class Home:
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
         return asdict(self)
+
+
+def matches(group: str, pattern: str) -> bool:
+    """Tell whether a name or pattern means a group; a name may contain brackets."""
+    return group == pattern or fnmatchcase(group, pattern)
 
 
 class Homes:
@@ -76,6 +81,17 @@ class Homes:
         carried = {home.group: home for home in self.all() if home.region}
         name = most_specific(carried, group)
         return None if name is None else carried[name]
+
+    def region_of(self, group: str) -> str:
+        """Return the home region of a group; empty if it is not carried."""
+        home = self.of(group)
+        return "" if home is None else home.region
+
+    def regions(self, pattern: str) -> set[str]:
+        """Return the regions in which groups of a name or pattern may be at home."""
+        if is_pattern(pattern):
+            return {home.region for home in self._homes.values()} - {""}
+        return {self.region_of(pattern)} - {""}
 
     def require(self, group: str) -> Home:
         """Return as `of`.
@@ -124,18 +140,25 @@ def move_report(
     problems = [f"{row['group']}: {text}" for row in rows for text in _problems(row, region)]
     if not rows:
         problems = [f"{group}: nothing is known in {region} of what it has read in {home}"]
+    warnings = [f"{row['group']}: {text}" for row in rows for text in _warnings(row)]
+    repeats = [partition.get("may_repeat") for partition in partitions]
+    may_repeat = None if None in repeats or not repeats else sum(repeats)
     lagging = {(one["region"], one["topic"], one["partition"]): one for one in partitions}
     return {
         "group": group,
         "from": home,
         "to": region,
         "problems": problems,
+        "warnings": warnings,
+        "exact": not problems and not warnings and may_repeat == 0,
+        "may_repeat": may_repeat,
+        "skipped": sum(partition["skipped"] for partition in partitions),
         "read_not_copied": sum(map(_read_not_copied, partitions)),
         "not_copied": [
             dict(zip(("region", "topic", "partition"), place, strict=True))
             | {"from_offset": one["copied_to"], "offsets": one["lag"]}
             for place, one in sorted(lagging.items())
-            if one["lag"]
+            if one["lag"] and one["copied_to"] is not None
         ],
         "groups": rows,
     }
@@ -153,17 +176,72 @@ def _problems(row: Mapping[str, Any], region: str) -> Iterator[str]:
         yield f"it has members in {one}: stop them first"
     if not row["partitions"]:
         yield f"no offsets of it have come to {region}"
-    for one in row["partitions"]:
-        name = f"{one['topic']}/{one['partition']} of {one['region']}"
-        if not one["target"]:
-            yield f"{name} is not copied to {region}: see `dwcp mirror status`, or add it"
-        elif missing := _read_not_copied(one):
-            yield f"{name}: {missing:,} offsets that it has read are not copied yet"
-        elif one["committed"] is None or one["committed"] < one["target_offset"]:
-            yield f"{name}: its position has not been carried yet"
-        elif one["skipped"]:
-            more = f"{one['skipped']:,} offsets more"
-            yield f"{name}: it has read {more} in {region}; these would be skipped"
+    for partition in row["partitions"]:
+        if problem := _problem(partition, region):
+            yield f"{_name(partition)}{problem}"
+
+
+def _problem(partition: Mapping[str, Any], region: str) -> str:
+    if not partition["target"]:
+        return f" is not copied to {region}: see `dwcp mirror status`, or add it"
+    if partition.get("error"):
+        return f": {partition['error']}"
+    if missing := _read_not_copied(partition):
+        return f": {missing:,} offsets that it has read are not copied yet"
+    if partition["committed"] is None or partition["committed"] < partition["target_offset"]:
+        return ": its position has not been carried yet"
+    if partition["skipped"]:
+        return (
+            f": it has read {partition['skipped']:,} offsets more in {region}; these would be "
+            f"skipped: reset it there to offset {partition['target_offset']} of "
+            f"{partition['target']}"
+        )
+    return ""
+
+
+def _warnings(row: Mapping[str, Any]) -> Iterator[str]:
+    for partition in row["partitions"]:
+        if partition.get("warning"):
+            yield f"{_name(partition)}: {partition['warning']}"
+
+
+def _name(partition: Mapping[str, Any]) -> str:
+    return f"{partition['topic']}/{partition['partition']} of {partition['region']}"
+
+
+def sync_state(row: Mapping[str, Any], region: str) -> dict[str, str]:
+    """Return the `state` of a group's offset sync as a region sees it, and the `reason`."""
+    if not row["is_known"]:
+        return {"state": "unknown", "reason": f"{row['home']} does not answer"}
+    if row.get("error"):
+        return {"state": "failed", "reason": row["error"]}
+    if row["home"] == region:
+        return {"state": "home", "reason": ""}
+    troubled = [partition for partition in row["partitions"] if _problem(partition, region)]
+    failed = [partition for partition in troubled if partition.get("error") or partition["skipped"]]
+    if troubled:
+        worst = (failed or troubled)[0]
+        reason = _name(worst) + _problem(worst, region)
+        return {"state": "failed" if failed else "behind", "reason": reason}
+    warning = next(_warnings(row), "")
+    return {"state": "behind" if warning else "synced", "reason": warning}
+
+
+def unmatched_rules(
+    homes: Iterable[Home], rows: Sequence[Mapping[str, Any]], silent: Collection[str]
+) -> list[dict[str, str]]:
+    """Return a row for each rule that covers no known group; `silent` regions did not answer."""
+    unmatched = []
+    for home in homes:
+        if home.region and not any(matches(row["group"], home.group) for row in rows):
+            state, reason = "unknown", f"{home.region} does not answer"
+            if home.region not in silent:
+                state = "no match"
+                hint = regex_hint(home.group)
+                reason = f"no consumer group in {home.region} matches; {hint}".removesuffix("; ")
+            rule = {"group": home.group, "home": home.region}
+            unmatched.append(rule | {"state": state, "reason": reason})
+    return unmatched
 
 
 def _read_not_copied(partition: Mapping[str, Any]) -> int:

@@ -5,6 +5,9 @@ compaction leave gaps on either side. So the writer of a copy notes one span for
 whose offsets moved alike. Records translate exactly. Positions of consumer groups also stand in
 gaps, or inside batches that compaction thinned out: they become the first record that may not have
 been read, so nothing is skipped.
+
+A span without records, unless it is the first, flags the gap after it: other producers may have
+written there.
 """
 
 from bisect import bisect_right
@@ -72,11 +75,35 @@ class OffsetMap:
 
     def __init__(self, spans: Iterable[Sequence[int]] = ()) -> None:
         self.spans = [Span(*span) for span in spans]
+        self._is_current = False  # a stored map may lack the last transactions
+
+    def add_transaction(self, spans: Iterable[Span]) -> None:
+        """Note what one transaction wrote, and flag gaps that our marker does not explain."""
+        for number, span in enumerate(spans):
+            if self.spans and span.source >= (last := self.spans[-1]).source_end:
+                markers = 1 if number == 0 and last.record_count else 0
+                if span.target > last.target_end + markers:
+                    source = span.source if self._is_current else last.source_end
+                    self._append(Span(source, source, last.target_end, 0))
+            self.add(span)
+
+    def unexplained(self, copied_to: int) -> list[Hole]:
+        """Return the flagged gaps, and the end of the copy if the map does not reach it."""
+        holes = [
+            Hole(flag.source, after.source, flag.target, after.target)
+            for flag, after in pairwise(self.spans[1:])
+            if not flag.record_count
+        ]
+        last = self.spans[-1] if self.spans else Span(0, 0, 0, 0)
+        if last.source_end < copied_to:
+            holes.append(Hole(last.source_end, copied_to, last.target_end, None))
+        return holes
 
     def add(self, span: Span) -> None:
-        """Note what was written last; if the source went back to older offsets, begin anew."""
+        """Note what was written last; if either log went back to older offsets, begin anew."""
+        self._is_current = True
         last = self.spans[-1] if self.spans else None
-        if last is not None and span.source < last.source_end:
+        if last is not None and (span.source < last.source_end or span.target < last.target_end):
             self.spans, last = [], None
         follows = last is not None and (span.source, span.target) == (
             last.source_end,
@@ -86,10 +113,17 @@ class OffsetMap:
             count = last.record_count + span.record_count
             self.spans[-1] = Span(last.source, span.source_end, last.target, count)
             return
+        self._append(span)
+
+    def _append(self, span: Span) -> None:
         self.spans.append(span)
         if len(self.spans) > SPANS_MAX:
-            half = SPANS_MAX // 2
-            self.spans = self.spans[:half:2] + self.spans[half:]
+            half = SPANS_MAX // 2 | 1
+            pairs = zip(self.spans[1:half:2], self.spans[2:half:2], strict=True)
+            self.spans[1:half] = [  # a flag that is dropped passes to the span before it
+                kept if dropped.record_count else Span(kept.source, kept.source, kept.target, 0)
+                for kept, dropped in pairs
+            ]
 
     def to_target(self, position: int) -> int:
         """Return where a reader of the copy goes on that has read the source up to a position."""
@@ -131,6 +165,9 @@ class OffsetMap:
         side = 2 if in_copy else 0
         at = bisect_right(self.spans, position, key=lambda span: span[side]) - 1
         before = self.spans[at] if at >= 0 else Span(0, 0, 0, 0)
+        inside = Hole(before.source, before.source_end, before.target, before.target_end)
+        if before[side] < position < (before.target_end if in_copy else before.source_end):
+            return None if before.is_exact else inside
         after = self.spans[at + 1 : at + 2]
         source_end, target_end = (after[0].source, after[0].target) if after else (copied_to, None)
         hole = Hole(before.source_end, source_end, before.target_end, target_end)

@@ -4,17 +4,23 @@
 route                         answer
 ============================  ==========================================================
 GET  /mirror/ranges           ?from=REGION&topic=TOPIC, or a pattern: offsets of topics, and of
-                              their copies here, between which the same records have to stand
+                              their copies here, between which the same records have to stand;
+                              each partition's progress; and the source's ends, asked over the link
 GET  /mirror/checksum         ?topic=TOPIC&partition=0&from_offset=0&to_offset=9: number and
                               checksum of the records of a topic here; null: some are gone;
-                              with &schema_ids=without, ids of schemas do not count
+                              with &schema_ids=without, ids of schemas do not count;
+                              with &region=REGION, of that region's topic, over the link
 ============================  ==========================================================
 """
+
+from typing import Any
 
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from streams.mirror.io.inspector import LogRange
 from streams.mirror.io.mirror import Mirror
+from streams.mirror.io.queries import QueryError
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
 
@@ -28,18 +34,32 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
     """
 
     async def ranges(request: web.Request) -> web.Response:
-        found = await mirror.ranges(_text(request, "from"), _text(request, "topic"))
-        if FORWARDED not in request.headers:
-            for answer in await forwarder.ask_others(str(request.rel_url)):
-                found += answer["ranges"]
-        return web.json_response({"ranges": found})
+        source, topic = _text(request, "from"), _text(request, "topic")
+        plan: dict[str, Any] = await mirror.verification_plan(source, topic)
+        if FORWARDED in request.headers:
+            return web.json_response(plan)
+        answers, plan["silent"] = await forwarder.ask_mirrors(str(request.rel_url))
+        for answer in answers:
+            plan["ranges"] += answer["ranges"]
+            plan["partitions"] += answer.get("partitions", ())
+        topics = sorted({partition["topic"] for partition in plan["partitions"]})
+        try:
+            plan["source"] = await mirror.inspector.partitions(source, topics)
+        except QueryError as error:
+            plan |= {"source": None, "source_error": str(error)}
+        return web.json_response(plan)
 
     async def checksum(request: web.Request) -> web.Response:
-        offsets = (_number(request, "from_offset"), _number(request, "to_offset"))
-        topic, partition = _text(request, "topic"), _number(request, "partition")
+        numbers = (_number(request, name) for name in ("partition", "from_offset", "to_offset"))
+        range_ = LogRange(_text(request, "topic"), *numbers)
+        region = request.query.get("region", mirror.inspector.region)
+        if region not in mirror.regions:
+            raise InvalidChangeError(
+                "region", region, f"known: {', '.join(sorted(mirror.regions))}"
+            )
         without_ids = request.query.get("schema_ids") == "without"
-        found = await mirror.checksum(topic, partition, offsets, without_ids=without_ids)
-        return web.json_response({"sum": found})
+        result = await mirror.inspector.checksum(region, range_, without_ids=without_ids)
+        return web.json_response({"sum": result, "region": region})
 
     app.router.add_get("/mirror/ranges", ranges)
     app.router.add_get("/mirror/checksum", checksum)

@@ -3,7 +3,8 @@
 ============================  ==========================================================
 route                         answer
 ============================  ==========================================================
-GET  /mirror/groups           every group that is carried: home, members, offsets
+GET  /mirror/groups           every group that is carried: home, members, offsets, state;
+                              ?group=PATTERN selects, ?check=true compares records too
 POST /mirror/groups           carries a group, or a pattern of groups, from its home:
                               {"group": "billing", "home": "eu-west"}
 POST /mirror/groups/remove    carries it no more: {"group": "billing"}
@@ -15,14 +16,16 @@ GET  /mirror/moves            what the last of them did in this region
 ============================  ==========================================================
 """
 
+import asyncio
 import time
 from typing import Any
+from urllib.parse import urlencode
 
 import structlog
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.groups import joined_groups, move_report
+from streams.mirror.groups import joined_groups, matches, move_report, sync_state, unmatched_rules
 from streams.mirror.io.mirror import Mirror
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import FORWARDED, Forwarder
@@ -55,17 +58,33 @@ class GroupRoutes:
 
     async def _show(self, request: web.Request) -> web.Response:
         homes = [home.to_json() for home in self._mirror.homes.all() if home.region]
-        rows, slots = await self._rows(request)
-        return web.json_response({"homes": homes, "groups": rows, "slots": sorted(slots)})
+        pattern = request.query.get("group", "*")
+        survey = await self._survey(request, pattern, check=request.query.get("check") == "true")
+        rules = [home for home in self._mirror.homes.all() if matches(home.group, pattern)]
+        silent_homes = self._mirror.group_sync.remote.silent
+        unmatched = unmatched_rules(rules, survey["groups"], silent_homes)
+        return web.json_response({"homes": homes, **survey, "unmatched": unmatched})
 
-    async def _rows(self, request: web.Request) -> tuple[list[dict[str, Any]], set[int]]:
-        """Carry positions now; return what the nodes of this region know, and of which slots."""
-        found, slots = [await self._mirror.groups()], {*self._mirror.slots}
-        if FORWARDED not in request.headers:
-            for answer in await self._forwarder.ask_others("/mirror/groups"):
-                found.append(answer["groups"])
-                slots |= {*answer.get("slots", ())}
-        return joined_groups(found), slots
+    async def _survey(self, request: web.Request, pattern: str, *, check: bool) -> dict[str, Any]:
+        """Sync now on all nodes of the region; return their rows, and who did not answer."""
+
+        async def ask_others() -> tuple[list[dict[str, Any]], list[str]]:
+            if FORWARDED in request.headers:
+                return [], []
+            query = urlencode({"group": pattern, "check": str(check).lower()})
+            return await self._forwarder.ask_mirrors(f"/mirror/groups?{query}")
+
+        ours = self._mirror.groups(pattern, check=check)
+        own_rows, (answers, silent) = await asyncio.gather(ours, ask_others())
+        rows = joined_groups([own_rows, *(answer["groups"] for answer in answers)])
+        for row in rows:
+            if silent:
+                row["error"] = f"node {', '.join(silent)} of {self._region} does not answer"
+            elif row.get("partition_count", 0) > len(row["partitions"]):
+                row["error"] = row["error"] or "a rebalance is moving its partitions: try again"
+            row.update(sync_state(row, self._region))
+        slots = self._mirror.slots.union(*(answer.get("slots", ()) for answer in answers))
+        return {"groups": rows, "slots": sorted(slots), "silent": silent}
 
     async def _add(self, request: web.Request) -> web.Response:
         fields = await self._fields(request, "group", "home")
@@ -83,9 +102,10 @@ class GroupRoutes:
 
     async def _remove(self, request: web.Request) -> web.Response:
         group = (await self._fields(request, "group"))["group"]
-        for one in self._mirror.homes.meant(group):
-            await self._mirror.move(self._mirror.homes.moved(one, ""))
-        return web.json_response({"group": group})
+        removed = self._mirror.homes.meant(group)
+        for name in removed:
+            await self._mirror.move(self._mirror.homes.moved(name, ""))
+        return web.json_response({"group": group, "removed": removed})
 
     async def _fail_over(self, request: web.Request) -> web.Response:
         return await self._move(request, is_back=False)
@@ -96,7 +116,7 @@ class GroupRoutes:
     async def _move(self, request: web.Request, *, is_back: bool) -> web.Response:
         fields = await self._fields(request, "group", force=False)
         group, homes = fields["group"], self._mirror.homes
-        rows, slots = await self._rows(request)
+        survey = await self._survey(request, group, check=True)
         home = homes.require(group)
         if home.region == self._region:
             raise InvalidChangeError("group", group, f"it is at home in {self._region} already")
@@ -104,9 +124,15 @@ class GroupRoutes:
             remedy = f"the last one did not take it from {self._region}: use `dwcp mirror failover`"
             raise InvalidChangeError("group", group, remedy)
         meant = homes.meant(group)
-        rows = [row for row in rows if homes.is_covered(row["group"], meant)]
+        rows = [
+            row
+            for row in survey["groups"]
+            if row["home"] == home.region and homes.is_covered(row["group"], meant)
+        ]
         report = move_report(rows, group, home.region, self._region)
-        if missing := self._mirror.slot_count - len(slots):
+        # A region without state has no such partitions.
+        if survey["slots"] and (missing := self._mirror.slot_count - len(survey["slots"])):
+            report["exact"] = False
             text = f"{missing} partitions of dwcp.state are held by no node that answers"
             report["problems"].append(f"{group}: {text}: what it has read of theirs is not known")
         report["at_ms"] = time.time_ns() // 1_000_000

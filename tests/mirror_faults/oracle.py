@@ -15,7 +15,12 @@ SETTLE_S = 120 * SLOWDOWN
 POLL_S = 1.0
 HELD_UP = ("stopped", "down", "waiting", "paused")
 # The only warnings that explain a difference in records.
-EXPLAINING_WARNINGS = ("DeletesMayBeMissing", "ForeignRecords", "RecordsMayBeMissing")
+EXPLAINING_WARNINGS = (
+    "DeletesMayBeMissing",
+    "ForeignRecords",
+    "SettingCorrected",
+    "ShorterRetention",
+)
 
 
 class SilentDifferenceError(AssertionError):

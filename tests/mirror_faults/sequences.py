@@ -167,7 +167,8 @@ class Sequence:
         passed, ahead = self._split(*self.home)
         assert not unread_before & passed, f"skips {unread_before & passed}: {report}"
         repeated = len(read_before & ahead)
-        assert repeated <= report.get("may_repeat", 0), f"repeats {repeated}: {report}"
+        promised = report.get("may_repeat", 0)  # None: it says that it does not know
+        assert promised is None or repeated <= promised, f"repeats {repeated}: {report}"
         self.outcomes["moves_exact" if report.get("exact") else "moves_inexact"] += 1
 
     def recover(self):

@@ -7,6 +7,8 @@ from typing import Final
 from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from schemas.errors import OffsetOutOfRangeError
+from streams.mirror.alignment import Digest
+from streams.mirror.schema_ids import without_id
 
 _NONE: Final = b"-"
 
@@ -34,16 +36,24 @@ async def checksum(
     """
     from_offset, to_offset = offsets
     end = (await log_.end_offsets(topic, [partition]))[partition]
-    digest, count = hashlib.sha256(), 0
+    total, count = hashlib.sha256(), 0
     try:
         positions, ends = {partition: from_offset}, {partition: min(to_offset, end)}
         async for _, record in records_until(log_, topic, positions, ends):
             count += 1
             for one in _parts(record, part):
-                digest.update(b"%d:" % len(one) + one)
+                total.update(b"%d:" % len(one) + one)
     except OffsetOutOfRangeError:
         return None
-    return count, digest.hexdigest()
+    return count, total.hexdigest()
+
+
+def digest(record: LogRecord) -> Digest:
+    """Hash one record. Schema ids do not count, because each region may have its own."""
+    content = b"".join(b"%d:%b" % (len(part), part) for part in _parts(record, without_id))
+    key = without_id(record.key or b"")
+    hashes = (hashlib.blake2b(data, digest_size=8).hexdigest() for data in (content, key))
+    return Digest(record.offset, *hashes)
 
 
 def _parts(record: LogRecord, part: Callable[[bytes], bytes]) -> Iterator[bytes]:
@@ -52,4 +62,4 @@ def _parts(record: LogRecord, part: Callable[[bytes], bytes]) -> Iterator[bytes]
         yield _NONE if one is None else b"+" + part(one)
     for name, content in record.headers:
         yield name.encode()
-        yield content
+        yield content or b""

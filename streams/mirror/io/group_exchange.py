@@ -1,21 +1,25 @@
-"""The messages about consumer groups within one link session, at both of its ends."""
+"""Queries and messages about consumer groups within one link session, at both of its ends."""
 
 import asyncio
 import contextlib
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 import structlog
 
 from schemas.errors import LogError
 from schemas.registry import Record
+from streams.mirror.group_positions import HomeGroup
 from streams.mirror.groups import Home
-from streams.mirror.io.group_sync import Committed, GroupSync
+from streams.mirror.io.group_sync import GroupSync
+from streams.mirror.io.queries import CAPABILITY, QueryClient, QueryServer
 from streams.mirror.messages import SourceNode, answer, request
 
 log = structlog.get_logger(__name__)
 
 GROUPS_S: Final = 1.0
+OTHER_NODES_S: Final = 10.0  # between translations of other nodes' partitions for an older peer
 
 
 class GroupReceiver:
@@ -28,9 +32,12 @@ class GroupReceiver:
         self._answers: asyncio.Queue[Record] = asyncio.Queue()
         self._questions: dict[int, asyncio.Event] = {}
         self._last_question = 0
+        self._client = QueryClient(node.region, lambda query: send(request(query=query)))
 
     def on_answer(self, message: Record) -> None:
         """Take any `MirrorAnswer`."""
+        if reply := message.get("reply"):
+            self._client.on_reply(reply)
         if message["groups"]:
             self._answers.put_nowait(message["groups"])
 
@@ -45,7 +52,16 @@ class GroupReceiver:
             del self._questions[number]
 
     async def run(self) -> None:
-        """Pass on what the source says, until cancelled."""
+        """Offer the session for questions and pass on what the source says, until cancelled."""
+        with contextlib.ExitStack() as stack:
+            if CAPABILITY in self._node.capabilities:
+                stack.enter_context(self._groups.queries.connected(self._node.region, self._client))
+            elif not self._node.is_fallback:
+                self._groups.remote.old_nodes[self.ask] = self._node
+                stack.callback(self._groups.remote.old_nodes.pop, self.ask)
+            await self._listen()
+
+    async def _listen(self) -> None:
         while True:
             said = await self._answers.get()
             try:
@@ -61,39 +77,74 @@ class GroupReceiver:
 class GroupSender:
     """The source's end; `send` takes a `MirrorAnswer`."""
 
-    def __init__(self, groups: GroupSync, send: Callable[[Record], None]) -> None:
+    def __init__(
+        self,
+        groups: GroupSync,
+        peer: str,
+        capabilities: frozenset[str],
+        send: Callable[[Record], None],
+    ) -> None:
         self._groups = groups
         self._send = send
+        self._is_old_peer = CAPABILITY not in capabilities
         self._questions: asyncio.Queue[int] = asyncio.Queue()
+        self._server = QueryServer(
+            peer, groups.queries.handlers, lambda reply: send(answer(reply=reply))
+        )
 
     def on_request(self, message: Record) -> None:
         """Take any `MirrorRequest`."""
+        if query := message.get("query"):
+            self._server.on_query(query)
         if asked := message.get("groups_asked"):
             self._questions.put_nowait(asked)
 
     async def run(self) -> None:
-        """Tell what groups that are at home here have read: changes, and all anew when asked."""
-        groups = self._groups
+        """Answer queries and push changes, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._server.run())
+            await self._push()
+
+    async def _push(self) -> None:
+        """Push the homes to every peer, and offsets to a peer that cannot query them."""
+        groups, loop = self._groups, asyncio.get_running_loop()
         homes: list[Home] = []
-        told: dict[str, Committed] = {}
+        told: dict[str, HomeGroup] = {}
+        due_s = loop.time()
         while True:
             asked = 0
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(GROUPS_S):
                     asked = await self._questions.get()
-            if asked:
+            if self._is_old_peer and (asked or loop.time() >= due_s):
                 try:
-                    await groups.look()
+                    await groups.at_home.look(for_old_peer=True)
                 except LogError as error:
                     log.warning("groups.unknown", error=str(error))
                     continue
-            now = dict.fromkeys(told, Committed(has_members=False, offsets={})) | groups.at_home
-            changed = {group: one for group, one in now.items() if told.get(group) != one}
+                due_s = loop.time() + OTHER_NODES_S
+            now = _updated(told, groups.at_home.groups) if self._is_old_peer else {}
+            changed = {name: group for name, group in now.items() if told.get(name) != group}
             if asked or changed or (groups.homes.is_complete and groups.homes.all() != homes):
                 homes, told = groups.homes.all(), now
                 said = {
                     "asked": asked,
                     "homes": [home.to_json() for home in homes],
-                    "groups": [one.to_record(group) for group, one in changed.items()],
+                    "groups": [group.to_record(name) for name, group in changed.items()],
                 }
                 self._send(answer(groups=said))
+
+
+def _updated(told: dict[str, HomeGroup], current: dict[str, HomeGroup]) -> dict[str, HomeGroup]:
+    """Empty the groups that are gone, and keep the offsets that the last look did not translate."""
+    groups = dict.fromkeys(told, HomeGroup(has_members=False))
+    for name, group in current.items():
+        before = told.get(name, group).positions
+        positions = {
+            origin: before.get(origin, position)
+            if position.offset is None and not position.error
+            else position
+            for origin, position in group.positions.items()
+        }
+        groups[name] = replace(group, positions=positions)
+    return groups

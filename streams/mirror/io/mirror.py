@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field, replace
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 import structlog
@@ -14,9 +13,10 @@ from schemas.errors import DwcpError, InvalidChangeError, LogError
 from schemas.registry import Record
 from streams.mirror.groups import Home, Homes
 from streams.mirror.io import rows
-from streams.mirror.io.checksums import checksum
 from streams.mirror.io.group_sync import HOMES, GroupSync
+from streams.mirror.io.inspector import Inspector, LogRange
 from streams.mirror.io.peer_lags import PeerLags
+from streams.mirror.io.queries import Queries
 from streams.mirror.io.registry import Registry
 from streams.mirror.io.schemas import KnownIds, SchemaTranslator
 from streams.mirror.io.slots import Slots
@@ -24,17 +24,17 @@ from streams.mirror.io.source import Link, MirrorSource, SourceSettings
 from streams.mirror.io.task import MirrorTask, TaskContext
 from streams.mirror.io.translator import Translator
 from streams.mirror.io.upstream import Upstream
+from streams.mirror.io.verification import verification_plan
 from streams.mirror.messages import EVIDENCE, SourceNode
 from streams.mirror.rules import (
     RULES,
     SAME_NAMED,
     Rule,
     Rules,
+    is_internal,
     origin_of,
-    rule_for,
     stored_rule,
 )
-from streams.mirror.schema_ids import without_id
 from streams.mirror.status import Row
 from streams.ownership.assignment import Assignment
 from streams.residency import Residency
@@ -46,8 +46,6 @@ log = structlog.get_logger(__name__)
 RETRY_S: Final = 1.0
 READ_BACK_S: Final = 2.0
 MOVES: Final = "group-move/"  # of keys in dwcp.settings: what failovers did
-RANGES: Final = 16  # of a partition, that are compared with their copies
-GROUPS_S: Final = 5.0  # for another region to say what its groups have read
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,14 +106,9 @@ class Mirror:
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         self._copies = rows.Copies(self._tasks)
-        translator = Translator(
-            log_,
-            self._slots,
-            settings.partition_count,
-            lambda topic: origin_of(topic, self._rules, settings.region, settings.peers),
-        )
-        self._groups = GroupSync(settings.region, log_, self.homes, translator, self._copies)
-        self._groups.held = self._slots.held
+        self.inspector = Inspector(settings.region, log_, Queries(), self._refusal)
+        translator = Translator(log_, self._slots, self.inspector, self._copies, self._origin_of)
+        self.group_sync = GroupSync(settings.region, log_, self.homes, translator)
         self._lags = PeerLags(log_, self._slots)
         self._schema_ids: KnownIds = {}
         self._has_rules = False
@@ -129,7 +122,7 @@ class Mirror:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(follow_settings(self._log, "", self._on_setting, self._on_rules))
             tasks.create_task(self._lags.run())
-            tasks.create_task(self._groups.run())
+            tasks.create_task(self.group_sync.run())
             tasks.create_task(self._slots.run())
             for task in self._tasks.values():
                 tasks.create_task(task.run())
@@ -142,7 +135,7 @@ class Mirror:
         """Offer a source node to its region's task; `begun` is told who takes its messages."""
         task = self._task(node.region)
         schemas = SchemaTranslator(node.region, self._settings.registry, self._schema_ids, send)
-        upstream = Upstream(node, send, task, self._groups, schemas)
+        upstream = Upstream(node, send, task, self.group_sync, schemas)
         begun(upstream)
         try:
             with task.attached(upstream):
@@ -198,7 +191,6 @@ class Mirror:
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
         self._slots.assign(assignment)
-        self._groups.held = self._slots.held
         for task in self._tasks.values():
             task.on_assignment()
 
@@ -241,42 +233,22 @@ class Mirror:
         """Return what holds for a topic that a pattern may cover; see `Rules.covering`."""
         return self._rules.covering(source, topic)
 
+    async def verification_plan(self, source: str, topic: str) -> dict[str, list[dict[str, Any]]]:
+        """See `verification.verification_plan`."""
+        return await verification_plan(
+            self._log, self._slots, self._rules, self._copies, source, topic
+        )
+
     async def ranges(self, source: str, topic: str) -> list[dict[str, Any]]:
-        """Return ranges of a topic and of its copy that have to hold the same records.
-
-        Args:
-            source: Region that the topic is of.
-            topic: Its name, or a pattern.
-
-        Raises:
-            InvalidChangeError: No such topic is copied.
-            LogError: Kafka is away.
-        """
-        found, rules = [], self._rules.of(source)
-        if rule_for(rules, topic) is None:
-            self._rules.get(source, topic)  # refuses, and names what is copied
-        names = ("from_offset", "to_offset", "target_from", "target_to")
-        for (region, place), copy in [*self._copies.items()]:
-            rule = rule_for(rules, place[0])
-            if region == source and rule is not None and fnmatchcase(place[0], topic):
-                slot = self._slots.of(source, place[1])
-                one = {
-                    "topic": place[0],
-                    "partition": place[1],
-                    "target": copy.target,
-                    "schema_ids": rule.schema_ids,
-                }
-                ranges = await slot.ranges(place, copy.target, RANGES)
-                found += [one | dict(zip(names, offsets, strict=True)) for offsets in ranges]
-        return found
+        """Return ranges of a topic and of its copy that have to hold the same records."""
+        return (await self.verification_plan(source, topic))["ranges"]
 
     async def checksum(
         self, topic: str, partition: int, offsets: tuple[int, int], *, without_ids: bool
     ) -> Any:
-        """See `streams.mirror.io.checksums.checksum`."""
-        return await checksum(
-            self._log, topic, partition, offsets, part=without_id if without_ids else bytes
-        )
+        """See `checksums.checksum`."""
+        range_ = LogRange(topic, partition, *offsets)
+        return await self.inspector.checksum(self._settings.region, range_, without_ids=without_ids)
 
     async def moves(self) -> list[dict[str, Any]]:
         """Return what the failovers of groups into this region did, oldest first.
@@ -301,39 +273,16 @@ class Mirror:
     @property
     def slots(self) -> frozenset[int]:
         """Partitions of `dwcp.state` whose copies this node knows."""
-        return frozenset(self._groups.held)
+        return self._slots.held
 
     @property
     def slot_count(self) -> int:
         """Partitions of `dwcp.state`."""
         return self._settings.partition_count
 
-    async def groups(self) -> list[dict[str, Any]]:
-        """Carry the positions of consumer groups now, and return what this node knows of them.
-
-        Raises:
-            LogError: Our Kafka did not do its part.
-        """
-        regions = {home.region for home in self.homes.all()} & {*self._settings.peers}
-        answers = await asyncio.gather(*map(self._ask_groups, sorted(regions)))
-        is_known = dict(zip(sorted(regions), answers, strict=True))
-        await self._groups.look()
-        return [row | {"is_known": is_known.get(row["home"], True)} for row in self._groups.rows]
-
-    async def _ask_groups(self, region: str) -> bool:
-        """Ask a region what its groups have read until now; False if not all of it answers."""
-        links = [
-            upstream
-            for upstream in self._task(region).router.upstreams
-            if not upstream.node.is_fallback
-        ]
-        asked = {number for upstream in links for number in upstream.node.slots}
-        try:
-            async with asyncio.timeout(GROUPS_S):
-                await asyncio.gather(*(upstream.groups.ask() for upstream in links))
-        except TimeoutError:
-            return False
-        return asked >= {*self._groups.held}
+    async def groups(self, pattern: str = "*", *, check: bool = False) -> list[dict[str, Any]]:
+        """See `GroupSync.rows`."""
+        return await self.group_sync.rows(pattern, check=check)
 
     async def move(self, home: Home, report: dict[str, Any] | None = None) -> None:
         """Let a consumer group be at home elsewhere, for all regions.
@@ -345,7 +294,7 @@ class Mirror:
         Raises:
             LogError: Kafka did not take it.
         """
-        await self._groups.move(home)
+        await self.group_sync.move(home)
         if report is not None:
             try:
                 await save_setting(self._log, f"{MOVES}{home.group}/{home.moves}", report)
@@ -384,6 +333,15 @@ class Mirror:
             for row in rows.left_out_rows(task, self._settings.region)
         ]
 
+    def _origin_of(self, topic: str) -> tuple[str, str]:
+        return origin_of(topic, self._rules, self._settings.region, self._settings.peers)
+
+    def _refusal(self, topic: str, peer: str) -> str:
+        """Say why a peer may learn nothing about the records of one of our topics."""
+        if is_internal(topic):
+            return f"{topic} is Kafka's or DWCP's own topic"
+        return "" if self._origin_of(topic)[0] == peer else self.residency.refusal(topic, peer)
+
     def _source_settings(self) -> SourceSettings:
         one = self._settings
         return SourceSettings(
@@ -393,7 +351,7 @@ class Mirror:
             one.peers,
             self._rules,
             one.residency,
-            self._groups,
+            self.group_sync,
             one.registry,
         )
 
@@ -433,7 +391,7 @@ class Mirror:
         elif key.startswith(SAME_NAMED):
             self._rules.same_named.add(key.removeprefix(SAME_NAMED))
         elif key.startswith(HOMES):
-            self._groups.on_home(key.removeprefix(HOMES), value)
+            self.group_sync.on_home(key.removeprefix(HOMES), value)
 
     def _on_rules(self) -> None:
         self._rules_changed.set()

@@ -240,8 +240,7 @@ class Slot:
             map_, written = self._maps.setdefault(place, OffsetMap()), results[place]
             # Where a copy begins is saved soon: what a kill takes from the end can be made up for.
             self._maps_due.setdefault(place, now_s + MAP_S if map_.spans else now_s)
-            for span in spans_of(map(read_header, written.batches), written.offsets):
-                map_.add(span)
+            map_.add_transaction(spans_of(map(read_header, written.batches), written.offsets))
         self.positions |= reached
         return [*results.values()]
 

@@ -94,7 +94,11 @@ class MirrorSource:
             log_, settings.own_rules, settings.regions, self._refusal, self._on_listing
         )
         self._reporter = LagReporter(log_, lags, has_evidence=EVIDENCE in capabilities)
-        self._groups = None if settings.groups is None else GroupSender(settings.groups, self._send)
+        self._groups = (
+            None
+            if settings.groups is None
+            else GroupSender(settings.groups, target, capabilities, self._send)
+        )
         self._shipper: Shipper | None = None  # opened with the first partition
         self._tasks = asyncio.TaskGroup()
         self._requests: asyncio.Queue[Record] = asyncio.Queue()

@@ -1,26 +1,81 @@
-"""Translates offsets of other regions' topics to those of their copies here, and back."""
+"""Translates offsets of other regions' topics to those of their mirror topics here, and back."""
 
-from collections.abc import Callable
-from typing import Final
+import contextlib
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from typing import Final, NamedTuple
 
-from connectors.log import Log
+from connectors.log import Log, TopicDescription
 from connectors.record_batch import BatchHeader, read_header
-from schemas.errors import OffsetOutOfRangeError
+from connectors.records import records_until
+from schemas.errors import LogError
+from streams import topics
+from streams.mirror.alignment import align
 from streams.mirror.groups import Origin
-from streams.mirror.io.slots import Slot, Slots
+from streams.mirror.io.inspector import Inspector, LogRange
+from streams.mirror.io.queries import QueryError
+from streams.mirror.io.slots import Slots
 from streams.mirror.offsets import Hole, OffsetMap
+from streams.mirror.positions import Place, Position, read_positions
+from streams.mirror.problems import Cause
+from streams.mirror.status import CopyStatus
 
-HOLE_MAX: Final = 5_000_000  # offsets that are looked through at most; else the first one counts
+HOLE_MAX: Final = 5_000_000  # offsets that are looked through at most
 KNOWN_MAX: Final = 10_000
+OVERLAP: Final = 1_000  # offsets in which two logs that share their past must have a record
+
+Topics = Mapping[str, TopicDescription | LogError]
+
+
+class NotTranslatableError(LogError):
+    """The offset map was not made for the topics that exist now."""
+
+
+class Copy(NamedTuple):
+    """A mirrored partition at one moment: its topic's name here, its position and its map."""
+
+    origin: Origin
+    name: str
+    position: Position
+    map: OffsetMap
+
+    @property
+    def end(self) -> int | None:
+        """The offset here that corresponds to `position`, if known."""
+        if self.map.spans and self.map.spans[-1].source_end == self.position.offset:
+            return self.map.spans[-1].target_end
+        return self.position.target_end.offset if self.position.target_end else None
+
+    def here(self, hole: Hole) -> LogRange:
+        """Return our side of a hole."""
+        end = self.end if hole.target_end is None else hole.target_end
+        return LogRange(self.name, self.origin.partition, hole.target, end)
+
+    def at_source(self, hole: Hole) -> LogRange:
+        """Return the source's side of a hole."""
+        return LogRange(*self.origin[1:], hole.source, hole.source_end)
+
+
+def described(topics_: Topics, name: str) -> TopicDescription:
+    """Pick a topic from the result of `Log.inspect_topics`; raises LogError."""
+    description = topics_.get(name, NotTranslatableError(f"{name} does not exist"))
+    if isinstance(description, LogError):
+        raise description
+    return description
+
+
+def is_compacted(topic: TopicDescription) -> bool:
+    """Tell whether Kafka removes superseded records from a topic."""
+    return "compact" in topic.effective_settings.get("cleanup.policy", "")
 
 
 class Translator:
-    """Knows what an offset became, or which one before it.
+    """Translates so that no record is skipped. All coroutines raise `LogError`.
 
     Args:
         log_: The region's log.
         slots: Know where the records of copies stand.
-        partition_count: Partitions of `dwcp.state`: as many slots.
+        inspector: Reads records where the offset map is not exact.
+        statuses: Of this node's mirrored partitions, by source region and place.
         origin_of: Returns the region that a topic of ours is of, and its name there.
     """
 
@@ -28,85 +83,142 @@ class Translator:
         self,
         log_: Log,
         slots: Slots,
-        partition_count: int,
+        inspector: Inspector,
+        statuses: Mapping[tuple[str, Place], CopyStatus],
         origin_of: Callable[[str], tuple[str, str]],
     ) -> None:
+        self.slots = slots
+        self.inspector = inspector
         self.origin_of = origin_of
         self._log = log_
-        self._slots = slots
-        self._partition_count = partition_count
-        self._known: dict[tuple[Origin, int, bool, Hole], int] = {}
+        self._statuses = statuses
+        self._known: dict[Hashable, int | None] = {}
 
-    async def open(self, origin: Origin) -> None:
-        """Read what has been copied, unless it is known.
+    def status(self, origin: Origin) -> CopyStatus | None:
+        """Return the status of a partition that this node mirrors."""
+        return self._statuses.get((origin.region, origin[1:]))
 
-        Raises:
-            LogError: Kafka is away.
-        """
-        await self._slot(origin).open()
+    async def copy(self, origin: Origin, topic: TopicDescription) -> Copy:
+        """Return a partition's position and map, provided that they describe the present topic."""
+        place, name = origin[1:], topic.info.name
+        if self.slots.owns(*origin):
+            slot = self.slots.of(origin.region, origin.partition)
+            await slot.open()
+            position, offset_map = slot.positions.get(place), OffsetMap(slot.map(place).spans)
+        else:
+            position, offset_map = await self._stored(origin)
+        if position is None:
+            raise NotTranslatableError(f"nothing has been mirrored to {name} yet")
+        if position.target_id != topic.info.topic_id:
+            raise NotTranslatableError(f"{name} was recreated and has not been refilled yet")
+        status = self.status(origin)
+        if status is not None and status.cause in (Cause.LOG_TRUNCATED, Cause.TARGET_TRUNCATED):
+            raise NotTranslatableError(status.reason)
+        return Copy(origin, name, position, offset_map)
 
-    def copied_to(self, origin: Origin) -> int | None:
-        """Return the source's offset that a copy has reached; None if that is not known here."""
-        position = self._slot(origin).positions.get(origin[1:])
-        return None if position is None else position.offset
-
-    async def translate(
-        self, origin: Origin, copy: str, offset: int, *, in_copy: bool, is_final: bool
-    ) -> int:
-        """Return where a reader goes on at the other side; nothing is skipped.
+    async def translate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> int:
+        """Return where a reader continues on the other side.
 
         Args:
-            origin: Of a partition that is copied here.
-            copy: What its topic is called here.
+            copy: The partition.
             offset: Where the reader is: in the copy if `in_copy`, else at the source.
             in_copy: See `offset`.
-            is_final: The reader stays there: look into the copy where the offset map has a hole.
-
-        Raises:
-            LogError: Kafka is away.
+            is_final: The reader stays there, so it pays to read records for an exact result.
         """
-        map_, copied_to = self._slot(origin).map(origin[1:]), self.copied_to(origin)
-        if is_final and copied_to is not None:
-            hole = map_.hole_at(offset, copied_to, in_copy=in_copy)
-            if hole is not None and hole.source_end - hole.source <= HOLE_MAX:
-                key = (origin, offset, in_copy, hole)
-                if key not in self._known:
-                    if len(self._known) >= KNOWN_MAX:
-                        self._known.clear()
-                    headers = await self._headers(copy, origin.partition, hole)
-                    filled = OffsetMap(hole.spans(headers) or map_.spans)
-                    self._known[key] = _translated(filled, offset, in_copy=in_copy)
-                return self._known[key]
-        return _translated(map_, offset, in_copy=in_copy)
+        coarse = _translated(copy.map, offset, in_copy=in_copy)
+        hole = copy.map.hole_at(offset, copy.position.offset, in_copy=in_copy)
+        if not is_final or hole is None or hole.source_end - hole.source > HOLE_MAX:
+            return coarse
 
-    async def _headers(self, copy: str, partition: int, hole: Hole) -> list[BatchHeader]:
-        """Return the headers of all batches that a copy has in a hole."""
-        at, end = hole.target, hole.target_end
-        if end is None:
-            end = (await self._log.end_offsets(copy, [partition]))[partition]
-        found: list[BatchHeader] = []
-        reader = await self._log.open_batches()
-        try:
-            reader.follow(copy, partition, at)
-            while at < end:
-                for part in await reader.read():
-                    if isinstance(part.error, OffsetOutOfRangeError):
-                        return []  # retention has deleted what would tell
-                    if part.error is not None:
-                        raise part.error
-                    found += map(read_header, part.batches)
-                    at = part.to_offset
-        finally:
-            await reader.close()
-        return [header for header in found if header.base_offset < end]
+        async def by_counting() -> int | None:
+            spans = hole.spans(await self._headers(copy.here(hole)))
+            return _translated(OffsetMap(spans), offset, in_copy=in_copy) if spans else None
 
-    def slot_of(self, partition: int) -> int:
-        """Return the number of the slot that a partition goes with."""
-        return partition % self._partition_count
+        async def by_content() -> int | None:
+            source = await self.inspector.window(copy.origin.region, copy.at_source(hole))
+            target = await self.inspector.window(self.inspector.region, copy.here(hole))
+            if source.unread_offsets or target.unread_offsets:
+                return None
+            return align(target, offset, source) if in_copy else align(source, offset, target)
 
-    def _slot(self, origin: Origin) -> Slot:
-        return self._slots.get(origin.region, self.slot_of(origin.partition))
+        exact = await self._remembered(copy, (hole, offset, in_copy), by_counting)
+        if exact is None:
+            with contextlib.suppress(QueryError):  # the coarse offset skips nothing either
+                exact = await self._remembered(copy, (hole, offset, in_copy), by_content)
+        return coarse if exact is None else exact
+
+    async def first_foreign(self, copy: Copy, start: int, end: int) -> int | None:
+        """Return the first offset in [start, end) whose record other producers may have written.
+
+        A group at the source has never seen such a record, so its offset must not pass it.
+        """
+        holes = copy.map.unexplained(copy.position.offset)
+        if copy.name == copy.origin.topic and (head := await self._own_head(copy, start)):
+            holes.insert(0, head)
+        for hole in holes:
+            if max(start, hole.target) < min(end, hole.target_end or end):
+                offset = await self._first_foreign_in(copy, hole, max(start, hole.target))
+                if offset is not None:
+                    return offset if offset < end else None
+        return None
+
+    async def _first_foreign_in(self, copy: Copy, hole: Hole, start: int) -> int | None:
+        is_warned = any(text.startswith(Cause.FOREIGN_RECORDS) for text in copy.position.warnings)
+
+        async def scan() -> int | None:
+            # The mirror writes no more records than the source has offsets.
+            room = 0 if is_warned else hole.source_end - hole.source
+            range_ = copy.here(hole)
+            if room and sum(header.record_count for header in await self._headers(range_)) <= room:
+                return None
+            rest = range_._replace(start=start)
+            records = (await self.inspector.window(self.inspector.region, rest, 1)).records
+            return records[0].offset if records else None
+
+        return await self._remembered(copy, (hole, start, is_warned), scan)
+
+    async def _own_head(self, copy: Copy, start: int) -> Hole | None:
+        """Return what a topic held before mirroring began, unless the source has it too."""
+        if not copy.map.spans or start >= copy.map.spans[0].target:
+            return None
+        source_end, _, target_end, _ = copy.map.spans[0]
+        last = Hole(source_end - OVERLAP, source_end, target_end - OVERLAP, target_end)
+
+        async def after_shared() -> int | None:
+            source = await self.inspector.window(copy.origin.region, copy.at_source(last))
+            target = await self.inspector.window(self.inspector.region, copy.here(last))
+            return align(source, source_end, target)
+
+        shared_end = None
+        with contextlib.suppress(QueryError):
+            shared_end = await self._remembered(copy, last, after_shared)
+        return Hole(source_end, source_end, shared_end or 0, target_end)
+
+    async def _remembered(
+        self, copy: Copy, question: Hashable, compute: Callable[[], Awaitable[int | None]]
+    ) -> int | None:
+        key = (copy.origin, copy.position.ids, compute.__name__, question)
+        if key not in self._known:
+            if len(self._known) >= KNOWN_MAX:
+                self._known.clear()
+            self._known[key] = await compute()
+        return self._known[key]
+
+    async def _headers(self, range_: LogRange) -> list[BatchHeader]:
+        range_ = await self.inspector.existing(range_)
+        range_ = range_._replace(end=min(range_.end or 0, range_.start + 2 * HOLE_MAX))
+        async with contextlib.aclosing(self.inspector.batches(range_)) as batches:
+            return [read_header(batch) async for batch in batches]
+
+    async def _stored(self, origin: Origin) -> tuple[Position | None, OffsetMap]:
+        """Read what another node of this region has saved about a partition."""
+        numbers = [self.slots.number(origin.partition)]
+        starts = await self._log.start_offsets(topics.MIRROR, numbers)
+        ends = await self._log.end_offsets(topics.MIRROR, numbers)
+        newest = {r.key: r async for _, r in records_until(self._log, topics.MIRROR, starts, ends)}
+        positions, maps = read_positions(origin.region, newest.values())
+        return positions.get(origin[1:]), maps.get(origin[1:]) or OffsetMap()
 
 
-def _translated(map_: OffsetMap, offset: int, *, in_copy: bool) -> int:
-    return map_.to_source(offset) if in_copy else map_.to_target(offset)
+def _translated(offset_map: OffsetMap, offset: int, *, in_copy: bool) -> int:
+    return offset_map.to_source(offset) if in_copy else offset_map.to_target(offset)

@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from streams.mirror.status import STATES
 from streams.web.console.happenings import Happening, Level
 
 Json = dict[str, Any]
 
-STATES: Final = ("stopped", "down", "waiting", "paused", "starting", "catching up", "up")
 _FIELDS: Final = ("from", "to", "topic", "state", "reason", "lag_records", "lag_s")
 _LEVELS: Final[Mapping[str, Level]] = {
     "stopped": "alarm",
@@ -75,4 +75,4 @@ def _key(row: Json) -> tuple[str, ...]:
 
 
 def _badness(row: Json) -> tuple[int, bool]:
-    return STATES.index(row["state"]), not row["reason"]
+    return STATES.index(row["state"]) if row["state"] in STATES else 0, not row["reason"]

@@ -1,0 +1,230 @@
+"""Commits here, for one group at a time, the positions that it has at its home."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from connectors.log import ConsumerGroups, GroupCommit, Log, PartitionOffsets, TopicPartition
+from schemas.errors import LogError
+from streams.mirror.group_positions import HomeGroup, HomePosition
+from streams.mirror.groups import Origin
+from streams.mirror.io.inspector import LogRange
+from streams.mirror.io.translator import (
+    Copy,
+    NotTranslatableError,
+    Topics,
+    Translator,
+    described,
+    is_compacted,
+)
+from streams.mirror.status import STOPPED
+
+COUNTED_MAX: Final = 100  # records; more are estimated from offsets
+
+
+@dataclass(slots=True)
+class Carried:
+    """One partition of a group that is at home elsewhere.
+
+    Attributes:
+        target: The topic here; empty if it is not mirrored.
+        copy: None if the topic here is the origin.
+        translated: The offset here that corresponds to the home's.
+        wanted: The offset to commit: lower, if other producers' records lie in between.
+        skipped: How much a consumer that starts here would miss.
+        may_repeat: At most so many records would be read again; None until that is checked.
+        error: Why the position cannot be carried.
+        warning: Why a move is not known to be exact.
+    """
+
+    origin: Origin
+    home: HomePosition
+    target: str
+    commit: GroupCommit | None
+    copy: Copy | None = None
+    is_compacted: bool = False
+    translated: int = 0
+    wanted: int | None = None
+    lag: int | None = None
+    skipped: int = 0
+    may_repeat: int | None = None
+    error: str = ""
+    warning: str = ""
+
+    @property
+    def tp(self) -> TopicPartition:
+        """The partition here."""
+        return self.target, self.origin.partition
+
+    def to_json(self) -> dict[str, Any]:
+        """Return its entry in `GET /mirror/groups`."""
+        return self.origin._asdict() | {
+            "offset": self.home.offset,
+            "target": self.target,
+            "target_offset": self.wanted,
+            "committed": self.commit.offset if self.commit else None,
+            "copied_to": self.copy.position.offset if self.copy else None,
+            "lag": self.lag,
+            "skipped": self.skipped,
+            "may_repeat": self.may_repeat,
+            "error": self.error,
+            "warning": self.warning,
+        }
+
+
+class _Synced(NamedTuple):
+    """An offset here that is the sync's own, and what it stood for."""
+
+    offset: int
+    home_offset: int
+    topic_ids: object
+
+
+class GroupCarrier:
+    """Call `survey` once, then `carry` for each group; one such round at a time."""
+
+    def __init__(self, region: str, log_: Log, translator: Translator) -> None:
+        self._region = region
+        self._log = log_
+        self._translator = translator
+        self._topics: Topics = {}
+        self._bounds: Mapping[TopicPartition, PartitionOffsets | LogError] = {}
+        self._synced: dict[str, dict[TopicPartition, _Synced]] = {}
+
+    def keep_only(self, groups: Collection[str]) -> None:
+        """Forget all other groups."""
+        self._synced = {name: synced for name, synced in self._synced.items() if name in groups}
+
+    async def survey(self, groups: Iterable[HomeGroup]) -> None:
+        """Look up the present ids and bounds of the groups' topics here; raises LogError."""
+        partitions = {
+            (target, origin.partition)
+            for group in groups
+            for origin in group.positions
+            if self._translator.slots.owns(*origin) and (target := self._target(origin))
+        }
+        self._topics, self._bounds = {}, {}
+        if partitions:
+            self._topics = await self._log.inspect_topics(sorted({tp[0] for tp in partitions}))
+            existing = [tp for tp in partitions if tp[0] in self._topics]
+            self._bounds = await self._log.partition_offsets(existing)
+
+    async def carry(
+        self, kafka: ConsumerGroups, name: str, group: HomeGroup, may_commit: Callable[[], bool]
+    ) -> list[Carried]:
+        """Translate and commit this node's partitions of a group; raises LogError."""
+        ours = [origin for origin in group.positions if self._translator.slots.owns(*origin)]
+        commits = await kafka.commits(name) if ours else {}
+        partitions = []
+        for origin in ours:
+            home, target = group.positions[origin], self._target(origin)
+            carried = Carried(origin, home, target, commits.get((target, origin.partition)))
+            if home.committed is None and carried.commit is None:
+                continue  # auto.offset.reset decides, here as there
+            partitions.append(carried)
+            try:
+                if target:
+                    await self._translate(carried, is_final=not group.has_members)
+            except LogError as error:
+                carried.error = str(error)
+        if may_commit():
+            await self._commit(kafka, name, partitions)
+        for carried in partitions:
+            await self._count_skipped(carried)
+        return partitions
+
+    def _target(self, origin: Origin) -> str:
+        if origin.region == self._region:
+            return origin.topic
+        status = self._translator.status(origin)
+        return "" if status is None else status.target
+
+    def _bounds_of(self, carried: Carried) -> PartitionOffsets:
+        bounds = self._bounds.get(carried.tp, NotTranslatableError("its mirror is starting"))
+        if isinstance(bounds, LogError):
+            raise bounds
+        return bounds
+
+    async def _translate(self, carried: Carried, *, is_final: bool) -> None:
+        origin, home = carried.origin, carried.home
+        if home.offset is None:
+            raise NotTranslatableError(home.error or "the node in charge at its home is silent")
+        topic, bounds = described(self._topics, carried.target), self._bounds_of(carried)
+        copy = None if origin.region == self._region else await self._translator.copy(origin, topic)
+        if home.topic_id not in ("", copy.position.topic_id if copy else topic.info.topic_id):
+            raise NotTranslatableError("the source topic was recreated: see `dwcp mirror status`")
+        carried.copy, carried.is_compacted = copy, is_compacted(topic)
+        # A consumer that finds its offset deleted may jump to the end.
+        start = bounds.start_offset
+        if copy is None:
+            if home.offset > bounds.high_watermark:
+                raise NotTranslatableError("the source has lost records that the group has read")
+            carried.lag = 0
+            carried.wanted = carried.translated = max(start, home.offset)
+            return
+        offset = await self._translator.translate(
+            copy, home.offset, in_copy=False, is_final=is_final
+        )
+        carried.translated = max(start, offset)
+        passed = max(start, carried.commit.offset if carried.commit else 0)
+        foreign = await self._translator.first_foreign(copy, passed, carried.translated)
+        carried.wanted = carried.translated if foreign is None else foreign
+        if status := self._translator.status(origin):
+            carried.lag = status.lag_records
+            if status.state == STOPPED:
+                carried.warning = f"its mirror is stopped: {status.reason}"
+        if foreign is not None:
+            carried.warning = (
+                f"{carried.target} has records that are not from the source topic; the group "
+                f"stays at offset {foreign:,} so that it reads them"
+            )
+
+    async def _commit(self, kafka: ConsumerGroups, name: str, partitions: list[Carried]) -> None:
+        synced = self._synced.setdefault(name, {})
+        changes, reached = {}, {}
+        for carried in partitions:
+            if carried.wanted is None or carried.home.committed is None:
+                continue
+            topic_ids = carried.copy and carried.copy.position.ids
+            now = _Synced(carried.wanted, carried.home.committed, topic_ids)
+            commit = carried.commit
+            if commit is None or _may_replace(commit.offset, synced.get(carried.tp), now):
+                reached[carried.tp] = now
+                # An older home reports no metadata, which is no reason to erase it.
+                is_known = carried.home.name or commit is None or commit.offset != now.offset
+                if is_known and commit != (now.offset, carried.home.metadata):
+                    changes[carried.tp] = GroupCommit(now.offset, carried.home.metadata)
+        offsets = {tp: commit.offset for tp, commit in changes.items()}
+        metadata = {tp: commit.metadata for tp, commit in changes.items()}
+        if not changes or await kafka.commit(name, offsets, metadata):
+            synced.update(reached)
+            for carried in partitions:
+                carried.commit = changes.get(carried.tp, carried.commit)
+
+    async def _count_skipped(self, carried: Carried) -> None:
+        """Count how far the group is ahead here. This needs no link."""
+        commit, copy = carried.commit, carried.copy
+        if carried.wanted is None or commit is None or commit.offset <= carried.translated:
+            return
+        if copy is None:
+            await self._count_skipped_at_origin(carried, commit.offset)
+            return
+        reached = await self._translator.translate(copy, commit.offset, in_copy=True, is_final=True)
+        end = max(self._bounds_of(carried).high_watermark, (copy.end or 0) + 1)
+        carried.skipped = max(0, reached - (carried.home.offset or 0), commit.offset - end)
+
+    async def _count_skipped_at_origin(self, carried: Carried, committed: int) -> None:
+        """Count records, because transaction markers in between are no loss."""
+        between = LogRange(*carried.tp, carried.translated, committed)
+        window = await self._translator.inspector.window(self._region, between, COUNTED_MAX)
+        beyond_end = max(0, committed - self._bounds_of(carried).high_watermark)
+        carried.skipped = len(window.records) + window.unread_offsets + beyond_end
+
+
+def _may_replace(offset: int, before: _Synced | None, now: _Synced) -> bool:
+    """Go back only from the sync's own offset, after a reset at the home or a recreated topic."""
+    if offset <= now.offset:
+        return True
+    if before is None or before.offset != offset:
+        return False
+    return now.home_offset < before.home_offset or now.topic_ids != before.topic_ids

@@ -1,0 +1,65 @@
+"""What one node contributes to `dwcp mirror verify`."""
+
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
+from typing import Final
+
+from connectors.log import Log, TopicDescription
+from streams.mirror.io.queries import Json
+from streams.mirror.io.slots import Slots
+from streams.mirror.positions import Place
+from streams.mirror.rules import Rules, rule_for
+from streams.mirror.status import CopyStatus
+
+RANGES: Final = 16  # per partition
+_BOUNDS: Final = ("from_offset", "to_offset", "target_from", "target_to")
+
+
+async def verification_plan(
+    log_: Log,
+    slots: Slots,
+    rules: Rules,
+    statuses: Mapping[tuple[str, Place], CopyStatus],
+    source: str,
+    pattern: str,
+) -> dict[str, list[Json]]:
+    """Return the `ranges` that must be equal, and how far each of our `partitions` has come.
+
+    Raises:
+        InvalidChangeError: No such topic is mirrored.
+        LogError: Kafka is away.
+    """
+    source_rules = rules.of(source)
+    if rule_for(source_rules, pattern) is None:
+        rules.get(source, pattern)  # refuses, and names what is mirrored
+    ours = [
+        (place, status, rule)
+        for (region, place), status in statuses.items()
+        if region == source
+        and fnmatchcase(place[0], pattern)
+        and (rule := rule_for(source_rules, place[0]))
+    ]
+    targets = sorted({status.target for _, status, _ in ours})
+    described = await log_.inspect_topics(targets) if targets else {}
+    target_ids = {t.info.topic_id for t in described.values() if isinstance(t, TopicDescription)}
+    plan: dict[str, list[Json]] = {"ranges": [], "partitions": []}
+    for place, status, rule in ours:
+        names = {"topic": place[0], "partition": place[1], "target": status.target}
+        progress = {
+            "state": status.state,
+            "reason": status.reason,
+            "lag_records": status.lag_records,
+        }
+        slot = slots.of(source, place[1])
+        await slot.open()
+        position = slot.positions.get(place)
+        if position is None or position.target_id not in target_ids:
+            plan["partitions"].append(names | progress | {"copied_to": None, "topic_id": None})
+            continue
+        reached = {"copied_to": position.offset, "topic_id": position.topic_id}
+        plan["partitions"].append(names | progress | reached)
+        plan["ranges"] += [
+            names | {"schema_ids": rule.schema_ids, **dict(zip(_BOUNDS, bounds, strict=True))}
+            for bounds in await slot.ranges(place, status.target, RANGES)
+        ]
+    return plan
