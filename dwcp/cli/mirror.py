@@ -68,6 +68,11 @@ for _command in (verify, *GROUP_COMMANDS):
     is_flag=True,
     help="Change retention and other settings of the copy whenever those of the topic change.",
 )
+@click.option(
+    "--keep-retention",
+    is_flag=True,
+    help="Let the mirror topic keep a shorter retention than its source.",
+)
 @click.option("--follow-acls", is_flag=True, help="Let those read the copy who may read the topic.")
 @click.option(
     "--schema-ids",
@@ -82,6 +87,8 @@ def add(
 ) -> None:
     """Begin to copy TOPIC; * and ? stand for any characters."""
     as_json = options.pop("as_json")
+    if not options["keep_retention"]:
+        del options["keep_retention"]  # a node of release 0.1.0 refuses the field
     rule = {"topic": topic, "from": source, "to": target, **options}
     found = asyncio.run(post_json(region_url(target, url), "/mirror", rule, access))
     if topic.startswith(".*"):  # MirrorMaker's "all topics"
@@ -158,10 +165,24 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
     answers, silent = asyncio.run(get_from_all(urls, "/mirror", access))
     rows = join_ends(answers)
     residency = {region: one for answer in answers for region, one in answer["residency"].items()}
+    left_out = {
+        (row["from"], row["to"], row["topic"]): row
+        for answer in answers
+        for row in answer.get("left_out", ())
+    }
     if as_json:
-        emit_json({"topics": rows, "residency": residency, "silent": silent})
+        emit_json(
+            {
+                "topics": rows,
+                "residency": residency,
+                "silent": silent,
+                "left_out": [*left_out.values()],
+            }
+        )
     else:
         _show_status(rows, residency, is_complete=not silent)
+        for (source, target, topic), row in left_out.items():
+            console.print(f"{topic} of {source} is not copied to {target}: {row['reason']}")
     report_silent(silent)
 
 
@@ -189,9 +210,16 @@ def list_rules(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> N
 
 def _options(rule: dict[str, Any]) -> list[str]:
     """Name what a rule has beyond its priority, as `add` calls it."""
-    switches = ("paused", "same_name", "follow_settings", "follow_acls", "schema_ids")
+    switches = (
+        "paused",
+        "same_name",
+        "follow_settings",
+        "follow_acls",
+        "schema_ids",
+        "keep_retention",
+    )
     limit = [f"limit-mib-s {rule['limit_mib_s']:g}"] if rule["limit_mib_s"] else []
-    return [name.replace("_", "-") for name in switches if rule[name]] + limit
+    return [name.replace("_", "-") for name in switches if rule.get(name)] + limit
 
 
 def _show_status(
@@ -217,7 +245,8 @@ def _change(
         emit_json(found)
     else:
         partitions = ", ".join(found.get("resumed", ()))
-        console.print(f"{fields['topic']} of {fields['from']}: {action}d {partitions}".rstrip())
+        outcome = "nothing changed" if found.get("unchanged") else f"{action}d {partitions}"
+        console.print(f"{fields['topic']} of {fields['from']}: {outcome}".rstrip())
         _show_warnings(found)
 
 

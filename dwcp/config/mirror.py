@@ -36,6 +36,7 @@ class MirroredTopic(Section):
     follow_settings: bool = False
     follow_acls: bool = False
     schema_ids: bool = False
+    keep_retention: bool = False
 
 
 class SchemaRegistryConfig(Section):

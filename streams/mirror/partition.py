@@ -221,10 +221,13 @@ class Partition:
             for text in self.warnings
             if text not in saved and not text.startswith(Cause.FOREIGN_RECORDS)
         ]
-        self.position = position
+        before, self.position = self.position, position
         self.restart(now_s)
         self.forget_target()
         self.warnings = (*dict.fromkeys((*self.warnings, *unsaved)),)
+        if before is not None and position is not None and _is_rolled_back(before, position):
+            text = f"dwcp.mirror lost the position {before.offset} and has {position.offset} again"
+            self.fail(Problem(Cause.UNKNOWN_POSITION, text, before.offset), now_s)
 
     def forget_target(self) -> None:
         """Keep only what the stored position says about the present mirror topic."""
@@ -366,6 +369,14 @@ class Partition:
                 f"delete {self.topic.target_name} to have it copied again"
             )
             self.warn(Problem(Cause.DELETES_MAY_BE_MISSING, text))
+
+
+def _is_rolled_back(before: Position, now: Position) -> bool:
+    """No writer moves the target's end back, except under the new leader that truncated it."""
+    old, new = before.target_end, now.target_end
+    if old is None or new is None or before.ids != now.ids:
+        return False
+    return new.offset < old.offset and new.leader_epoch <= old.leader_epoch
 
 
 def _after_marker(end: EpochOffset) -> int:

@@ -94,8 +94,8 @@ def remedy(problem: Problem, resume_command: str) -> str:
     if problem.cause in BAD_RECORD:
         skipped = "batch" if problem.cause == Cause.CORRUPT_BATCH else "record"
         advice = f"to leave out this {skipped}: `{resume_command} --at next`"
-    elif problem.cause == Cause.LOG_TRUNCATED and problem.resume_offset is not None:
-        advice = f"to go on where the logs diverge: `{resume_command} --at next`"
+    elif problem.cause != Cause.TARGET_TRUNCATED and problem.resume_offset is not None:
+        advice = f"to go on at offset {problem.resume_offset}: `{resume_command} --at next`"
     else:
         advice = f"to go on: `{resume_command} --at earliest`, or latest"
     return f"{advice}: see docs/mirror.md"

@@ -349,7 +349,8 @@ class Rules:
         if kind == _OPTIONS:
             self._options[key] = dict(value or {})
         elif not kind and value:
-            stored = self._options.get(key, {}) | value
+            # Release 0.1.0 never raised a retention; its rules keep that meaning.
+            stored = (self._options.get(key) or {"keep_retention": True}) | value
             known = stored.keys() & Rule.__dataclass_fields__.keys()
             self.change(key, Rule(**{field: stored[field] for field in known}))
         elif not kind:

@@ -144,7 +144,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/resume:
     post:
-      summary: Go on, with `at` also where records are gone (earliest, latest) or one is too large (next)
+      summary: Go on, with `at` also where records are gone (earliest, latest) or one is refused (next); 400 if `at` applies to no partition
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /moves:

@@ -257,3 +257,32 @@ async def test_requests_to_kafka_do_not_grow_with_the_number_of_topics(pair, mon
     await pair.mirror("a", pattern="t*")
     assert [row["state"] for row in pair.target.to_json()] == ["up"] * 301
     assert len(calls) < 100
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@with_pair
+async def test_a_position_that_kafka_rolled_back_repeats_nothing_in_silence(pair, restarts):
+    await pair.mirror("a")
+    _, end = pair.west.offsets("dwcp.mirror")[0]
+    await pair.mirror("b c")
+    pair.west.cut_end("dwcp.mirror", 0, end)
+    if restarts:
+        await pair.stop(pair.target)
+        pair.start_target()
+        assert (await pair.settled())["reason"].startswith("ForeignRecords")
+    else:
+        pair.target.hold(pair.target.slots)  # a new writer reads the positions again
+        pair.write("d")
+        assert await pair.verdict() == ("stopped", "UnknownPosition")
+        await pair.resume("next")
+        assert pair.copied() == "a b c d"
+
+
+@pytest.mark.parametrize("settings", [{}, COMPACT])
+@with_pair
+async def test_a_leaderless_partition_of_an_existing_target_holds_up_no_other(pair, settings):
+    pair.east.grow("t", 2)
+    pair.west.create(TopicSpec("east.t", 2, 1, settings))
+    pair.west.leaderless.add(("east.t", 1))
+    await pair.mirror("a")
+    assert pair.copied() == "a"

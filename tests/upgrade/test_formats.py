@@ -131,7 +131,7 @@ def test_a_new_option_is_stored_beside_the_released_rule(monkeypatch):
 def test_a_stored_rule_with_an_unknown_field_still_holds():
     settings = {"mirror/east/orders": json.loads(GOLDEN["rule"]) | {"colour": "red"}}
 
-    assert load_rules(settings) == [Rule("east", "orders", paused=True)]
+    assert load_rules(settings) == [Rule("east", "orders", paused=True, keep_retention=True)]
 
 
 def stored(key, value, headers=()):

@@ -7,7 +7,7 @@ import structlog
 
 from connectors.log import Log, PartitionOffsets, TopicDescription, TopicSpec
 from schemas.access_errors import KafkaAccessError
-from schemas.errors import DwcpError, LogError, TopicMismatchError, UnknownPartitionError
+from schemas.errors import DwcpError, LogError, TopicMismatchError
 from schemas.registry import Record
 from streams.mirror.io.acls import follow_acls
 from streams.mirror.io.timing import now_s
@@ -145,7 +145,8 @@ class Provisioner:
                 "records, and Kafka refuses the correction: alter the topic"
             )
         topic.blocker = topic.check_error = None
-        topic.is_provisioned = True
+        # Brokers apply a correction with a delay; the next check has to confirm it.
+        topic.is_provisioned = not altering_settings(source.settings, before)
         self._on_checked(topic, damage if after != before else None)
 
     async def _changes(
@@ -247,18 +248,16 @@ class Provisioner:
         return created
 
     async def _has_records(self, topic: MirroredTopic) -> bool:
+        """Tell whether any partition that answers was ever written to."""
         return any(offsets.high_watermark for offsets in await self._bounds(topic))
 
     async def _bounds(self, topic: MirroredTopic) -> list[PartitionOffsets]:
-        if topic.target is None:
-            raise UnknownPartitionError(f"there is no {topic.target_name}")
-        partitions = [(topic.target.name, number) for number in range(topic.target.partition_count)]
-        bounds = []
-        for offsets in (await self._log.partition_offsets(partitions)).values():
-            if isinstance(offsets, LogError):
-                raise offsets
-            bounds.append(offsets)
-        return bounds
+        """Return those of the partitions that answer: one without a leader holds up no other."""
+        count = 0 if topic.target is None else topic.target.partition_count
+        answers = await self._log.partition_offsets(
+            [(topic.target_name, number) for number in range(count)]
+        )
+        return [offsets for offsets in answers.values() if not isinstance(offsets, LogError)]
 
     def _fail(self, topic: MirroredTopic, error: DwcpError) -> None:
         problem = Problem.of(error)
