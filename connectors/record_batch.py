@@ -12,13 +12,16 @@ is always verified first.
 
 import struct
 import threading
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import zstandard
 from aiokafka import codec
+from aiokafka.errors import CorruptRecordException
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 from aiokafka.record.util import calc_crc32c, decode_varint, encode_varint
+from cramjam import DecompressionError
 
 from connectors.crc import crc_of_difference
 from connectors.errors import CorruptBatchError
@@ -279,20 +282,33 @@ def raw_records(batch: bytes) -> list[RawRecord]:
     """Return the records of a batch, with the times that a consumer sees.
 
     Raises:
-        CorruptBatchError: Its checksum is wrong.
+        CorruptBatchError: Its checksum is wrong, or its records are malformed.
     """
     header = read_header(batch)
     if not _has_valid_crc(header, batch):
         raise CorruptBatchError(header.base_offset, header.next_offset)
-    plain, end, records = expanded(batch), HEADER_BYTES, []
+    try:
+        return _parse_records(header, expanded(batch))
+    except (ValueError, CorruptRecordException) as error:
+        raise CorruptBatchError(header.base_offset, header.next_offset, str(error)) from error
+
+
+def _parse_records(header: BatchHeader, plain: bytes) -> list[RawRecord]:
+    size, end, previous_delta, records = len(plain), HEADER_BYTES, -1, []
+    plain += bytes(8)  # aiokafka's varint decoder checks no bounds; a zero byte stops it
     has_append_time = header.attributes & _APPEND_TIME
     for _ in range(header.record_count):
         length, start = decode_varint(plain, end)
         end = start + length
         time_delta, at = decode_varint(plain, start + 1)  # the first byte is unused
         offset_delta, at = decode_varint(plain, at)
+        if not (at < end <= size and previous_delta < offset_delta <= header.last_offset_delta):
+            raise ValueError("a record's length or offset is impossible")
+        previous_delta = offset_delta
         time_ms = header.last_time_ms if has_append_time else header.first_time_ms + time_delta
         records.append(RawRecord(header.base_offset + offset_delta, time_ms, plain[at:end]))
+    if end != size:
+        raise ValueError("it holds more records than it counts")
     return records
 
 
@@ -365,11 +381,20 @@ def build_batch(
 
 
 def expanded(batch: bytes) -> bytes:
-    """Return a batch with its records decompressed; its header still names the codec."""
-    named = read_header(batch).attributes & CODEC_MASK
+    """Return a batch with its records decompressed; its header still names the codec.
+
+    Raises:
+        CorruptBatchError: The codec is unknown, or refuses the records.
+    """
+    header = read_header(batch)
+    named = header.attributes & CODEC_MASK
     if not named:
         return batch
-    return batch[:HEADER_BYTES] + bytes(_CODECS[named].decode(batch[HEADER_BYTES:]))
+    try:
+        return batch[:HEADER_BYTES] + bytes(_CODECS[named].decode(batch[HEADER_BYTES:]))
+    except (KeyError, EOFError, OSError, struct.error, zlib.error, DecompressionError) as error:
+        cause = f"codec {named} cannot decompress it ({error!r})"
+        raise CorruptBatchError(header.base_offset, header.next_offset, cause) from error
 
 
 def compressed(batch: bytes) -> bytes:

@@ -65,7 +65,7 @@ class _Loader(yaml.SafeLoader):
 
     def fetch_more_tokens(self) -> None:
         try:
-            super().fetch_more_tokens()  # type: ignore[no-untyped-call] # PyYAML's stubs
+            super().fetch_more_tokens()
         except (ValueError, OverflowError) as error:
             raise TextError(self.line + 1, f"invalid escape or number ({error})") from error
 
