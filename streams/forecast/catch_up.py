@@ -7,7 +7,8 @@ whatever limits it (the link, other topics, a rate limit or a broker), and works
 import enum
 import statistics
 from collections import deque
-from typing import Final, NamedTuple
+from collections.abc import Mapping
+from typing import Any, Final, NamedTuple
 
 from streams.forecast.forecaster import HORIZONS_S, LinkForecaster
 
@@ -31,6 +32,19 @@ class Outlook(NamedTuple):
 
     trend: Trend
     seconds: float | None = None
+
+
+def worst_outlook(*rows: Mapping[str, Any]) -> dict[str, Any]:
+    """Join the forecasts in status rows of one topic. A row without them counts as unknown."""
+    trends = {row.get("catch_up", Trend.UNKNOWN) for row in rows}
+    times: list[Any] = [row.get("catch_up_s") for row in rows]
+    losses = [row["retention_loss_s"] for row in rows if row.get("retention_loss_s") is not None]
+    return {
+        "catch_up": next((trend for trend in Trend if trend in trends), Trend.UNKNOWN).value,
+        "catch_up_s": None if None in times else max(times),
+        "retention_checked": all(row.get("retention_checked") for row in rows),
+        "retention_loss_s": min(losses, default=None),
+    }
 
 
 class CatchUp:

@@ -40,6 +40,7 @@ class LinkControl:
         self._waiting_bytes = sample.queue_bytes + sample.unsent_bytes
         limit = self._limit()
         for controller in self.flows.values():
+            controller.known_bytes_s = self.capacity.safe_bytes_s if self.capacity else 0.0
             others = max(0.0, self._estimator.rate_bytes_s - controller.output_bytes_s)
             room = None if limit is None else max(limit - others, _SHARE_MIN * limit)
             elapsed_s = sample.duration_ns / SAMPLE_NS

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from streams.forecast.catch_up import worst_outlook
 from streams.mirror.problems import Problem
 
 CATCHING_UP_S: Final = 2.0  # the copy of a busy topic is always a moment behind
@@ -123,6 +124,8 @@ def joined_rows(answers: Iterable[Iterable[Row]], expected: Iterable[Row] = ()) 
         rows[_key(row)] = row if known is None else _joined(known, row)
     for row in expected:
         known = rows.get(_key(row), row)
+        if known is row or row["partitions"].keys() - known["partitions"].keys():
+            known = known | worst_outlook(known, row)
         rows[_key(row)] = known | _summary(row["partitions"] | known["partitions"])
     return [rows[key] for key in sorted(rows)]
 
@@ -134,7 +137,7 @@ def _joined(first: Row, second: Row) -> Row:
     if not partitions:
         return min(first, second, key=_severity)
     sums = {name: first[name] + second[name] for name in ("records", "bytes")}
-    return second | first | sums | _summary(partitions)
+    return second | first | sums | worst_outlook(first, second) | _summary(partitions)
 
 
 def _summary(partitions: Mapping[str, Row]) -> Row:

@@ -141,6 +141,20 @@ def test_burst_through_a_token_bucket_does_not_override_a_measured_limit():
     assert control.capacity == Capacity(50_000, 50_000)
 
 
+@pytest.mark.parametrize(
+    ("encoding", "delivered", "mode"),
+    [("auto", 50_000, WINDOW), ("auto", 10**8, RAW), ("raw", 50_000, RAW)],
+)
+def test_burst_is_sent_raw_only_over_a_link_known_to_carry_it(encoding, delivered, mode):
+    control = LinkControl()
+    mirror = control.controller("mirror", unit_modes(encoding, ()))
+    feed(control, 1, delivered_bytes_per_s=delivered)
+
+    mirror.note_in_flight(4 << 20)
+
+    assert mirror.mode == mode
+
+
 def test_baseline_waits_for_room():
     control = LinkControl()
     assert control.has_room(20_000)

@@ -24,6 +24,8 @@ _GAIN_MIN: Final = 1.1  # in throughput, to switch when no mode fits
 _CORE_SHARE: Final = 0.7
 _DEMAND_SAMPLES: Final = 5
 _MEASURED_BYTES_MIN: Final = 4_096  # a sample; heartbeats say nothing about the data
+_RAW_QUEUE_S: Final = 2.0
+_RAW_QUEUE_BYTES_MIN: Final = 1 << 19
 _COST_GAIN: Final = 0.2
 _COST_MAX_AGE_S: Final = 600.0
 
@@ -82,6 +84,7 @@ class EncodingController:
         mode: For the next unit.
         reason: Why it was chosen.
         switches: How often it has changed.
+        known_bytes_s: What the link is known to carry at least; see `note_in_flight`.
     """
 
     def __init__(self, modes: Sequence[Mode], threshold: float = THRESHOLD) -> None:
@@ -89,6 +92,7 @@ class EncodingController:
         self.mode = modes[0]
         self.reason = "the link has not been a limit" if modes[1:] else "set by the configuration"
         self.switches = 0
+        self.known_bytes_s = 0.0
         self._threshold = threshold
         self._pending = _Totals()
         self._measured: dict[Mode, _Totals] = {}
@@ -106,6 +110,16 @@ class EncodingController:
         self._pending.raw_bytes += raw_bytes
         self._pending.encoded_bytes += encoded_bytes
         self._pending.cpu_ns += cpu_ns
+
+    def note_in_flight(self, size_bytes: int) -> None:
+        """Leave `raw` at once for a burst that the link is not known to carry.
+
+        Waiting for the next sample would queue a whole window raw: minutes, on a narrow link.
+        """
+        limit = max(_RAW_QUEUE_BYTES_MIN, _RAW_QUEUE_S * self.known_bytes_s)
+        if self.mode == RAW and self.modes[1:] and size_bytes > limit:
+            self._pending = _Totals()
+            self._switch(self.modes[1], f"{size_bytes:,} bytes were in flight")
 
     @property
     def output_bytes_s(self) -> float:
@@ -133,7 +147,7 @@ class EncodingController:
             was_wrong = self._now_s < self._stepped_down_s + _REGRET_S
             self._hold_s = min(_HOLD_MAX_S, 4 * self._hold_s) if was_wrong else HOLD_S
             self._switch(wanted, f"{self.mode} needed {_kbit(needed)} of {_kbit(room)}")
-        elif step == 0 or (is_behind and not needed):  # blocked is not the same as idle
+        elif step == 0 or (is_behind and not is_backlog):  # blocked is not the same as idle
             self._needed_s = self._now_s
         elif self._now_s >= self._needed_s + self._hold_s:
             self._stepped_down_s = self._now_s

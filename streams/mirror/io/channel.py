@@ -68,7 +68,11 @@ class MirrorSender(Channel):
         """See `Channel`."""
         link = (partial(self._port.send, FrameType.MIRROR), self._submit)
         await self._mirror.ship(
-            self._port.peer, link, self._attach, self._port.session.capabilities
+            self._port.peer,
+            link,
+            self._attach,
+            self._port.session.capabilities,
+            self._port.status.control,
         )
 
     def on_message(self, _kind: FrameType, record: Record) -> None:

@@ -11,10 +11,12 @@ import structlog
 from connectors.log import Log
 from schemas.errors import DwcpError, InvalidChangeError, LogError
 from schemas.registry import Record
+from streams.links.control import MIRROR, LinkControl
 from streams.mirror.groups import Home, Homes
 from streams.mirror.io import rows
 from streams.mirror.io.group_sync import HOMES, GroupSync
 from streams.mirror.io.inspector import Inspector, LogRange
+from streams.mirror.io.outlook import MirrorOutlook
 from streams.mirror.io.peer_lags import PeerLags
 from streams.mirror.io.queries import Queries
 from streams.mirror.io.registry import Registry
@@ -36,6 +38,7 @@ from streams.mirror.rules import (
     stored_rule,
 )
 from streams.mirror.status import Row
+from streams.mirror.units import unit_modes
 from streams.ownership.assignment import Assignment
 from streams.residency import Residency
 from streams.settings_topic import follow_settings, load_settings, save_setting
@@ -63,6 +66,7 @@ class MirrorSettings:
         residency: What must not leave the region.
         always: Topics of ours that are taken from every region, without a rule.
         registry: The region's Schema Registry, if it has one.
+        adapts_encoding: Let each link choose its encoding, instead of `has_window`.
     """
 
     region: str
@@ -75,6 +79,7 @@ class MirrorSettings:
     residency: Residency = field(default_factory=Residency)
     always: tuple[str, ...] = ()
     registry: Registry | None = None
+    adapts_encoding: bool = False
 
 
 class Mirror:
@@ -110,6 +115,7 @@ class Mirror:
         translator = Translator(log_, self._slots, self.inspector, self._copies, self._origin_of)
         self.group_sync = GroupSync(settings.region, log_, self.homes, translator)
         self._lags = PeerLags(log_, self._slots)
+        self._outlook = MirrorOutlook(settings.region, log_, self._rows)
         self._schema_ids: KnownIds = {}
         self._has_rules = False
         self._rules_changed = asyncio.Event()
@@ -122,6 +128,7 @@ class Mirror:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(follow_settings(self._log, "", self._on_setting, self._on_rules))
             tasks.create_task(self._lags.run())
+            tasks.create_task(self._outlook.run())
             tasks.create_task(self.group_sync.run())
             tasks.create_task(self._slots.run())
             for task in self._tasks.values():
@@ -149,12 +156,16 @@ class Mirror:
         link: Link,
         begun: Callable[[MirrorSource], None],
         capabilities: frozenset[str] = frozenset(),
+        control: LinkControl | None = None,
     ) -> None:
         """Serve a node of another region; `begun` is told who takes its messages."""
+        settings = self._source_settings()
+        if control is not None:
+            fixed = "window" if settings.has_window else "raw"
+            modes = unit_modes("auto" if self._settings.adapts_encoding else fixed, capabilities)
+            settings = replace(settings, controller=control.controller(MIRROR, modes))
         with self._lags.session(peer) as lags:
-            source = MirrorSource(
-                self._source_settings(), self._log, peer, lags, link, capabilities
-            )
+            source = MirrorSource(settings, self._log, peer, lags, link, capabilities)
             begun(source)
             await self._load_rules()  # they say which of our topics are mirror topics
             await source.run()
@@ -303,6 +314,9 @@ class Mirror:
 
     def to_json(self) -> list[Row]:
         """Return the status of the partitions that this node mirrors or serves, by topic."""
+        return [self._outlook.annotated(row) for row in self._rows()]
+
+    def _rows(self) -> list[Row]:
         region, rules = self._settings.region, self._rules.all()
         result = []
         for source in sorted({*self._tasks, *(rule.source for rule in rules)}):

@@ -1,6 +1,7 @@
 """Reads partitions and sends their batches, within a window of unacknowledged bytes."""
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -14,6 +15,7 @@ from streams.mirror.positions import Place
 from streams.mirror.rules import BATCH_BYTES_MAX, PRIORITIES
 from streams.mirror.units import NO_EPOCH, Range, UnitWriter, fitted, largest_batch, raw_unit
 from transport.amst.traffic import Traffic
+from transport.hde.controller import EncodingController
 
 UNIT_BYTES: Final = 1 << 20  # a larger batch has a unit of its own
 ENCODED_INLINE_BYTES: Final = 65_536  # more is encoded in a thread
@@ -28,6 +30,7 @@ class Shipping(NamedTuple):
     window_bytes: int
     flush_s: float
     capabilities: frozenset[str]
+    controller: EncodingController | None = None
 
 
 @dataclass(slots=True)
@@ -204,10 +207,16 @@ class Shipper:
         self._pause(traffic, ranges)
         writer, size = self._writers[traffic], sum(part.size_bytes for part in ranges)
         self.shipped_bytes += size
+        controller, mode, began_ns = self._settings.controller, None, time.monotonic_ns()
+        if controller is not None:
+            controller.note_in_flight(self._in_flight[traffic])
+            mode = controller.mode
         if size > ENCODED_INLINE_BYTES:
-            unit = await asyncio.to_thread(writer.write, ranges)
+            unit = await asyncio.to_thread(writer.write, ranges, mode)
         else:
-            unit = writer.write(ranges)
+            unit = writer.write(ranges, mode)
+        if controller is not None and controller.mode == mode:
+            controller.note(size, len(unit), time.monotonic_ns() - began_ns)
         self._submit(traffic, unit)
 
     def _is_full(self, place: Place) -> bool:

@@ -32,6 +32,7 @@ from streams.mirror.rules import PRIORITIES, Rules, is_internal, refusal
 from streams.mirror.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
 from streams.residency import Residency
 from transport.amst.traffic import Traffic
+from transport.hde.controller import EncodingController
 
 REPORT_S: Final = 1.0
 
@@ -52,6 +53,7 @@ class SourceSettings:
         residency: What must not leave the region.
         groups: Knows what consumer groups have read; None: nobody does.
         registry: Its Schema Registry, if it has one.
+        controller: Of the session's link; its choice overrides `has_window`.
     """
 
     has_window: bool
@@ -62,6 +64,7 @@ class SourceSettings:
     residency: Residency
     groups: GroupSync | None = None
     registry: Registry | None = None
+    controller: EncodingController | None = None
 
 
 class MirrorSource:
@@ -175,7 +178,11 @@ class MirrorSource:
             if self._shipper is None:
                 settings = self._settings
                 shipping = Shipping(
-                    settings.has_window, settings.window_bytes, settings.flush_s, self._capabilities
+                    settings.has_window,
+                    settings.window_bytes,
+                    settings.flush_s,
+                    self._capabilities,
+                    settings.controller,
                 )
                 reader = await self._log.open_batches()
                 self._shipper = Shipper(
