@@ -99,10 +99,10 @@ class MirrorConfig(Section):
         description="consumer groups whose offsets are carried to all other regions, each with its "
         "home: {billing: eu-west}; equal in all regions; * and ? stand for any characters",
     )
-    encoding: Literal["window", "raw"] = Field(
+    encoding: Literal["window", "raw", "auto"] = Field(
         "window",
         description="window: compressed anew for the link, fewest bytes; raw: as producers wrote "
-        "it, least CPU",
+        "it, least CPU; auto: the least CPU that fits the link",
     )
     window_mib: int = Field(
         16, ge=1, le=1_024, description="MiB under way to a node of a peer, by class of traffic"
@@ -149,7 +149,8 @@ class MirrorConfig(Section):
             region,
             peers,
             partition_count,
-            has_window=self.encoding == "window",
+            has_window=self.encoding != "raw",
+            adapts_encoding=self.encoding == "auto",
             window_bytes=self.window_mib << 20,
             flush_s=self.flush_ms / 1_000,
             commit_s=self.commit_ms / 1_000,
