@@ -50,7 +50,14 @@ def copying_access(
         copied: Our topics that other regions copy.
         follow_acls: Whether ACLs follow: who may set those of a topic may set any.
     """
-    operations: tuple[Operation, ...] = ("CREATE", "READ", "WRITE", "DESCRIBE_CONFIGS", "ALTER")
+    operations: tuple[Operation, ...] = (
+        "CREATE",
+        "READ",
+        "WRITE",
+        "DESCRIBE_CONFIGS",
+        "ALTER",
+        "ALTER_CONFIGS",
+    )
     on_cluster: tuple[Operation, ...] = ("ALTER",) if copies_from else ("DESCRIBE",)
     return [
         *([Access("cluster", "", on_cluster)] if follow_acls else []),

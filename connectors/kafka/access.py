@@ -17,7 +17,9 @@ from connectors.kafka.error_codes import broker_error
 from connectors.kafka.operations import GroupOperations
 from connectors.kafka.topic_ids import TopicQuestion
 
-Operation = Literal["READ", "WRITE", "CREATE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS"]
+Operation = Literal[
+    "READ", "WRITE", "CREATE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"
+]
 # Codes of org.apache.kafka.common.acl.AclOperation: bits in what the broker answers.
 _CODES: Final[Mapping[Operation, int]] = {
     "READ": 3,
@@ -26,6 +28,7 @@ _CODES: Final[Mapping[Operation, int]] = {
     "ALTER": 7,
     "DESCRIBE": 8,
     "DESCRIBE_CONFIGS": 10,
+    "ALTER_CONFIGS": 11,
 }
 COORDINATOR_S: Final = 30.0
 COORDINATOR_POLL_S: Final = 0.1

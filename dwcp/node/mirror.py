@@ -7,7 +7,10 @@ from typing import Any
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import Log
 from dwcp.config.region import RegionConfig
+from streams.app import nodes
+from streams.mirror.io.fallback import publish_switch
 from streams.mirror.io.mirror import Mirror
+from streams.ownership.assignment import MIRROR
 from streams.web.mirror import add_routes
 from streams.web.server.forwarding import Forwarder
 
@@ -21,6 +24,19 @@ def make_mirror(config: RegionConfig, log_: Log, peers: Collection[str]) -> Mirr
         registry=config.mirror.schema_registry.registry(),
     )
     return Mirror(settings, log_, config.mirror.rules(config.region), config.mirror.homes())
+
+
+def announce_mirror(app: Any, log_: Log, *, is_enabled: bool) -> None:
+    """Publish whether this node or another of the region runs the mirror, while the app runs."""
+
+    def runs_anywhere() -> bool | None:
+        roles = nodes(app)
+        return is_enabled or (bool(roles.get(MIRROR)) if roles else None)
+
+    async def publish_mirror_switch() -> None:
+        await publish_switch(log_, runs_anywhere)
+
+    app.task(publish_mirror_switch)
 
 
 def join_mirror(

@@ -21,7 +21,7 @@ from dwcp.node.fallbacks import Fallbacks
 from dwcp.node.link_settings import link_shape, session_settings, stream_limits, stream_settings
 from dwcp.node.links import exchange_settings, link_channels
 from dwcp.node.merges import load_merges
-from dwcp.node.mirror import join_mirror, make_mirror
+from dwcp.node.mirror import announce_mirror, join_mirror, make_mirror
 from dwcp.node.own_broker import own_broker
 from dwcp.node.preparation import make_data_dir, prepare_topics, record_start
 from dwcp.node.status import modules_on, ownership_json, summed
@@ -392,6 +392,7 @@ class RegionNode:
             join_mirror(app, self._mirror, config.region, routes.forwarder, self._fail)
         else:
             add_off_routes(app.web.web_app, "mirror.enabled", "/mirror")
+        announce_mirror(app, self._log, is_enabled=config.mirror.enabled)
         add_moves(app.web.web_app, self._mover)
         add_verify(app.web.web_app, self._replica, self._verifier, routes.forwarder, self._remote)
         sources = Sources(app, self._replica, self._log, self._gossip, self._steerings, self.status)

@@ -7,7 +7,9 @@ import pytest
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from connectors.memory_reader import MemoryBatchReader
+from connectors.regions import claim_region
 from schemas.errors import LogUnavailableError
+from streams.mirror.io.fallback import copy_from_kafka, publish_switch
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.rules import Rule
 from streams.mirror.status import joined_rows
@@ -202,3 +204,21 @@ async def test_link_and_fallback_may_overlap(pair):
     assert (await pair.verdict(), pair.copied()) == (("up", ""), "a b c d")
     fallback.cancel()
     await asyncio.wait([fallback])
+
+
+@with_pair
+async def test_the_fallback_heeds_the_switch_that_the_source_publishes(pair):
+    await pair.stop(pair.source)
+    east, switch = MemoryLog(pair.east), [False]
+    await claim_region(east, "east")
+    jobs = asyncio.gather(
+        publish_switch(east, lambda: switch[-1]),
+        copy_from_kafka(pair.target, "east", east, 1, lambda: True),
+    )
+    assert (await pair.mirror("a"))["state"] == "down"
+    for is_enabled, word, state in ((True, "b", "up"), (False, "c", "down")):
+        switch.append(is_enabled)
+        await pair.settled()
+        assert ((await pair.mirror(word))["state"], pair.copied()) == (state, "a b")
+    jobs.cancel()
+    await asyncio.gather(jobs, return_exceptions=True)
