@@ -1,5 +1,8 @@
 """Fixed operator sequences. Each takes `Regions` and a topic name of its own."""
 
+import subprocess
+import sys
+
 from tests.mirror_faults.oracle import STATUS_S, Oracle, eventually, named_cause, polls
 from tests.mirror_faults.regions import SOURCE, TARGET, RefusedError, single_broker
 
@@ -157,6 +160,29 @@ def commit_metadata_is_carried_there_and_back(regions, topic):
     assert moved(regions.source, topic)["exact"]
     commit = regions.source.kafka.committed(topic, topic)[0]
     assert (commit.offset, commit.metadata) == (4, "checkpoint 8")
+
+
+@case
+def commands_report_a_copy_that_is_behind(regions, topic):
+    def dwcp(*arguments):
+        command = [sys.executable, "-m", "dwcp", "mirror", *arguments, topic, "--to", TARGET]
+        command += ["--url", regions.target.urls[0]]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        return f"{done.stdout}{done.stderr}exit {done.returncode}"
+
+    oracle = mirrored(regions, topic, numbered("a", 5), same_name=True)
+    carry(regions, oracle, 2)
+    assert (said := dwcp("verify", "--from", SOURCE)).endswith("5 records are the same\nexit 0"), (
+        said
+    )
+    assert "nothing would be skipped or repeated" in (said := dwcp("failover", "--dry-run")), said
+    pause(regions, topic)
+    regions.source.kafka.write(topic, numbered("b", 3))
+    said = dwcp("verify", "--from", SOURCE)
+    assert "3 offsets are not copied yet" in said, said
+    assert said.endswith("exit 1")
+    said = dwcp("verify", "--from", SOURCE, "--source-url", regions.target.urls[0])
+    assert f"this node is in {TARGET}" in said, said
 
 
 @case

@@ -267,6 +267,15 @@ async def test_an_offset_beyond_the_end_prevents_a_move(home, other):
 
 
 @simulated
+async def test_a_commit_past_a_transaction_marker_is_no_skip():
+    world = await started("ab", 2)
+    await world.write("-c")
+    await world.commit(3, "west")
+    assert (await world.move())["exact"]
+    assert world.unread() == "c"
+
+
+@simulated
 async def test_a_backlog_beyond_the_check_is_not_called_exact(monkeypatch):
     monkeypatch.setattr(move_check, "RECORDS_AHEAD", 2)
     report = await (await started("a-b-c-d-e-f-g", 1)).move()

@@ -10,6 +10,7 @@ from streams.mirror.group_positions import HomeGroup, HomePosition
 from streams.mirror.groups import Origin
 from streams.mirror.io.inspector import LogRange
 from streams.mirror.io.translator import (
+    KNOWN_MAX,
     Copy,
     NotTranslatableError,
     Topics,
@@ -90,6 +91,7 @@ class GroupCarrier:
         self._topics: Topics = {}
         self._bounds: Mapping[TopicPartition, PartitionOffsets | LogError] = {}
         self._synced: dict[str, dict[TopicPartition, _Synced]] = {}
+        self._counts: dict[tuple[str, LogRange], int] = {}
 
     def keep_only(self, groups: Collection[str]) -> None:
         """Forget all other groups."""
@@ -129,8 +131,9 @@ class GroupCarrier:
                 carried.error = str(error)
         if may_commit():
             await self._commit(kafka, name, partitions)
-        for carried in partitions:
-            await self._count_skipped(carried)
+        if not group.has_members:  # otherwise the translation is coarse, and may lie further back
+            for carried in partitions:
+                await self._count_skipped(carried)
         return partitions
 
     def _target(self, origin: Origin) -> str:
@@ -206,19 +209,25 @@ class GroupCarrier:
         commit, copy = carried.commit, carried.copy
         if carried.wanted is None or commit is None or commit.offset <= carried.translated:
             return
-        if copy is None:
-            await self._count_skipped_at_origin(carried, commit.offset)
-            return
-        reached = await self._translator.translate(copy, commit.offset, in_copy=True, is_final=True)
-        end = max(self._bounds_of(carried).high_watermark, (copy.end or 0) + 1)
-        carried.skipped = max(0, reached - (carried.home.offset or 0), commit.offset - end)
+        end = self._bounds_of(carried).high_watermark
+        between = LogRange(*carried.tp, carried.translated, min(commit.offset, end))
+        carried.skipped = await self._count_records(between)
+        if copy is not None and carried.skipped:  # only records of the source can be skipped
+            reached = await self._translator.translate(
+                copy, commit.offset, in_copy=True, is_final=True
+            )
+            carried.skipped = min(carried.skipped, max(0, reached - (carried.home.offset or 0)))
+        carried.skipped += max(0, commit.offset - end)
 
-    async def _count_skipped_at_origin(self, carried: Carried, committed: int) -> None:
-        """Count records, because transaction markers in between are no loss."""
-        between = LogRange(*carried.tp, carried.translated, committed)
-        window = await self._translator.inspector.window(self._region, between, COUNTED_MAX)
-        beyond_end = max(0, committed - self._bounds_of(carried).high_watermark)
-        carried.skipped = len(window.records) + window.unread_offsets + beyond_end
+    async def _count_records(self, range_: LogRange) -> int:
+        """Offsets would not do, because passing a transaction marker is no loss."""
+        key = (described(self._topics, range_.topic).info.topic_id, range_)
+        if key not in self._counts:
+            if len(self._counts) >= KNOWN_MAX:
+                self._counts.clear()
+            window = await self._translator.inspector.window(self._region, range_, COUNTED_MAX)
+            self._counts[key] = len(window.records) + window.unread_offsets
+        return self._counts[key]
 
 
 def _may_replace(offset: int, before: _Synced | None, now: _Synced) -> bool:
