@@ -199,6 +199,9 @@ paths:
   /mirror/groups:
     get:
       summary: Consumer groups whose offsets are carried between regions, and how far they have come
+      parameters:
+        - {name: group, in: query, description: A name or pattern, schema: {type: string}}
+        - {name: check, in: query, description: Also compare the next records as a failover does, schema: {type: boolean}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Error"}}
     post:
       summary: Carry the offsets of a group, or of a pattern of groups, from its home region
@@ -236,6 +239,7 @@ paths:
         - {name: partition, in: query, required: true, schema: {type: integer}}
         - {name: from_offset, in: query, required: true, schema: {type: integer}}
         - {name: to_offset, in: query, required: true, schema: {type: integer}}
+        - {name: region, in: query, description: Ask this region over the link instead, schema: {type: string}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/moves:
     get:

@@ -62,6 +62,12 @@ def test_the_overview_shows_the_worst_node_and_no_partial_lag():
     assert [event["title"] for event in overview["events"]] == ["Mirror orders is waiting"]
 
 
+def test_the_overview_does_not_take_a_silent_node_for_a_healthy_one():
+    mirrors = join_regions([join_nodes([view([UP])]) | {"silent_nodes": 1}])["mirrors"]
+
+    assert (mirrors["troubled"], mirrors["lag_records"]) == (1, None)
+
+
 def test_link_savings_count_mirrored_bytes():
     assert view([], [])["links"][0]["raw_bytes"] == 5_100
 

@@ -36,9 +36,13 @@ class Federation:
 
     async def nodes(self, path: str, **query: Any) -> list[Json]:
         """Return what the region's other nodes answer; who does not answer is left out."""
-        owners = self._neighbours.owners().values()
-        urls = {owner.url for owner in owners if owner.node != self._neighbours.node and owner.url}
-        return await self._ask_all(urls, path, query | {"scope": "node"})
+        return await self._ask_all(self.node_urls(), path, query | {"scope": "node"})
+
+    def node_urls(self) -> set[str]:
+        """Return the addresses of the region's other nodes, also of those without state."""
+        ours = self._neighbours
+        nodes = {*ours.owners().values()}.union(*ours.nodes().values())
+        return {node.url for node in nodes if node.node != ours.node and node.url}
 
     async def others(self, path: str, among: Collection[str] = (), **query: Any) -> list[Json]:
         """Return what the other regions answer, likewise; only those `among` some, if given."""

@@ -31,14 +31,15 @@ def join_node_rows(views: Iterable[Json]) -> list[Json]:
     return [min(rows, key=_badness) | _total_lag(rows) for rows in by_topic.values()]
 
 
-def summary(views: Iterable[Json]) -> Json:
+def summary(views: Sequence[Json]) -> Json:
     """Summarise the regions' rows. The target's row counts where both ends report a topic."""
     by_topic: dict[tuple[str, ...], Json] = {}
     for view in views:
         for row in view.get("mirrors", ()):
             if row["to"] == view["region"] or _key(row) not in by_topic:
                 by_topic[_key(row)] = row
-    rows = [*by_topic.values()]
+    incomplete = {view["region"] for view in views if view.get("silent_nodes")}
+    rows = [_in_doubt(row) if row["to"] in incomplete else row for row in by_topic.values()]
     troubled = [row for row in rows if row["state"] != "up" or row["reason"]]
     return {
         "topics": len(rows),
@@ -60,6 +61,11 @@ def state_changes(now_ms: int, before: Iterable[Json], now: Iterable[Json]) -> I
         names = first["topic"] + (f" and {len(others):,} more are" if others else " is")
         text = f"From {source} to {target}. {first['reason']}".strip()
         yield Happening(now_ms, _LEVELS.get(state, "info"), f"Mirror {names} {state}", text)
+
+
+def _in_doubt(row: Json) -> Json:
+    reason = f"A node of {row['to']} does not answer, so the state of its partitions is unknown."
+    return row | {"reason": row["reason"] or reason, "lag_records": None, "lag_s": None}
 
 
 def _total_lag(rows: Sequence[Json]) -> Json:

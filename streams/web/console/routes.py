@@ -189,7 +189,9 @@ class Console:
         return web.json_response({"answers": await self._federation.answers(path)})
 
     async def _region_view(self) -> Json:
-        return join_nodes([self._recorder.view(), *await self._federation.nodes("/overview")])
+        asked = len(self._federation.node_urls())
+        others = await self._federation.nodes("/overview")
+        return join_nodes([self._recorder.view(), *others]) | {"silent_nodes": asked - len(others)}
 
     async def _all_regions(self) -> Json:
         own, others = await asyncio.gather(
