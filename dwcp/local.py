@@ -1,7 +1,7 @@
 """Linked regions on this machine that go on when the command that started them has ended.
 
-`python -m dwcp.local FOLDER REGION...` is the process in the background: it runs a Kafka and a node
-for each region, and writes `FOLDER/regions.json` once all are ready.
+`python -m dwcp.local FOLDER TOPOLOGY REGION...` is the process in the background: it runs a Kafka
+and a node for each region, and writes `FOLDER/regions.json` once all are ready.
 """
 
 import asyncio
@@ -19,6 +19,7 @@ import psutil
 
 from connectors.embedded.host import data_folder
 from dwcp.client.http import STATUS_S, get_json
+from dwcp.topology import MESH
 from schemas.errors import ConfigError, NodeError
 
 READY_S: Final = 180.0
@@ -78,7 +79,7 @@ async def down_regions(regions: Sequence[dict[str, Any]]) -> list[str]:
     return [one["region"] for one in regions if not await answers(one)]
 
 
-def start_local(folder: Path, regions: Sequence[str]) -> dict[str, Any]:
+def start_local(folder: Path, regions: Sequence[str], topology: str = MESH) -> dict[str, Any]:
     """Start regions in the background and wait until they are ready; see `find_local`.
 
     Raises:
@@ -91,7 +92,7 @@ def start_local(folder: Path, regions: Sequence[str]) -> dict[str, Any]:
     log_path = folder / "up.log"
     with log_path.open("wb") as log:
         process = subprocess.Popen(  # noqa: S603 - our own module
-            [sys.executable, "-P", "-m", "dwcp.local", str(folder), *regions],
+            [sys.executable, "-P", "-m", "dwcp.local", str(folder), topology, *regions],
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
@@ -152,7 +153,7 @@ def _process(pid: int, folder: Path) -> psutil.Process | None:
     return process if is_ours else None
 
 
-async def _run(folder: Path, regions: Sequence[str]) -> None:
+async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
     from dwcp.demo.cluster import ClusterSettings, DemoCluster  # noqa: PLC0415 - not to look only
 
     task = asyncio.current_task()
@@ -165,11 +166,19 @@ async def _run(folder: Path, regions: Sequence[str]) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop)
     cluster = DemoCluster(
-        ClusterSettings(regions, folder, kafka_port=KAFKA_PORT, web_port=WEB_PORT)
+        ClusterSettings(
+            regions,
+            folder,
+            kafka_port=KAFKA_PORT,
+            web_port=WEB_PORT,
+            topology=topology,
+            gossip=True,
+        )
     )
     try:
         with contextlib.suppress(asyncio.CancelledError):  # by `stop`, also while they start
             await cluster.start()
+            await cluster.wait_for_routes()
             ready = [
                 {
                     "region": name,
@@ -180,7 +189,9 @@ async def _run(folder: Path, regions: Sequence[str]) -> None:
                 for name, region in cluster.regions.items()
             ]
             written = folder / "regions.json.new"
-            written.write_text(json.dumps({"pid": psutil.Process().pid, "regions": ready}))
+            written.write_text(
+                json.dumps({"pid": psutil.Process().pid, "regions": ready, "topology": topology})
+            )
             written.replace(folder / "regions.json")
             await asyncio.Event().wait()
     finally:
@@ -188,4 +199,4 @@ async def _run(folder: Path, regions: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(_run(Path(sys.argv[1]), sys.argv[2:]))
+    asyncio.run(_run(Path(sys.argv[1]), sys.argv[2], sys.argv[3:]))

@@ -20,6 +20,7 @@ from dwcp.cli.output import (
     json_option,
     progress_console,
 )
+from dwcp.topology import HELP, MESH, TOPOLOGIES, parse_regions
 from schemas.errors import ConfigError
 
 DIFF_BYTES = 64 << 20  # of each writer, for --diff
@@ -35,6 +36,7 @@ Examples:
   dwcp demo
   dwcp demo --events 50000 --cut 5
   dwcp demo --keep
+  dwcp demo --regions a,b,c,d --topology line
   dwcp demo --kind patches --rate 0
   dwcp demo --input documents.jsonl --json
   dwcp demo --set hde.enabled=false
@@ -63,6 +65,12 @@ Examples:
     metavar="SECONDS",
     help="Cut one region off for so long, in the middle of the writing.",
 )
+@click.option(
+    "--regions", default=",".join(REGIONS), show_default=True, help="Two or more, comma-separated."
+)
+@click.option(
+    "--topology", type=click.Choice(TOPOLOGIES), default=MESH, show_default=True, help=HELP
+)
 @click.option("--delay-ms", default=25.0, show_default=True, help="One-way delay of the links.")
 @click.option("--link-mbit", default=100.0, show_default=True, help="Rate of each link; 0: none.")
 @click.option("--diff", is_flag=True, help="Writers send what changed of a document.")
@@ -87,6 +95,9 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
     from dwcp.node.logs import configure_logs  # noqa: PLC0415
 
     configure_logs(as_json=False, level="error")
+    first, *others = options["regions"] = parse_regions(options["regions"])
+    if not others:
+        raise ConfigError("--regions", first, "name at least two regions")
     folder = data_dir or Path(tempfile.mkdtemp(prefix="dwcp-demo-"))
     try:
         if keep:
@@ -155,7 +166,9 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
     await asyncio.to_thread(fetch_jars)
     mbit = options["link_mbit"]
     settings = ClusterSettings(
-        regions=REGIONS,
+        regions=options["regions"],
+        topology=options["topology"],
+        gossip=True,
         data_dir=folder,
         delay_ms=options["delay_ms"],
         rate_bytes_per_s=mbit * 125_000 if mbit else None,
@@ -165,8 +178,10 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
     )
     cluster = DemoCluster(settings)
     try:
-        with progress_console.status("starting three Kafkas and three nodes"):
+        count = len(cluster.regions)
+        with progress_console.status(f"starting {count} Kafkas and {count} nodes"):
             await cluster.start()
+            await cluster.wait_for_routes()
         yield cluster
     finally:
         await cluster.stop()
@@ -207,7 +222,7 @@ def _plan(options: dict[str, Any]) -> Any:
     if path is None:
         total = count or 3_000
         kind, seed = options["kind"], options["seed"]
-        items: Any = generate(kind, total, REGIONS, seed)
+        items: Any = generate(kind, total, options["regions"], seed)
         name = f"generated {kind}, seed {seed}"
     else:
         items, name = itertools.islice(read_jsonl(path), count), path

@@ -80,6 +80,11 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
         links = peer["links"] or [{"address": ", ".join(peer["addresses"]), "state": "-"}]
         for link in links:
             table.add_row(peer["region"], peer["state"], link["address"], link["state"])
+    peers = {peer["region"] for peer in found["peers"]}
+    for row in found.get("regions", ()):
+        if row["region"] not in peers:
+            neighbours = ", ".join(row["neighbours"] or ["unknown"])
+            table.add_row(row["region"], row["state"], "-", f"none; its peers: {neighbours}")
     console.print(table)
     for one in found["taking_state"]:
         console.print(

@@ -125,6 +125,8 @@ def _show_verified(found: dict[str, Any]) -> None:
         table.add_row(row["peer"], *map(str, numbers), f"{row['bytes']:,}", str(row["seconds"]))
     console.print(table)
     for row in found["peers"]:
+        if row.get("reason"):
+            console.print(f"{row['peer']}: {row['reason']}", style="red")
         for one in row["findings"]:
             text = f"{one['entity']}: {one['cause']}"
             if one["undecided"]:

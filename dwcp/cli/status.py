@@ -30,7 +30,7 @@ Examples:
 @access_options
 @json_option
 def status(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
-    """Show nodes, what they hold, and their links."""
+    """Show nodes, what they hold, their links, and the route of each origin's changes."""
     nodes, silent = asyncio.run(get_from_all(urls, "/status", access))
     if as_json:
         emit_json({"nodes": nodes, "silent": silent})
@@ -53,6 +53,24 @@ def _show(nodes: list[dict[str, Any]]) -> None:
             for link in node["links_out"]:
                 text = "  {peer}: {tier[name]} ({tier[reason]}); {mode[name]} ({mode[reason]})"
                 console.print(text.format(**link), style="dim")
+        if node.get("origins"):
+            console.print(_origin_table(node))
+
+
+def _origin_table(node: dict[str, Any]) -> Table:
+    table = Table("origin", "state", "route", "partitions", "staleness", box=None)
+    for row in node["origins"]:
+        colour = {"up": "green", "down": "red"}.get(row["state"], "dim")
+        route = " → ".join(row["path"]) + (" (from its Kafka)" if row["route"] == "kafka" else "")
+        staleness_s = node["staleness_s"].get(row["origin"])
+        table.add_row(
+            row["origin"],
+            styled(row["state"].replace("_", " "), colour),
+            route or "-",
+            _ranges(row["partitions"]),
+            "unknown" if staleness_s is None else f"{staleness_s:.1f} s",
+        )
+    return table
 
 
 def _problems(node: dict[str, Any]) -> Iterator[str]:

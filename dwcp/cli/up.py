@@ -6,8 +6,8 @@ import click
 
 from dwcp.cli.literal import styled
 from dwcp.cli.output import console, emit_json, json_option, progress_console
+from dwcp.topology import HELP, MESH, TOPOLOGIES, parse_regions
 from schemas.errors import ConfigError, NodeError
-from schemas.ids import check_region
 
 REGIONS = "eu-west,us-east"
 
@@ -17,13 +17,15 @@ REGIONS = "eu-west,us-east"
 Examples:
   dwcp up
   dwcp up --regions eu-west,us-east,ap-south --json
+  dwcp up --regions a,b,c,d --topology ring
 """
 )
 @click.option(
     "--regions", default=REGIONS, show_default=True, help="Names of the regions, comma-separated."
 )
+@click.option("--topology", type=click.Choice(TOPOLOGIES), show_default=MESH, help=HELP)
 @json_option
-def up(regions: str, *, as_json: bool) -> None:
+def up(regions: str, topology: str | None, *, as_json: bool) -> None:
     """Start linked regions on this machine: a Kafka and a node each, with certificates.
 
     They go on until `dwcp down`. What was written in earlier runs is there again, at the same ports
@@ -32,30 +34,33 @@ def up(regions: str, *, as_json: bool) -> None:
     from dwcp.cli.jars import fetch_jars  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.local import down_regions, find_local, local_folder, start_local  # noqa: PLC0415
 
-    names = [check_region("--regions", name.strip()) for name in regions.split(",")]
-    if len(set(names)) != len(names):
-        raise ConfigError("--regions", regions, "give each region a name of its own")
+    names = parse_regions(regions)
     folder = local_folder()
     found = find_local(folder)
     if found is None:
         fetch_jars()
         with progress_console.status(f"starting {len(names)} Kafkas and {len(names)} nodes"):
-            found = start_local(folder, names)
+            found = start_local(folder, names, topology or MESH)
     elif {one["region"] for one in found["regions"]} != set(names) and regions != REGIONS:
         running = ", ".join(one["region"] for one in found["regions"])
         raise ConfigError("--regions", regions, f"{running} run already: `dwcp down` first")
+    elif topology not in (None, found.get("topology", MESH)):
+        remedy = f"the regions run as a {found.get('topology', MESH)} already: `dwcp down` first"
+        raise ConfigError("--topology", topology, remedy)
     elif down := asyncio.run(down_regions(found["regions"])):
         running = ",".join(one["region"] for one in found["regions"])
+        if found.get("topology", MESH) != MESH:
+            running += f" --topology {found['topology']}"
         again = f"`dwcp down && dwcp up --regions {running}`"
         raise NodeError(f"{', '.join(down)} does not answer: {again}")
     if as_json:
-        emit_json({"regions": found["regions"]})
+        emit_json({"regions": found["regions"], "topology": found.get("topology", MESH)})
         return
     for one in found["regions"]:
         console.print(
             styled(one["region"], "bold"), f" console {one['url']}  Kafka {one['bootstrap']}"
         )
-    first, second = found["regions"][0]["region"], found["regions"][-1]["region"]
+    first, second = found["regions"][0]["region"], found["regions"][:2][-1]["region"]
     console.print(
         "\nTry:\n"
         f"  dwcp kafka topics --region {first} --create --topic orders\n"

@@ -1,6 +1,7 @@
 """Some regions on one machine: a Kafka and node processes each, joined by shaped links."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -10,10 +11,12 @@ from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from connectors.embedded.process import GuardedProcess
 from dwcp.certs.authority import Authority
-from dwcp.client.http import post_json
+from dwcp.client.http import get_json, post_json
 from dwcp.demo.control import LinkControl
 from dwcp.demo.node import NodeProcess
 from dwcp.demo.shaper import ShapedLink
+from dwcp.topology import MESH, linked_pairs
+from schemas.errors import NodeError
 
 CLUSTER: Final = "demo"
 
@@ -36,6 +39,8 @@ class ClusterSettings:
         node_count: Nodes in each region.
         node_config: Further settings of every node, by section.
         kafka_port: First port to try for Kafkas, `web_port` for nodes' web servers; None: any.
+        topology: Who links with whom; all but a mesh need `gossip`.
+        gossip: Whether the regions let their peers forward.
     """
 
     regions: Sequence[str]
@@ -49,6 +54,8 @@ class ClusterSettings:
     node_config: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     kafka_port: int | None = None
     web_port: int | None = None
+    topology: str = MESH
+    gossip: bool = False
 
 
 class DemoRegion:
@@ -122,6 +129,7 @@ class DemoRegion:
         state = {"partition_count": self._settings.partition_count, "snapshot_interval_s": 10}
         more = self._settings.node_config
         return {
+            **({"gossip": {"enabled": True}} if self._settings.gossip else {}),
             **more,
             "region": self.name,
             "cluster": CLUSTER,
@@ -171,11 +179,22 @@ class DemoCluster:
             self._issue_certificates()
         await self._control.start()
         await asyncio.gather(*(region.broker.start() for region in self.regions.values()))
-        for origin in self.regions.values():
-            for target in self.regions.values():
-                if origin is not target:
-                    await self._join(origin, target)
+        for left, right in linked_pairs(self._settings.topology, list(self.regions)):
+            await self._join(self.regions[left], self.regions[right])
+            await self._join(self.regions[right], self.regions[left])
         await asyncio.gather(*(region.start_nodes() for region in self.regions.values()))
+
+    async def wait_for_routes(self, timeout_s: float = 15.0) -> None:
+        """Give every region time to hear of every other one; status tells if one has not."""
+        with contextlib.suppress(TimeoutError, NodeError):
+            async with asyncio.timeout(timeout_s):
+                for url in self.urls.values():
+                    while True:
+                        rows = (await get_json(url, "/status"))["origins"]
+                        is_complete = len({row["origin"] for row in rows}) >= len(self.regions) - 1
+                        if is_complete and all(row["state"] != "down" for row in rows):
+                            break
+                        await asyncio.sleep(0.1)
 
     async def join(self, name: str) -> DemoRegion:
         """Start one more region and tell the others of it, while they run."""

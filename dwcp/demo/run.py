@@ -240,10 +240,24 @@ def links_of(progress: Progress) -> Iterator[LinkResult]:
         shaped = progress.cluster.links[origin, target]
         status = progress.statuses.get(origin, {"links_out": []})
         encoded = [link["encoded_bytes"] for link in status["links_out"] if link["peer"] == target]
-        raw = progress.writers.raw_bytes[origin]
+        shares = _carried(progress, origin, target)
+        raw = sum(round(progress.writers.raw_bytes[name] * share) for name, share in shares)
         wire = sum(link.forward_bytes + link.backward_bytes for link in shaped)
-        stored = progress.cluster.regions[origin].stored_bytes(STATE)
+        stored = sum(
+            round(progress.cluster.regions[name].stored_bytes(STATE) * share)
+            for name, share in shares
+        )
         yield LinkResult(origin, target, raw, sum(encoded), wire, stored)
+
+
+def _carried(progress: Progress, sender: str, target: str) -> list[tuple[str, float]]:
+    """Return the origins whose logs a link carries, each with the share of its partitions."""
+    forwarded = [
+        (row["origin"], len(row["partitions"]) / progress.plan.partition_count)
+        for row in progress.statuses.get(target, {}).get("origins", ())
+        if not row["is_peer"] and row["path"][-2:] == [sender, target]
+    ]
+    return [(sender, 1.0), *forwarded]
 
 
 def _sustained(standing: Sequence[tuple[float, int]], total: int) -> float:

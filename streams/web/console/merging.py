@@ -41,6 +41,7 @@ def join_nodes(views: Sequence[Json]) -> Json:
             for (region, origin), records in lacking.items()
         ],
         "links": list(links.values()),
+        "routes": _routes(views),
         "mirrors": join_node_rows(views),
         "events": newest(event for view in views for event in view["events"])[:EVENTS_SHOWN],
     }
@@ -68,13 +69,15 @@ def join_regions(views: Sequence[Json]) -> Json:
             if is_late and links[ends]["state"] == "up":
                 reason = f"{link['to']} reads more slowly than it receives"
                 links[ends] |= {"state": "catching up", "reason": reason}
-    regions = heard.union(*links) if links else heard
+    routes = _routes(views)
+    regions = heard.union(*links, *([route["origin"], *route["path"]] for route in routes))
     by_region = {view["region"]: view for view in views}
     return {
         "region": own["region"],
         "now_ms": own["now_ms"],
         "regions": [_region(name, by_region.get(name)) for name in sorted(regions)],
         "links": sorted(links.values(), key=_badness),
+        "routes": routes,
         "mirrors": summary(views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
@@ -82,6 +85,14 @@ def join_regions(views: Sequence[Json]) -> Json:
         "lacking": own["lacking"],
         "events": newest(event for view in views for event in view["events"])[:EVENTS_SHOWN],
     }
+
+
+def _routes(views: Sequence[Json]) -> list[Json]:
+    """Return each distinct route once, as the node with the oldest state reports it."""
+    rows = [row for view in views for row in view.get("routes", ())]
+    rows.sort(key=lambda row: row["staleness_s"] or 0)
+    distinct = {(row["to"], row["origin"], *row["path"]): row for row in rows}
+    return [distinct[key] for key in sorted(distinct)]
 
 
 def newest(events: Iterable[Json]) -> list[Json]:

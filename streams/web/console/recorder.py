@@ -93,6 +93,12 @@ class Recorder:
                 *(link.to_json() for link in self._out.values()),
                 *(link.to_json(self._last_ms) for link in self._in.values()),
             ],
+            "routes": [
+                row
+                | {"to": self._region, "staleness_s": self._last["staleness_s"].get(row["origin"])}
+                for row in self._last.get("origins", ())
+                if row["state"] in ("up", "down")
+            ],
             "mirrors": brief_rows(self._last.get("copies", ())),
             "events": self.timeline.to_json(EVENTS_SHOWN),
         }

@@ -28,6 +28,19 @@ function placeAll(regions, width, height, box) {
   );
 }
 
+/** Order regions by walking the links from ours, so that a line or a ring does not cross itself. */
+function alongLinks({ region, regions, links }) {
+  const visited = new Set();
+  const visit = (name) => {
+    if (visited.has(name)) return;
+    visited.add(name);
+    const neighbours = links.filter((link) => link.from === name).map((link) => link.to);
+    neighbours.sort().forEach(visit);
+  };
+  [region, ...regions.map((entry) => entry.region)].forEach(visit);
+  return [...visited].map((name) => ({ region: name }));
+}
+
 /** Where a line from the middle of a box towards a point leaves it, and a little further. */
 function edge(at, towards, box, gap) {
   const [dx, dy] = [towards.x - at.x, towards.y - at.y];
@@ -68,21 +81,45 @@ const Tip = ({ kind }) => html`<marker id="tip-${kind}" viewBox="0 0 10 10" refX
 </marker>`;
 
 /** A region, as bad as the worst link that leads to it; links come with the worst first. */
-function Region({ name, into, at, box, isSmall }) {
+function Region({ name, into, missing, at, box, isSmall }) {
   const [worst] = into;
-  const kind = worst ? tone(worst.state) : "calm";
+  const kind = missing ? "bad" : worst ? tone(worst.state) : "calm";
   const age = span(Math.max(...into.map(behind))).replace("< ", "<");
   const isTold = kind !== "calm" && !isSmall && age.length < 8; // else it leaves the box
   const lacks = isTold ? `: lacks ${worst.from}` : "";
+  const note = missing ? `lacks ${missing.origin}` : `state ${age} old${lacks}`;
   const [left, top] = [at.x - box.width / 2, at.y - box.height / 2];
   return html`<g>
     <rect class="box ${kind}" x=${left} y=${top} width=${box.width} height=${box.height} rx="5" />
     <text class="name" x=${left + 12} y=${at.y - 3}>${name}</text>
-    ${worst && html`<text class="small" x=${left + 12} y=${at.y + 16}>state ${age} old${lacks}</text>`}
+    ${worst && html`<text class="small" x=${left + 12} y=${at.y + 16}>${note}</text>`}
   </g>`;
 }
 
+/** Origins that a region should get through others, but does not. Links tell of the rest. */
+export const missingOrigins = ({ routes = [] }) =>
+  routes.filter((route) => route.state === "down" && !route.is_peer);
+
+/** How each origin's changes reach this region. Pointing at one traces it on the map. */
+function Routes({ overview: { region, routes = [] }, onTrace }) {
+  const ours = routes.filter((route) => route.to === region);
+  if (!ours.length) return null;
+  return html`<ul class="routes" aria-label="Routes to ${region}">
+    ${ours.map((route) => {
+      const [trace, clear] = [() => onTrace(route.path), () => onTrace([])];
+      return html`<li key=${[route.origin, ...route.path].join()} tabindex="0"
+        class=${route.state === "down" ? "bad" : ""} title=${route.reason}
+        onMouseEnter=${trace} onFocus=${trace} onMouseLeave=${clear} onBlur=${clear}>
+        <b>${route.origin}</b>
+        ${route.path.length ? ` → ${route.path.slice(1).join(" → ")}` : ": no route"}
+        ${route.route === "kafka" && " (from its Kafka)"}
+      </li>`;
+    })}
+  </ul>`;
+}
+
 export function RegionMap({ overview }) {
+  const [traced, setTraced] = useState([]);
   const holder = useRef(null);
   const [width, setWidth] = useState(760);
   useEffect(() => {
@@ -93,8 +130,7 @@ export function RegionMap({ overview }) {
     return () => sizes.disconnect();
   }, []);
   const { links } = overview;
-  const isOurs = (one) => one.region === overview.region;
-  const regions = [...overview.regions].sort((a, b) => isOurs(b) - isOurs(a));
+  const regions = alongLinks(overview);
   const isSmall = width < 560;
   const box = isSmall ? { width: 124, height: 48 } : { width: 200, height: 60 };
   const height = regions.length === 2 ? 190 : isSmall ? 330 : 350;
@@ -105,14 +141,18 @@ export function RegionMap({ overview }) {
   return html`<div ref=${holder}>
     <svg class="map" viewBox="0 0 ${width} ${height}" role="group" aria-label="Regions and links">
       <defs>${["calm", "warn", "bad"].map((kind) => html`<${Tip} key=${kind} kind=${kind} />`)}</defs>
+      <polyline class="trace"
+        points=${traced.flatMap((name) => Object.values(places.get(name) ?? {})).join(" ")} />
       ${links.map(
         (link) => html`
           <${Way} key=${`${link.from}>${link.to}`} link=${link} ...${ends(link)} box=${box} most=${most} />`,
       )}
       ${regions.map(
         ({ region }) => html`<${Region} key=${region} name=${region} into=${into(region)}
+          missing=${missingOrigins(overview).find((route) => route.to === region)}
           at=${places.get(region)} box=${box} isSmall=${isSmall} />`,
       )}
     </svg>
+    <${Routes} overview=${overview} onTrace=${setTraced} />
   </div>`;
 }

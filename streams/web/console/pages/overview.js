@@ -13,7 +13,7 @@ import {
   tone,
 } from "../files/kit.js";
 import { LinkTable, sum } from "../files/linktable.js";
-import { RegionMap } from "../files/map.js";
+import { missingOrigins, RegionMap } from "../files/map.js";
 
 export const title = "Overview";
 export const order = 10;
@@ -24,7 +24,7 @@ const EQUAL_MS = 3000; // regions that were equal a moment ago need no such note
 /** A link that is down explains its topics' trouble, so it goes first. */
 const isMirrorWorst = (links, mirrors) => mirrors.worst && links[0]?.state !== "down";
 
-function verdict({ links, contradictions, mirrors }) {
+function verdict({ links, contradictions, mirrors, routes }) {
   if (contradictions) return ["down", "Two regions contradict each other"];
   if (isMirrorWorst(links, mirrors)) {
     const some = `${mirrors.troubled} of ${plural(mirrors.topics, "mirror topic")}`;
@@ -36,10 +36,12 @@ function verdict({ links, contradictions, mirrors }) {
     const words = `${number} of ${plural(links.length, "link")} ${number === 1 ? "is" : "are"}`;
     if (number) return [state, `${words} ${state}`];
   }
+  const [missing] = missingOrigins({ routes });
+  if (missing) return ["down", `Changes of ${missing.origin} do not reach ${missing.to}`];
   return ["up", links.length ? `All ${links.length} links are up` : "This region has no links yet"];
 }
 
-function Sentence({ overview: { links, contradictions, mirrors, now_ms: nowMs } }) {
+function Sentence({ overview: { links, contradictions, mirrors, routes, now_ms: nowMs } }) {
   const [worst] = links;
   if (contradictions)
     return html`They saw the same writes and hold different state. Keep the logs of both nodes, then
@@ -50,8 +52,11 @@ function Sentence({ overview: { links, contradictions, mirrors, now_ms: nowMs } 
   }
   if (!worst)
     return html`Name other regions under <code>peers</code> in the configuration, and they appear here.`;
+  const [missing] = missingOrigins({ routes });
+  if (worst.state === "up" && missing) return `${missing.reason}.`;
+  const forwardedS = (routes ?? []).filter((route) => !route.is_peer).map((route) => route.staleness_s);
   if (worst.state === "up")
-    return `Every region has what the others wrote until ${span(Math.max(mirrors.lag_s, ...links.map(behind)))} ago.`;
+    return `Every region has what the others wrote until ${span(Math.max(mirrors.lag_s, ...forwardedS, ...links.map(behind)))} ago.`;
   const ends = html`<${LinkName} link=${worst} />`;
   const records = plural(worst.behind_records, "record");
   if (worst.state === "catching up" && worst.reason)
@@ -75,9 +80,11 @@ const Lacking = ({ one: { region, records, origin } }) => html`
   ${origin && html` from <span class="whole">${origin}</span>`}`;
 
 /** Whether all regions hold the same, but for what is on its way. */
-function agreement({ links, lacking, contradictions }) {
+function agreement({ links, lacking, contradictions, routes }) {
   if (contradictions) return html`<b class="bad">No, they contradict each other.</b>`;
   const late = links.filter((link) => link.state === "down" || link.state === "catching up");
+  const [cutOff] = missingOrigins({ routes });
+  if (cutOff) return html`<b>No.</b> ${cutOff.to} does not receive what ${cutOff.origin} writes.`;
   if (!late.length) return html`<b>Yes</b>, but for what is on its way.`;
   const isLate = (one) => late.some((link) => link.to === one.region && link.from === one.origin);
   const missing = byRegion(lacking.filter(isLate));
@@ -138,6 +145,7 @@ export default function Overview({ overview }) {
         <${RegionMap} overview=${overview} />
         <p class="note">
           Number on a line: how far the region at its arrow is behind. Thicker line: more bytes.
+          Point at a route to trace it.
         </p>
       </div>
       <aside>

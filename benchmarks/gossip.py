@@ -1,0 +1,212 @@
+"""Convergence time and bytes of gossip, by topology and region count.
+
+    python -m benchmarks.gossip [--regions 3,5,10] [--topologies mesh,ring] [--rate 200] [--json]
+    python -m benchmarks.gossip --real
+
+By default the product's links run in virtual time, with Kafka in memory and 33 ms one way. Bytes
+are exact (frames, before TLS and TCP); times leave out Kafka and CPU. The load is the demo's
+documents. The mesh is the rival: it needs no forwarding.
+
+`--real` starts a ring of four with real Kafka, cuts one link for good, then kills and restarts a
+node, and reports how long convergence takes after each.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import json
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import patch
+
+from rich.console import Console
+from rich.progress import track
+from rich.table import Table
+
+from connectors.log import NewRecord, RecordRange
+from dwcp.client.http import get_json, post_json
+from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.generator import generate
+from dwcp.demo.steady import steady_load
+from dwcp.machine import machine
+from dwcp.topology import TOPOLOGIES, linked_pairs
+from schemas.changes import dump_text
+from schemas.partitioning import partition_of
+from streams import topics
+from streams.replication import decode_batch
+from tests.simulation.topology import Federation, simulate
+from tests.support.events import event, put
+from transport.frame import Frame, encode_frame
+
+PARTITIONS = 4
+WARM_UP_S = 6
+STALENESS_BOUND_S = 5.0
+
+console = Console(stderr=True)
+
+
+def main() -> None:
+    """Run and report."""
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
+    parser.add_argument("--regions", default="3,5,10", help="region counts")
+    parser.add_argument("--topologies", default=",".join(TOPOLOGIES))
+    parser.add_argument(
+        "--rate", type=int, default=200, help="changes a second, all regions together"
+    )
+    parser.add_argument("--seconds", type=int, default=5, help="of load")
+    parser.add_argument("--real", action="store_true")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    if options.real:
+        rows = [asyncio.run(measure_real_ring())]
+    else:
+        cases = [
+            (t, int(n)) for n in options.regions.split(",") for t in options.topologies.split(",")
+        ]
+        rows = [
+            simulate(measure(*case, options.rate, options.seconds))
+            for case in track(cases, "simulating", console=console)
+        ]
+    if options.json:
+        sys.stdout.write(json.dumps({"machine": machine(), "rows": rows}) + "\n")
+        return
+    table = Table(*(name.replace("_", " ") for name in rows[0]), box=None)
+    for row in rows:
+        table.add_row(*("-" if value is None else str(value) for value in row.values()))
+    Console().print(table)
+
+
+@contextlib.contextmanager
+def counting() -> Iterator[Counter[str]]:
+    """Count the bytes of all control frames, and of all changes that arrive anywhere."""
+    totals = Counter[str]()
+
+    def encode(frame: Frame) -> bytes:
+        encoded = encode_frame(frame)
+        totals["control"] += len(encoded)
+        return encoded
+
+    def decode(raw: bytes) -> list[RecordRange]:
+        ranges = decode_batch(raw)
+        totals["received"] += sum(r.size_bytes for part in ranges for r in part.records if r.key)
+        return ranges
+
+    with (
+        patch("transport.session.control.encode_frame", encode),
+        patch("streams.gossip.io.replica_writer.decode_batch", decode),
+    ):
+        yield totals
+
+
+async def measure(topology: str, count: int, rate: int, seconds: int) -> dict[str, Any]:
+    """Write at a steady rate; then again with a link cut, where the topology can spare one."""
+    names = [f"region-{number}" for number in range(count)]
+    federation = Federation(linked_pairs(topology, names), PARTITIONS)
+    federation.start()
+    await federation.sleep(WARM_UP_S)
+    links = [sender.status for name in names for sender in federation[name].node.senders]
+    wire_before = sum(link.wire_bytes for link in links)
+    with counting() as totals:
+        written = await write(federation, rate, seconds)
+        converge_s = await converge(federation)
+    data = sum(link.wire_bytes for link in links) - wire_before
+    row = {
+        "topology": topology,
+        "regions": count,
+        "converge_s": converge_s,
+        "copies": round(totals["received"] / written / (count - 1), 2),
+        "bytes_per_change": round(data / (rate * seconds) / (count - 1)),
+        "control_pct_of_wire": round(100 * totals["control"] / (totals["control"] + data), 1),
+        "control_pct_of_raw": round(100 * totals["control"] / totals["received"], 1),
+        "after_cut_s": None,
+        "copies_after_cut": None,
+    }
+    if len(federation.graph.edges) >= count:
+        federation.cut(*names[:2])
+        with counting() as totals:
+            written = await write(federation, rate, 1)
+            row["after_cut_s"] = round(1 + await converge(federation), 2)
+            await federation.sleep(2)  # repeats may still be in flight
+        row["copies_after_cut"] = round(totals["received"] / written / (count - 1), 2)
+    return row
+
+
+async def write(federation: Federation, rate: int, seconds: int) -> int:
+    """Write documents, one record each; returns their bytes."""
+    size_bytes = 0
+    for item in generate("documents", rate * seconds, list(federation.regions), seconds):
+        change = put(item.entity, dump_text(item.document or {}), origin_region=item.region)
+        record = NewRecord(item.entity.encode(), event(change))
+        partition = partition_of(item.entity, PARTITIONS)
+        await federation[item.region].node.log.append(topics.STATE, partition, [record])
+        size_bytes += record.size_bytes
+        await asyncio.sleep(1 / rate)
+    return size_bytes
+
+
+async def converge(federation: Federation) -> float:
+    """Return how long it takes until every region has applied all that is written now."""
+    ends = {name: r.cluster.offsets(topics.STATE) for name, r in federation.regions.items()}
+
+    def has_converged() -> bool:
+        return all(
+            state.vector.get(origin, 0) >= ends[origin][partition][1]
+            for region in federation.regions.values()
+            for partition, state in region.node.replica.store.partitions.items()
+            for origin in ends
+        )
+
+    return float(round(await federation.until(has_converged, 60, "convergence"), 2))
+
+
+async def measure_real_ring() -> dict[str, Any]:
+    """Time a counter through a ring of four real regions under a light load."""
+    with tempfile.TemporaryDirectory(prefix="dwcp-gossip-") as folder:
+        cluster = DemoCluster(ClusterSettings("abcd", Path(folder), topology="ring", gossip=True))
+        try:
+            with console.status("a ring of four"):
+                await cluster.start()
+                await cluster.wait_for_routes()
+                async with steady_load(cluster.bootstraps, 20):
+                    whole_s = await count_up(cluster, 4)
+                    for link in cluster.links["a", "b"] + cluster.links["b", "a"]:
+                        link.cut()
+                    cut_s = await count_up(cluster, 8)
+                    cluster.regions["c"].kill_node()
+                    killed_s = time.monotonic()
+                    await cluster.regions["c"].start_node()
+                    restart_s = round(time.monotonic() - killed_s, 2)
+                    ready_s = await count_up(cluster, 12)
+        finally:
+            await cluster.stop()
+    return {
+        "converge_s": whole_s,
+        "after_cut_s": cut_s,
+        "restart_s": restart_s,
+        "after_restart_s": ready_s,
+        "aim_s": 2 * STALENESS_BOUND_S,
+    }
+
+
+async def count_up(cluster: DemoCluster, expected: int) -> float:
+    """Add 1 in every region; returns the seconds until all show the sum."""
+    began_s, urls = time.monotonic(), cluster.urls.values()
+    body = {"entity": "counter", "add": {"/n": 1}}
+    answers = await asyncio.gather(*(post_json(url, "/state", body) for url in urls))
+    async with asyncio.timeout(120):
+        for url, answer in zip(urls, answers, strict=True):
+            path = f"/state/counter?token={answer['token']}"
+            while (await get_json(url, path))["document"] != {"n": expected}:  # noqa: ASYNC110 - another process
+                await asyncio.sleep(0.05)
+    return round(time.monotonic() - began_s, 2)
+
+
+if __name__ == "__main__":
+    main()

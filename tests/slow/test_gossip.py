@@ -1,0 +1,106 @@
+"""Four real regions, first as a line and then as a ring with a cut link and a killed node."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+
+from connectors.kafka.log import KafkaLog
+from dwcp.client.http import get_json, post_json
+from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from schemas.errors import NodeError
+from streams import topics
+from streams.replication import read_origin
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.timeout(600)]
+
+WAIT_S = 90
+
+
+async def add_everywhere(urls):
+    body = {"entity": "counter", "add": {"/n": 1}}
+    return await asyncio.gather(*(post_json(url, "/state", body) for url in urls))
+
+
+async def counts_reach(urls, expected):
+    async def is_reached():
+        try:
+            answers = [await get_json(url, "/state/counter") for url in urls]
+        except NodeError:
+            return False
+        return all(answer["document"] == {"n": expected} for answer in answers)
+
+    await until(is_reached, WAIT_S, f"the counter to be {expected} everywhere")
+
+
+async def route_becomes(url, path):
+    async def is_taken():
+        rows = (await get_json(url, "/status"))["origins"]
+        return [row["path"] for row in rows if row["origin"] == path[0]] == [list(path)]
+
+    await until(is_taken, WAIT_S, f"the route {path}")
+
+
+async def stored_copies(bootstrap):
+    async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
+        ends = await log.end_offsets(topics.REPLICA)
+        parts = [await log.read(topics.REPLICA, p, 0, end) for p, end in ends.items()]
+    return Counter(read_origin(record.headers) for part in parts for record in part.records)
+
+
+async def check_line(cluster):
+    a, *_, d = urls = list(cluster.urls.values())
+    written = await add_everywhere(urls)
+    await counts_reach(urls, 4)
+    await route_becomes(d, "abcd")
+
+    read = await get_json(d, f"/state/counter?max_staleness_s=30&token={written[0]['token']}")
+    assert read["document"] == {"n": 4}
+    assert (await get_json(a, "/federation/sync/counter?wait_s=40"))["regions"] == list("bcd")
+    verified = await post_json(a, "/state/verify", {})
+    assert (verified["is_equal"], [row["peer"] for row in verified["peers"]]) == (True, list("bcd"))
+
+
+async def close_the_ring(cluster):
+    for name, other in ("ad", "da"):
+        region = cluster.regions[name]
+        await cluster._join(region, cluster.regions[other])
+        body = {"region": other, "addresses": region.peers[other]}
+        await post_json(region.url, "/federation/join", body)
+    await route_becomes(cluster.urls["d"], "ad")
+
+
+async def check_broken_ring(cluster):
+    a, b, _, d = urls = list(cluster.urls.values())
+    for link in cluster.links["a", "b"] + cluster.links["b", "a"]:
+        link.cut()
+    await add_everywhere(urls)
+    cluster.regions["c"].kill_node()
+    await add_everywhere([a, b, d])
+
+    async def misses_d():
+        health = (await get_json(b, "/status"))["modules"]["links"]
+        return "changes of d do not arrive" in health["cause"]
+
+    await until(misses_d, WAIT_S, "b to say that it is cut off")
+    await cluster.regions["c"].start_node()
+    await counts_reach(urls, 11)
+    await route_becomes(b, "adcb")
+    for bootstrap in cluster.bootstraps.values():
+        assert set((await stored_copies(bootstrap)).values()) == {1}
+
+
+async def test_a_line_and_a_broken_ring_lose_and_repeat_nothing(tmp_path):
+    off = {"forecast": {"enabled": False}, "placement": {"enabled": False}}
+    settings = ClusterSettings(
+        "abcd", tmp_path, partition_count=2, node_config=off, topology="line", gossip=True
+    )
+    cluster = DemoCluster(settings)
+    try:
+        await cluster.start()
+        await check_line(cluster)
+        await close_the_ring(cluster)
+        await check_broken_ring(cluster)
+    finally:
+        await cluster.stop()
