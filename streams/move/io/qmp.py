@@ -35,7 +35,7 @@ class Monitor:
 
         Raises:
             GuestGoneError: QEMU ended.
-            MoveError: It refused, or was silent for 30 s.
+            MoveError: It refused, was silent for 30 s, or has not accepted the connection.
         """
         words = {"execute": command, "arguments": arguments}
         try:
@@ -49,8 +49,10 @@ class Monitor:
                         return found["return"]
         except TimeoutError as error:
             raise MoveError(f"QEMU did not answer {command}") from error
-        except OSError as error:
+        except ConnectionError as error:
             raise GuestGoneError(f"QEMU ended at {command}: {error}") from error
+        except OSError as error:  # asyncio reports a full backlog only here
+            raise MoveError(f"cannot send {command} to QEMU: {error}") from error
         raise GuestGoneError(f"QEMU ended at {command}")
 
     async def run_state(self) -> str:
@@ -65,12 +67,14 @@ async def monitor(path: Path) -> AsyncIterator[Monitor]:
 
     Raises:
         GuestGoneError: Nobody listens there.
-        MoveError: Somebody else is connected.
+        MoveError: Somebody else is connected, or the socket cannot be used now.
     """
     try:
         reader, writer = await asyncio.open_unix_connection(path, limit=_LINE_BYTES_MAX)
-    except OSError as error:
+    except (FileNotFoundError, ConnectionRefusedError) as error:
         raise GuestGoneError(f"{path}: no QEMU listens there ({error.strerror})") from error
+    except OSError as error:  # such as a full backlog: QEMU listens with a backlog of 1
+        raise MoveError(f"{path}: cannot connect to QEMU ({error})") from error
     try:
         connected = Monitor(reader, writer)
         await connected.ask("qmp_capabilities")

@@ -1,0 +1,26 @@
+"""A QEMU has ended only if nobody listens at its socket."""
+
+import socket
+
+import pytest
+
+from schemas.errors import MoveError
+from streams.move.io import qmp
+
+
+async def failure(path):
+    with pytest.raises(MoveError) as caught:
+        async with qmp.monitor(path):
+            pass
+    return caught.type
+
+
+async def test_a_busy_qemu_has_not_ended(tmp_path_factory, monkeypatch):
+    monkeypatch.setattr(qmp, "ANSWER_S", 0.01)
+    path = tmp_path_factory.mktemp("qmp") / "socket"
+    assert await failure(path) is qmp.GuestGoneError
+    with socket.socket(socket.AF_UNIX) as busy:
+        busy.bind(str(path))
+        busy.listen(1)
+        assert [await failure(path) for _ in range(5)] == [MoveError] * 5
+    assert await failure(path) is qmp.GuestGoneError
