@@ -1,11 +1,15 @@
 """What does copying a topic cost, with MirrorMaker 2 and with DWCP's mirror?
 
-    python -m benchmarks.mm2 [copy|live ...] [--rows FILE] [--json]
+    python -m benchmarks.mm2 [copy|backlog|live ...] [--rows FILE] [--json]
 
 They take turns in one run, from Kafka of region `a` into Kafka of region `b`.
 
 copy: no WAN; a full topic is copied as fast as it goes. Once random records of 1 KB, once JSON
 documents that their producer compressed with zstd. What counts is the middle of the copying.
+
+backlog: no WAN; one partition with 30,000 batches of one 100-byte record is copied onto three
+brokers, with three replicas. Timed until a consumer has read all of it, from the replicator's start
+and from when the mirror topic appears.
 
 live: region `b` is behind the emulated WAN: 20 Mbit/s, 100 ms, 0.1 % loss each way. JSON documents
 come at a steady rate, compressed with zstd. The delay runs from `produce()` to a consumer of
@@ -45,10 +49,13 @@ from dwcp.machine import machine
 from schemas.partitioning import partition_of
 from streams.topics import REGION, REPLICA
 from streams.topics import STATE as STATE_TOPIC
+from tests.support.three_brokers import ThreeBrokers
 
 Row = dict[str, Any]
 Pool = Sequence[tuple[bytes | None, bytes]]
 
+PARTS: Final = ("copy", "backlog", "live")
+BACKLOG: Final = 30_000  # one-record batches
 SHAPE: Final = LinkShape(20, 100, 0.001)
 PARTITIONS: Final = 4
 # Different ones: more than fits into a window of the link. An odd number, so that a partition does
@@ -128,7 +135,10 @@ class Site:
         source_from_b: Address of the source for who comes from `b`.
     """
 
-    def __init__(self, folder: Path, wan: EmulatedWan | None) -> None:
+    def __init__(
+        self, folder: Path, wan: EmulatedWan | None, *, is_replicated: bool = False
+    ) -> None:
+        self.replication_factor = 3 if is_replicated else 1
         self.folder = folder
         self.wan = wan
         self.hosts = {"a": A_ADDRESS, "b": B_ADDRESS} if wan else {"a": LOOPBACK, "b": LOOPBACK}
@@ -141,7 +151,11 @@ class Site:
                 "listener.security.protocol.map": "WAN:PLAINTEXT",
             }
         self.source = KafkaBroker(folder / "a", port=free_port(), settings=BROKER | listener)
-        self.target = KafkaBroker(folder / "b", port=free_port(), settings=BROKER)
+        self.target = (
+            ThreeBrokers(folder / "b")
+            if is_replicated
+            else KafkaBroker(folder / "b", port=free_port(), settings=BROKER)
+        )
         self.source_from_b = f"{A_ADDRESS}:{wide}" if wan else self.source.bootstrap
 
     def inside(self, side: Side) -> contextlib.AbstractContextManager[None]:
@@ -208,7 +222,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
-    parser.add_argument("parts", nargs="*", metavar="copy|live", help="both if none is named")
+    parser.add_argument("parts", nargs="*", metavar="|".join(PARTS), help="all if none is named")
     parser.add_argument("--only", action="append", choices=RIVALS, help="may be repeated")
     parser.add_argument("--mb", type=int, default=1_500, help="of record values to copy")
     parser.add_argument("--seconds", type=float, default=20.0, help="that count, of each rate")
@@ -216,9 +230,9 @@ def main() -> None:
     parser.add_argument("--keep", type=Path, help="folder for replicators' logs")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    parts = options.parts or ["copy", "live"]
-    if not {*parts} <= {"copy", "live"}:
-        parser.error(f"{' '.join(parts)}: choose copy or live")
+    parts = options.parts or PARTS
+    if not {*parts} <= {*PARTS}:
+        parser.error(f"{' '.join(parts)}: choose copy, backlog or live")
     missing = why_missing() if "live" in parts else None
     if missing is not None:
         sys.exit(missing)
@@ -250,6 +264,7 @@ def table(rows: Sequence[Row]) -> list[str]:
     """Return Markdown: the median of equal rows, and how far they lie apart."""
     figures = {
         "copy": ("records_per_s", "cpu_s_per_gb", "memory_mb", "others_cores"),
+        "backlog": ("since_start_s", "since_topic_s", "others_cores"),
         "live": ("p50_ms", "p99_ms", "wire_bytes_per_event", "cpu_s_per_1000", "others_cores"),
     }
     lines = []
@@ -282,7 +297,7 @@ async def _part(
         tempfile.TemporaryDirectory(prefix="dwcp-mm2-") as name,
         EmulatedWan(SHAPE, backward=SHAPE) if is_live else contextlib.nullcontext() as wan,
     ):
-        site = Site(Path(name), wan)
+        site = Site(Path(name), wan, is_replicated=part == "backlog")
         try:
             with site.inside("a"):
                 await site.source.start()
@@ -294,6 +309,9 @@ async def _part(
                     STATE_TOPIC if one == STATE else f"live{n}" for n, one in enumerate(rivals)
                 ]
                 turns = [*zip(rivals, names, strict=True)]
+            elif part == "backlog":
+                turns = [(rival, "singles") for rival in rivals]
+                await asyncio.to_thread(_fill_singly, site, "singles")
             else:
                 turns = [(rival, topic) for topic in pools for rival in rivals]
                 await asyncio.to_thread(_fill, site, pools, options.mb * 1_000_000)
@@ -301,6 +319,9 @@ async def _part(
                 _say(f"{rival}: {topic}")
                 if is_live and rival != STATE:
                     _create(site, topic)
+                if part == "backlog":
+                    yield [await _backlog(site, rival, topic, f"{part}{number}", options)]
+                    continue
                 async with _turn(site, rival, topic, f"{part}{number}", options) as turn:
                     if is_live:
                         pool = _changes(pools["json"]) if rival == STATE else pools["json"]
@@ -359,14 +380,24 @@ def _fill(site: Site, pools: Mapping[str, Pool], size_bytes: int) -> None:
         producer.flush()
 
 
+def _fill_singly(site: Site, topic: str) -> None:
+    _say(f"filling {topic}")
+    _create(site, topic, 1)
+    settings = {"batch.num.messages": 1, "enable.idempotence": True}
+    producer = Producer({"bootstrap.servers": site.source.bootstrap, **settings})
+    for number in range(BACKLOG):
+        producer.produce(topic, b"%010d" % number + os.urandom(90))
+    producer.flush()
+
+
 def _mean_bytes(pool: Pool) -> int:
     return sum(len(value) for _, value in pool) // len(pool)
 
 
-def _create(site: Site, topic: str) -> None:
+def _create(site: Site, topic: str, partitions: int = PARTITIONS) -> None:
     with site.inside("a"):
         admin = AdminClient({"bootstrap.servers": site.source.bootstrap})
-    admin.create_topics([NewTopic(topic, PARTITIONS, 1)])[topic].result(30)
+    admin.create_topics([NewTopic(topic, partitions, 1)])[topic].result(30)
 
 
 def _producer(site: Site, topic: str) -> Producer:
@@ -386,6 +417,7 @@ async def _turn(
         if rival.startswith("MM2"):
             settings = {"SOURCE->b.topics": topic, "SOURCE.bootstrap.servers": site.source_from_b}
             settings["b.bootstrap.servers"] = site.target.bootstrap
+            settings["replication.factor"] = str(site.replication_factor)
             lines = [f"{key}={value}\n" for key, value in (MM2 | RIVALS[rival] | settings).items()]
             (folder / "mm2.properties").write_text("".join(lines).replace("SOURCE", region))
             with site.inside("b"):
@@ -408,14 +440,15 @@ async def _turn(
                 await b.start(config | {"mirror": mirror})
             stack.callback(_forget_region, site)
             pids = [a.process.pid, b.process.pid]
-        kafka_pids = [broker.pid for broker in (site.source, site.target) if broker.pid is not None]
+        brokers = [kafka for kafka in (site.source, site.target) if isinstance(kafka, KafkaBroker)]
+        kafka_pids = [broker.pid for broker in brokers if broker.pid is not None]
         copy = REPLICA if rival == STATE else f"{region}.{topic}"
         yield Turn(rival, pids, kafka_pids, topic, copy)
 
 
 def _forget_region(site: Site) -> None:
     """Let the next turn give both Kafkas another region's name."""
-    brokers: dict[Side, KafkaBroker] = {"a": site.source, "b": site.target}
+    brokers: dict[Side, KafkaBroker | ThreeBrokers] = {"a": site.source, "b": site.target}
     for side, broker in brokers.items():
         with site.inside(side):
             admin = AdminClient({"bootstrap.servers": broker.bootstrap})
@@ -441,7 +474,9 @@ async def start_mm2(folder: Path, *options: str) -> GuardedProcess:
         return await GuardedProcess.start(command, cwd=folder, stdout=log, stderr=subprocess.STDOUT)
 
 
-def _config(region: str, kafka: KafkaBroker, peers: Mapping[str, NodeProcess]) -> Row:
+def _config(
+    region: str, kafka: KafkaBroker | ThreeBrokers, peers: Mapping[str, NodeProcess]
+) -> Row:
     return {
         "region": region,
         "kafka": {"bootstrap": kafka.bootstrap},
@@ -450,14 +485,14 @@ def _config(region: str, kafka: KafkaBroker, peers: Mapping[str, NodeProcess]) -
     }
 
 
-def _reader(site: Site, turn: Turn) -> Consumer:
+def _reader(site: Site, turn: Turn, partitions: int = PARTITIONS) -> Consumer:
     """Return a consumer of the copy, once there is one."""
     with site.inside("b"):
         consumer = Consumer({"bootstrap.servers": site.target.bootstrap, **CONSUMER})
     deadline_s = time.monotonic() + START_MAX_S
     while turn.copy not in consumer.list_topics(timeout=10).topics:
         _check(deadline_s, f"{turn.name} did not create {turn.copy}")
-    consumer.assign([TopicPartition(turn.copy, number, 0) for number in range(PARTITIONS)])
+    consumer.assign([TopicPartition(turn.copy, number, 0) for number in range(partitions)])
     return consumer
 
 
@@ -486,6 +521,36 @@ def _copy(site: Site, turn: Turn, pool: Pool) -> Row:
         "records_per_s": round((last - first) / (after["s"] - before["s"])),
         "cpu_s_per_gb": round((after["cpu_s"] - before["cpu_s"]) / size_gb, 2),
         "kafka_cpu_s_per_gb": round((after["kafka_cpu_s"] - before["kafka_cpu_s"]) / size_gb, 2),
+    }
+
+
+async def _backlog(
+    site: Site, rival: str, topic: str, region: str, options: argparse.Namespace
+) -> Row:
+    """The consumer comes first: a replicator may copy before it reports that it has started."""
+    expected = Turn(rival, (), (), topic, f"{region}.{topic}")
+    reading = asyncio.create_task(asyncio.to_thread(_read_backlog, site, expected))
+    async with _turn(site, rival, topic, region, options):
+        return await reading
+
+
+def _read_backlog(site: Site, turn: Turn) -> Row:
+    before = turn.mark()
+    with contextlib.closing(_reader(site, turn, 1)) as target:
+        created_s = time.monotonic()
+        numbers: list[int] = []
+        while len(numbers) < BACKLOG:
+            _check(created_s + START_MAX_S, f"{turn.name} did not copy {turn.topic}")
+            messages = target.consume(BACKLOG, POLL_S)
+            numbers += (int(message.value()[:10]) for message in messages if not message.error())
+        after = turn.mark()
+        replicas = target.list_topics(turn.copy, 10).topics[turn.copy].partitions[0].replicas
+    row = turn.row("backlog", before, after)
+    return {name: row[name] for name in ("part", "topic", "replicator", "others_cores")} | {
+        "since_start_s": round(after["s"] - before["s"], 1),
+        "since_topic_s": round(after["s"] - created_s, 1),
+        "replicas": len(replicas),
+        "is_equal": numbers == [*range(BACKLOG)],
     }
 
 
