@@ -67,6 +67,10 @@ class CorruptBatchError(LogError):
         self.offset = offset
         self.next_offset = next_offset
 
+    def __str__(self) -> str:
+        where = "{topic}/{partition}: ".format(**vars(self)) if "topic" in vars(self) else ""
+        return where + super().__str__()
+
 
 class RecordRefusedError(LogError):
     """A partition refuses one record, and will do so until its topic's settings change.

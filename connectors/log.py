@@ -288,11 +288,16 @@ class FencedWriter(Protocol):
     committed end knows what stands there, until a successor fences it.
     """
 
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+    async def append(
+        self, topic: str, partition: int, records: Sequence[NewRecord], *, topic_id: str = ""
+    ) -> list[int]:
         """Append in order; committed readers see all records of one call, or none.
 
         Calls that come while others are being committed are committed together. A writer that
         failed with anything but `RecordTooLargeError` stays failed: close it and open another.
+
+        With a `topic_id` it fails rather than commit to another topic of this name, or to a
+        partition that has lost its earlier appends.
 
         Returns:
             The offset of each record; offsets between two appends may be left out.

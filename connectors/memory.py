@@ -19,7 +19,7 @@ from collections.abc import (
 from dataclasses import replace
 from itertools import accumulate
 
-from connectors.errors import for_partition
+from connectors.errors import CorruptBatchError, for_partition
 from connectors.log import (
     Append,
     Checkpoint,
@@ -98,14 +98,26 @@ class MemoryLog:
         self, topic: str, positions: Mapping[int, int], *, bytes_max: int = 524_288
     ) -> AsyncGenerator[list[RecordRange], None]:
         """See `Log`."""
-        at = dict(positions)
+        at, topic_id = dict(positions), self._cluster.topic_id(topic)
+        seen: dict[TopicPartition, EpochOffset] = {}
         while True:
+            for tp, position in seen.items():
+                self._cluster.check_unchanged(tp, topic_id, position)
             self._cluster.appended.clear()
             ends = dict(enumerate(end for _, end in self._cluster.offsets(topic)))
             ranges = []
             for partition, offset in at.items():
                 at[partition] = ends.get(partition, offset)
+                corrupt_at = self._cluster.first_corrupt(
+                    (topic, partition), range(offset, at[partition])
+                )
+                if corrupt_at == offset:
+                    raise for_partition(CorruptBatchError(offset, offset + 1), (topic, partition))
+                at[partition] = corrupt_at or at[partition]
                 ranges.append(self._cluster.read(topic, partition, offset, at[partition]))
+                seen[topic, partition] = EpochOffset(
+                    at[partition], self._cluster.epoch_at((topic, partition), at[partition] - 1)
+                )
             groups = list(group_ranges(ranges, bytes_max))
             for group in groups:
                 yield group
@@ -321,11 +333,15 @@ class MemoryWriter:
         self._failure: LogError | None = None
         self._ends: dict[tuple[str, int], EpochOffset] = {}  # by topic id and partition
 
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+    async def append(
+        self, topic: str, partition: int, records: Sequence[NewRecord], *, topic_id: str = ""
+    ) -> list[int]:
         """See `FencedWriter`."""
         if not records:
             return []
         self._raise_failure()
+        append = Append(topic, partition, records, (), topic_id)
+        self._check_log(append)
         try:
             offsets = await self._append(topic, partition, records)
         except RecordTooLargeError:
@@ -333,6 +349,7 @@ class MemoryWriter:
         except LogError as error:
             self._failure = error
             raise
+        self._note_end(append, offsets)
         self._cluster.append(topic, partition, NewRecord(None, None), is_aborted=True)
         return offsets
 
@@ -355,9 +372,7 @@ class MemoryWriter:
                 records.extend(one.records.make(found))
             offsets = [self._cluster.append(one.topic, one.partition, r) for r in records]
             self._cluster.append(one.topic, one.partition, NewRecord(None, None), is_aborted=True)
-            if offsets:
-                epoch = self._cluster.epoch_at(one[:2], offsets[-1])
-                self._ends[self._log_id(one)] = EpochOffset(offsets[-1] + 1, epoch)
+            self._note_end(one, offsets)
             starts = accumulate((read_header(b).record_count for b in one.batches), initial=0)
             found.append(offsets if one.records else [offsets[at] for at in [*starts][:-1]])
         self._cluster.appended.set()
@@ -394,15 +409,21 @@ class MemoryWriter:
                     return Written([*batches[:number], *head], [], rest, refused=refused)
         return Written(batches[:count], [], batches[count:])
 
+    def _note_end(self, append: Append, offsets: Sequence[int]) -> None:
+        if offsets:
+            epoch = self._cluster.epoch_at(append[:2], offsets[-1])
+            self._ends[self._log_id(append)] = EpochOffset(offsets[-1] + 1, epoch)
+
     def _log_id(self, append: Append) -> tuple[str, int]:
         return self._cluster.topic_id(append.topic), append.partition
 
     def _check_log(self, append: Append) -> None:
         """Fail for good if a partition is no longer the one that was written to."""
+        if not (append.batches or append.topic_id):
+            return
         try:
-            self._cluster.check_topic_id(append.topic, append.topic_id)
-            if append.batches and (end := self._ends.get(self._log_id(append))):
-                self._cluster.check_position(append[:2], end)
+            end = self._ends.get(self._log_id(append))
+            self._cluster.check_unchanged(append[:2], append.topic_id, end)
         except LogError as error:
             self._failure = for_partition(error, append[:2])
             raise

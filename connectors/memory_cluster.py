@@ -31,6 +31,7 @@ from connectors.log import (
     check_topic,
 )
 from schemas.errors import (
+    LogError,
     LogUnavailableError,
     NoLeaderError,
     OffsetOutOfRangeError,
@@ -148,6 +149,17 @@ class MemoryCluster:
         """Raise `TopicIdChangedError` if an id is expected and the topic has another."""
         if expected_id not in ("", self.topic_id(topic)):
             raise TopicIdChangedError(topic, expected_id, self.topic_id(topic))
+
+    def check_unchanged(
+        self, tp: TopicPartition, topic_id: str, position: EpochOffset | None
+    ) -> None:
+        """Raise if a partition was recreated, or has lost records before a position."""
+        try:
+            self.check_topic_id(tp[0], topic_id)
+        except LogError as error:
+            raise for_partition(error, tp) from None
+        if position is not None:
+            self.check_position(tp, position)
 
     def inspect(self, topic: str) -> TopicDescription:
         """Describe a topic with the defaults that apply to it."""

@@ -28,6 +28,23 @@ class LogTruncatedError(LogTroubleError):
         super().__init__(topic, partition, text)
 
 
+class LogRewrittenError(LogTroubleError):
+    """The log lost its end and has grown again, so offsets that we have seen hold other records."""
+
+    def __init__(self, topic: str, partition: int, diverged_at: int) -> None:
+        text = f"a leader election lost the records that we have seen from offset {diverged_at} on"
+        super().__init__(topic, partition, text)
+
+    @property
+    def reason(self) -> str:
+        """The same as for a log that is still short: cause and remedy are the same."""
+        return "LogTruncated"
+
+
+class CorruptLogError(LogTroubleError):
+    """A record batch of the log is damaged."""
+
+
 class RetentionOverrunError(LogTroubleError):
     """The log begins behind where we, or a peer, have to go on: records are gone unread."""
 

@@ -7,11 +7,33 @@ The private attributes below are aiokafka 0.14's; it is pinned, as faust-streami
 `tests/broker/test_node.py` notices when they stop working.
 """
 
-from typing import Any
+from collections.abc import Iterator
+from typing import Any, Final
 
+from aiokafka import ConsumerRecord, errors
+from aiokafka.consumer.fetcher import PartitionRecords
 from faust.transport.drivers import aiokafka as faust_driver
 
 from connectors.kafka.consumers import FETCH_WAIT_MS
+from streams.state.io.owned_partition import FOLDED
+from streams.state.io.restore import UNREADABLE
+
+_unpack_records: Final = PartitionRecords._unpack_records  # noqa: SLF001 - see above
+
+
+def _unpack_or_mark(self: PartitionRecords) -> Iterator[ConsumerRecord]:
+    """Deliver a stand-in for a damaged record: Faust would end the node, at every start."""
+    try:
+        yield from _unpack_records(self)
+    except errors.CorruptRecordException:
+        if self._tp.topic not in FOLDED:
+            raise
+        offset = self.next_fetch_offset
+        self.next_fetch_offset += 1
+        yield ConsumerRecord(*self._tp, offset, 0, 0, b"", b"", None, 0, 0, UNREADABLE)
+
+
+PartitionRecords._unpack_records = _unpack_or_mark  # noqa: SLF001
 
 
 class _Thread(faust_driver.AIOKafkaConsumerThread):  # type: ignore[misc] # faust is untyped

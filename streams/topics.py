@@ -72,10 +72,7 @@ class TopicSettings:
 
 def log_specs(group_count: int, replication_factor: int) -> list[TopicSpec]:
     """Return the topics of consensus groups; what is weaker must not be used."""
-    durable = {
-        "min.insync.replicas": str(_quorum(replication_factor)),
-        "unclean.leader.election.enable": "false",
-    }
+    durable = _durable(replication_factor)
     log = {
         "cleanup.policy": "delete",
         "retention.ms": "-1",
@@ -90,8 +87,11 @@ def log_specs(group_count: int, replication_factor: int) -> list[TopicSpec]:
     ]
 
 
-def _quorum(replication_factor: int) -> int:
-    return max(1, replication_factor // 2 + 1)
+def _durable(replication_factor: int) -> dict[str, str]:
+    return {
+        "min.insync.replicas": str(replication_factor // 2 + 1),
+        "unclean.leader.election.enable": "false",
+    }
 
 
 def topic_specs(settings: TopicSettings) -> list[TopicSpec]:
@@ -100,7 +100,7 @@ def topic_specs(settings: TopicSettings) -> list[TopicSpec]:
     `dwcp.state` takes the broker's append time, which is what drift and staleness are measured
     with; the replica topic keeps the origin's. The replica topic takes whatever an origin took.
     """
-    quorum = {"min.insync.replicas": str(_quorum(settings.replication_factor))}
+    durable = _durable(settings.replication_factor)
     kept = {"retention.ms": str(settings.retention_hours * _HOUR_MS), "cleanup.policy": "delete"}
     large = {"max.message.bytes": str(2 * SHIPPED_BYTES_MAX)}
     destroyed = {"max.compaction.lag.ms": str(_HOUR_MS)}  # a destroyed key's record goes soon
@@ -134,6 +134,6 @@ def topic_specs(settings: TopicSettings) -> list[TopicSpec]:
         (WANTED, 1, {"retention.ms": str(_WANTED_MS), "cleanup.policy": "delete"}),
     ]
     return [
-        TopicSpec(name, count, settings.replication_factor, own | quorum)
+        TopicSpec(name, count, settings.replication_factor, own | durable)
         for name, count, own in each
     ]

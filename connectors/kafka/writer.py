@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from aiokafka import errors
 
 from connectors.batch_queue import BatchQueue
+from connectors.errors import LogDivergedError
 from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, grouped
 from connectors.kafka.connections import Lane, gather_or_cancel, shared_task
 from connectors.kafka.errors import mapped, our_error
@@ -121,11 +122,13 @@ class KafkaWriter:
         self._is_closed = False
         self.transactions = 0
 
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+    async def append(
+        self, topic: str, partition: int, records: Sequence[NewRecord], *, topic_id: str = ""
+    ) -> list[int]:
         """See `FencedWriter`."""
         if not records:
             return []
-        (offsets,) = await self.append_all([Append(topic, partition, records)])
+        (offsets,) = await self.append_all([Append(topic, partition, records, (), topic_id)])
         return offsets
 
     async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
@@ -323,6 +326,8 @@ class KafkaWriter:
         if not self._producer.receipts:
             return
         headers = [receipt.header for receipt in self._producer.receipts[claim.place]]
+        if headers[0].base_offset < claim.checked_to:  # truncated or recreated: the claim is gone
+            raise LogDivergedError(*claim.place, claim.checked_to, headers[0].base_offset)
         unseen = range(claim.checked_to, headers[-1].next_offset)
         # One offset is the marker of our last transaction.
         is_shared = len(unseen) > sum(header.record_count for header in headers) + 1

@@ -6,10 +6,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from connectors.log import NewRecord
+from connectors.errors import LogDivergedError, TopicIdChangedError
+from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.errors import ConfigError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, RetentionOverrunError
+from schemas.partitioning import partition_of
 from streams import topics
 from streams.links.io.outbound import OutboundLink
 from streams.replication import Origin, origin_headers
@@ -17,6 +19,7 @@ from streams.state.io import ownership as ownerships
 from streams.state.io.offset_reset import accept
 from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica
+from streams.state.io.restore import UNREADABLE
 from tests.support.events import event, put
 from tests.support.links import Region, has_all, shipping
 from tests.support.waiting import until
@@ -299,3 +302,66 @@ async def test_a_link_goes_on_without_the_partition_in_trouble(reason: str) -> N
             assert link.status.sessions == 1
         assert link.status.troubles[1].startswith(reason)
         assert len(iad.stored(topics.REPLICA, 1)) == before
+
+
+def rewrite(site, from_offset):
+    """Lose the end of the state topic, and let it grow past where it was."""
+    site.cluster.cut_end(topics.STATE, 1, from_offset)
+    names = [f"new{n}" for n in range(200) if partition_of(f"new{n}", 4) == 1][:30]
+    for name in names:
+        site.cluster.append(topics.STATE, 1, NewRecord(None, event(put(name))))
+    return names
+
+
+@pytest.mark.parametrize("from_offset", [5, 15])
+@pytest.mark.parametrize("check", ["watch_logs", "snapshot"])
+async def test_a_cut_log_that_has_grown_again_stops_too(site, from_offset, check):
+    names = rewrite(site, from_offset)
+    await site.fold()
+    await until(lambda: not site.replica.letters.are_under_way(1), WAIT_S, "dead letters")
+    await getattr(site.replica, check)()
+    await site.until_held(*OTHERS)
+    assert site.reason() == "LogTruncated"
+    assert f"from offset {from_offset} on" in str(site.steward.troubles[1])
+
+    await accept(site.log, "ams", 1, {})
+    await site.until_held(*range(4))
+    assert all(site.replica.store.get(name) for name in names)
+
+
+async def test_a_log_that_was_rewritten_while_no_node_ran(site):
+    await site.steward.close()
+    rewrite(site, 5)
+    site.start()
+    site.steward.assign(range(4))
+    await site.until_held(*OTHERS)
+    assert site.reason() == "LogTruncated"
+
+
+async def test_an_election_that_loses_nothing_stops_nothing(site):
+    rewrite(site, 20)
+    await site.fold()
+    for _ in range(3):
+        await site.replica.watch_logs()
+    assert site.replica.held == {*range(4)}
+
+
+async def test_a_corrupt_record_stops_its_partition(site):
+    await site.write(2, is_folded=False)
+    site.cluster.corrupt(topics.STATE, 1, 20)
+    await site.replica.fold_state(1, LogRecord(20, 0, b"", b"", UNREADABLE))
+    await site.until_held(*OTHERS)
+    assert site.reason() == "CorruptLog"
+
+
+@pytest.mark.parametrize("kind", [LogDivergedError, TopicIdChangedError])
+async def test_no_manifest_is_written_behind_lost_buckets(site, kind):
+    await until(lambda: not site.replica.letters.are_under_way(1), WAIT_S, "dead letters")
+    if kind is LogDivergedError:
+        site.cluster.cut_end(topics.SNAPSHOTS, 1, 0)
+    else:
+        site.cluster.recreate(topics.SNAPSHOTS)
+    with pytest.raises(kind):
+        await site.replica.snapshot_partition(1)
+    await site.until_held(*range(4))
+    assert site.replica.store.get("s2") is not None

@@ -50,11 +50,13 @@ def hold_the_first_append(replica: Replica) -> asyncio.Event:
     append = writer.append
     is_writing = asyncio.Event()
 
-    async def held(topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+    async def held(
+        topic: str, partition: int, records: Sequence[NewRecord], **options
+    ) -> list[int]:
         if not is_writing.is_set():
             is_writing.set()
             await asyncio.Event().wait()
-        return await append(topic, partition, records)
+        return await append(topic, partition, records, **options)
 
     writer.append = held  # type: ignore[method-assign]
     return is_writing

@@ -115,7 +115,7 @@ class Folding:
                 return
             if record.offset >= holding.positions[topic]:  # else it has its letter
                 await self.letters.write_dead_letter("", place, record, error)
-            _advance(holding, place)
+            _advance(holding, place, record)
             return
         if topic in holding.pauses:
             holding.pauses[topic].look_at(origin, record)
@@ -127,7 +127,7 @@ class Folding:
                 holding.pauses[topic] = Pause(origin, newer)
                 log.warning("partition.paused", partition=holding.partition, text=str(newer))
             else:
-                _advance(holding, place)
+                _advance(holding, place, record)
                 self.progress.happened()
                 return
         if topic == topics.REPLICA:  # it stands here already: links need not bring it again
@@ -186,6 +186,7 @@ class Folding:
                 watcher(outcome.touched)
 
 
-def _advance(holding: OwnedPartition, place: Place) -> None:
+def _advance(holding: OwnedPartition, place: Place, record: LogRecord) -> None:
     """Move on behind a record; it may come again after a rebalance: never go back."""
+    holding.applied[place.topic].note(record)
     holding.positions[place.topic] = max(holding.positions[place.topic], place.offset + 1)

@@ -4,13 +4,14 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from connectors.log import Log
+from connectors.log import Headers, Log
 from connectors.records import records_until
 from schemas.errors import ConfigError
 from schemas.registry import Record, decode_event
 from streams import topics
 from streams.replication import read_origin
 from streams.state.accepted_offsets import Bounds, accepted_manifest, accepted_records
+from streams.state.io.applied_records import find_divergence, from_headers
 from streams.state.io.owned_partition import FOLDED
 from streams.state.io.replica import writer_name
 from streams.state.snapshot import LOGS_KEY, MANIFEST_KEY, TROUBLE_KEY
@@ -53,7 +54,7 @@ async def _look(
 ) -> tuple[dict[str, Bounds], Record | None]:
     """Return within which offsets the topics may go on, and the last manifest."""
     bounds = {topic: await _bounds(log_, topic, partition) for topic in FOLDED}
-    notes = await _last_notes(log_, partition)
+    notes, headers = await _last_notes(log_, partition)
     manifest = decode_event(notes[MANIFEST_KEY])[1] if MANIFEST_KEY in notes else None
     known, trouble = (json.loads(notes.get(key, "{}")) for key in (LOGS_KEY, TROUBLE_KEY))
     ids = await log_.topic_ids(FOLDED)
@@ -61,8 +62,14 @@ async def _look(
     own, replica = bounds[topics.STATE], bounds[topics.REPLICA]
     if topics.STATE in recreated:  # all that it holds is new
         bounds[topics.STATE] = own._replace(end=own.start)
+    applied = {
+        topic: last for topic, last in from_headers(headers).items() if topic not in recreated
+    }
+    diverged = await find_divergence(log_, partition, applied)
+    if topics.STATE in diverged:  # what was written after the election is new, too
+        bounds[topics.STATE] = own._replace(end=max(own.start, diverged[topics.STATE]))
     is_overrun = (manifest["replica_offset"] if manifest else 0) < replica.start
-    if is_overrun or topics.REPLICA in {*recreated, trouble.get("topic")}:
+    if is_overrun or topics.REPLICA in {*recreated, *diverged, trouble.get("topic")}:
         # A record behind a hole would count the hole as applied. Peers ship all of it again.
         bounds[topics.REPLICA] = replica._replace(start=replica.end)
     if has_peers:
@@ -79,15 +86,18 @@ async def _bounds(log_: Log, topic: str, partition: int) -> Bounds:
     return Bounds(starts[partition], ends[partition])
 
 
-async def _last_notes(log_: Log, partition: int) -> dict[bytes, bytes]:
-    """Return the snapshot's manifest, topic ids and trouble, as far as it has them."""
+async def _last_notes(log_: Log, partition: int) -> tuple[dict[bytes, bytes], Headers]:
+    """Return the snapshot's manifest, topic ids and trouble, if any, and the manifest's headers."""
     found: dict[bytes, bytes | None] = {}
+    headers: Headers = ()
     start, end = await _bounds(log_, topics.SNAPSHOTS, partition)
     at, ends = {partition: start}, {partition: end}
     async for _, record in records_until(log_, topics.SNAPSHOTS, at, ends):
         if record.key in (MANIFEST_KEY, LOGS_KEY, TROUBLE_KEY):
             found[record.key] = record.value
-    return {key: value for key, value in found.items() if value}
+        if record.key == MANIFEST_KEY:
+            headers = record.headers
+    return {key: value for key, value in found.items() if value}, headers
 
 
 def _check_not_overrun(

@@ -12,13 +12,21 @@ from typing import Final
 
 from connectors.log import FencedWriter, Log, NewRecord
 from connectors.records import records_until
+from schemas.errors import LogUnavailableError
 from schemas.log_trouble import (
+    LogRewrittenError,
     LogStoppedError,
     LogTroubleError,
     LogTruncatedError,
     TopicRecreatedError,
 )
 from streams import topics
+from streams.state.io.applied_records import (
+    AppliedRecords,
+    find_divergence,
+    from_headers,
+    to_headers,
+)
 from streams.state.partition import PartitionState
 from streams.state.pauses import Pause
 from streams.state.snapshot import (
@@ -48,6 +56,7 @@ class OwnedPartition:
 
     Attributes:
         positions: Next offset to fold, by topic.
+        applied: The records folded lately, by topic.
         replica_start: Where the snapshot that was loaded, or an operator, left the replica topic.
         cursors: Next offset wanted of every origin's log, where it is beyond what is folded.
         gaps: By origin, the offsets without a record that end at its cursor.
@@ -65,6 +74,7 @@ class OwnedPartition:
         self.state = state
         self.writer = writer
         self.positions = dict.fromkeys(FOLDED, 0)
+        self.applied = {topic: AppliedRecords() for topic in FOLDED}
         self.replica_start = 0
         self.cursors: dict[str, int] = {}
         self.gaps: dict[str, range] = {}
@@ -79,6 +89,7 @@ class OwnedPartition:
         self._region = region
         self._log = log_
         self._standing: dict[int, set[int]] = {}
+        self._snapshots_id = ""
         self._snapshotting = asyncio.Lock()
         self._manifest: tuple[int, dict[str, int]] = (0, {})
 
@@ -113,17 +124,23 @@ class OwnedPartition:
         Raises:
             LogTroubleError: It was taken of other topics, or an operator has to decide first.
         """
+        self._snapshots_id = (await self._log.topic_ids([topics.SNAPSHOTS]))[topics.SNAPSHOTS]
         starts = await self._log.start_offsets(topics.SNAPSHOTS)
         ends = await self._log.end_offsets(topics.SNAPSHOTS)
         reader = SnapshotReader(self.state)
         at = {self.partition: starts[self.partition]}
         async for _, record in records_until(self._log, topics.SNAPSHOTS, at, ends):
             reader.feed(record.key or b"", record.value)
+            if record.key == MANIFEST_KEY:
+                self.applied = {topic: AppliedRecords() for topic in FOLDED} | from_headers(
+                    record.headers
+                )
         count = 0
         for joined in reader.steps():
             count += joined
             await asyncio.sleep(0)  # other partitions live on meanwhile
         await self._check_logs(reader)
+        await self.check_applied()
         self._standing = reader.standing
         self.origins = reader.origins
         self.positions[topics.REPLICA] = self.replica_start = reader.replica_offset
@@ -149,14 +166,21 @@ class OwnedPartition:
             return 0
         manifest = encode_manifest(floor, self._region, self.positions[topics.REPLICA])
         taken = take_dirty(state)
-        written = 0
+        headers, written = to_headers(self.applied), 0
         try:
+            try:
+                await self.check_applied()  # else the manifest could vouch for a rewritten log
+            except (
+                LogUnavailableError
+            ):  # a leader is being elected: no reason to lose the partition
+                state.dirty.update(taken)
+                return 0
             for bucket in taken:
                 if has_pending():
                     state.dirty.update(taken)
                     return written
                 written += await self._write_bucket(bucket, encode_bucket(state, bucket))
-            await self._append([NewRecord(MANIFEST_KEY, manifest)])
+            await self._append([NewRecord(MANIFEST_KEY, manifest, headers)])
         except BaseException:
             state.dirty.update(taken)  # they are not safe yet: once more next time
             raise
@@ -183,6 +207,18 @@ class OwnedPartition:
             if end < offset:
                 return LogTruncatedError(topic, self.partition, offset, end)
         return None
+
+    async def check_applied(self) -> None:
+        """Check that no leader election has replaced records that were folded.
+
+        Raises:
+            LogTroubleError: One has.
+            LogError: Kafka does not say.
+        """
+        for topic, offset in (
+            await find_divergence(self._log, self.partition, self.applied)
+        ).items():
+            raise LogRewrittenError(topic, self.partition, offset)
 
     async def note_trouble(self, error: LogTroubleError) -> None:
         """Write down, for all who hold this partition later, that a human has to decide."""
@@ -219,4 +255,7 @@ class OwnedPartition:
         return len(numbers) + len(stale)
 
     async def _append(self, records: list[NewRecord]) -> None:
-        await self.writer.append(topics.SNAPSHOTS, self.partition, records)
+        # A manifest in a topic that has lost its buckets would load as an empty partition.
+        await self.writer.append(
+            topics.SNAPSHOTS, self.partition, records, topic_id=self._snapshots_id
+        )

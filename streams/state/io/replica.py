@@ -39,7 +39,7 @@ from streams.replication import replica_records
 from streams.state.dead_letters import Place
 from streams.state.io.folding import Folding
 from streams.state.io.owned_partition import FOLDED, OwnedPartition
-from streams.state.io.restore import replay, restore
+from streams.state.io.restore import UNREADABLE, replay, restore
 from streams.state.merging import merge_bucket
 from streams.state.partition import PartitionState
 from streams.state.pauses import Pause
@@ -284,6 +284,11 @@ class Replica(Folding):
             error = holding.trouble(ids, ends, at) if holding is not None else None
             if error is not None:
                 await self.stop(partition, error)
+        for holding in [self._holdings[partition] for partition in self.held]:
+            try:
+                await holding.check_applied()
+            except LogTroubleError as trouble:
+                await self._stop(holding, trouble)
         count = self.store.partition_count
         for topic, found in ends.items():
             for partition in range(count, len(found)):
@@ -292,7 +297,9 @@ class Replica(Folding):
 
     async def stop(self, partition: int, error: LogTroubleError) -> None:
         """Let nothing of a partition go on until an operator has decided."""
-        holding = self._holdings[partition]
+        await self._stop(self._holdings[partition], error)
+
+    async def _stop(self, holding: OwnedPartition, error: LogTroubleError) -> None:
         await self._write_down(holding, error)
         self._lose(holding, error)
 
@@ -314,6 +321,9 @@ class Replica(Folding):
             for topic, pause in [*holding.pauses.items()]:
                 if holding.resume(topic):
                     await self._go_on(holding, topic, pause)
+        except LogTroubleError as trouble:
+            await self._stop(holding, trouble)
+            return 0
         except RecordTooLargeError:
             raise  # the writer goes on, and what is dirty stays so
         except LogError as error:
@@ -343,6 +353,9 @@ class Replica(Folding):
             place = (topic, partition)
             self._left_out[place] = max(self._left_out.get(place, 0), record.offset + 1)
             return None
+        if record.headers == UNREADABLE:
+            await self._replay_to(holding, topic, record.offset + 1)
+            return None
         is_resumed = False
         if topic in holding.pauses:
             await self._fold(holding, topic, record)
@@ -351,14 +364,21 @@ class Replica(Folding):
                 return None
         # Another node may have folded, and committed, what we never saw; or what we wanted is gone.
         gap = record.offset - holding.positions[topic]
-        if gap > MARKER_OFFSETS or (gap > 0 and (is_resumed or topic in holding.unchecked)):
-            try:
-                await replay(self._log, holding, topic, record.offset, self._fold)
-            except LogTroubleError as error:
-                await self.stop(partition, error)
-                return None
+        has_gap = gap > MARKER_OFFSETS or (gap > 0 and (is_resumed or topic in holding.unchecked))
+        if has_gap and not await self._replay_to(holding, topic, record.offset):
+            return None
         holding.unchecked.discard(topic)
         return holding if topic not in holding.pauses else None
+
+    async def _replay_to(self, holding: OwnedPartition, topic: str, end: int) -> bool:
+        """Fold what the consumer did not deliver; returns False if that stops the partition."""
+        holding.unchecked.add(topic)  # should it fail, a gap of one offset is no marker
+        try:
+            await replay(self._log, holding, topic, end, self._fold)
+        except LogTroubleError as error:
+            await self._stop(holding, error)
+            return False
+        return True
 
     async def _fold_left_out(self, holding: OwnedPartition) -> None:
         """Fold what came during a restore; what comes now is folded at once, so there is an end."""

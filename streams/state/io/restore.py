@@ -4,11 +4,16 @@ import contextlib
 import gc
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Final
 
+from connectors.errors import CorruptBatchError
 from connectors.log import Log, LogRecord
 from connectors.records import records_until
-from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
+from schemas.log_trouble import CorruptLogError, LogTruncatedError, RetentionOverrunError
 from streams.state.io.owned_partition import FOLDED, OwnedPartition
+
+UNREADABLE: Final = (("dwcp.unreadable", b""),)
+"""The headers of what a consumer delivers in place of a damaged record: it has to be replayed."""
 
 Fold = Callable[[OwnedPartition, str, LogRecord], Awaitable[None]]
 
@@ -54,15 +59,19 @@ async def replay(log_: Log, holding: OwnedPartition, topic: str, end: int, fold:
 
     Raises:
         RetentionOverrunError: The log begins behind our position.
+        CorruptLogError: A batch is damaged; all before it was folded.
     """
     partition, at = holding.partition, holding.positions[topic]
     start = (await log_.start_offsets(topic))[partition]
     if at < start:
         raise RetentionOverrunError(topic, partition, at, start)
     count = 0
-    async for _, record in records_until(log_, topic, {partition: at}, {partition: end}):
-        await fold(holding, topic, record)
-        count += 1
+    try:
+        async for _, record in records_until(log_, topic, {partition: at}, {partition: end}):
+            await fold(holding, topic, record)
+            count += 1
+    except CorruptBatchError as error:
+        raise CorruptLogError(topic, partition, error.args[0]) from error
     if holding.resume(topic):  # the decision stood further on
         return count + await replay(log_, holding, topic, end, fold)
     if topic not in holding.pauses:
