@@ -27,6 +27,7 @@ from schemas.errors import ConfigError, NodeError
 from streams import topics
 from streams.kafka_access import copying_access, node_access, producer_access
 from streams.topics import TopicSettings, log_specs, topic_specs
+from tests.support.clusters import new_topic, values
 from tests.support.secured_kafka import (
     NODE,
     NODE_PASSWORD,
@@ -306,3 +307,27 @@ async def test_in_compliance_mode_a_node_asks_kafka_for_copies_and_quotas(
     with pytest.raises(ConfigError, match=r"there are 1$"):
         await prepare_topics(config, log)
     await log.close()
+
+
+async def test_a_rotated_password_is_named_and_then_read_again(kafka, tmp_path):
+    (path := tmp_path / "password").write_text("the first password")
+    await kafka.add_users("rotating", path.read_text())
+    async with KafkaLog({"bootstrap_servers": kafka.broker.bootstrap}) as admin:
+        topic = await new_topic(admin)
+    await kafka.allow([Access("topic", topic, ("WRITE", "DESCRIBE_CONFIGS"))], "rotating")
+    log = KafkaLog(client_of(kafka.config(path, username="rotating")))
+
+    async def is_refused():
+        async with log:  # so that the next call logs in again
+            try:
+                await log.append(topic, 0, values("a"))
+            except KafkaAccessError as error:
+                return str(error)
+        return ""
+
+    assert not await is_refused()
+    await kafka.add_users("rotating", "the second password")
+    await kafka.allow([Access("topic", topic, ("WRITE", "DESCRIBE_CONFIGS"))], "rotating")  # waits
+    assert "SaslAuthenticationFailed" in await is_refused()
+    path.write_text("the second password")
+    assert not await is_refused()

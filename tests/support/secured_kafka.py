@@ -66,12 +66,12 @@ class SecuredKafka:
         found = await asyncio.to_thread(self._admin.describe_acls(_all_of(user)).result, 20)
         return {*found} == {*bindings}
 
-    async def add_users(self) -> None:
+    async def add_users(self, user: str = NODE, password: str = NODE_PASSWORD) -> None:
         """Make users who show what they know by SCRAM."""
-        secret = NODE_PASSWORD.encode()
+        secret = password.encode()
         for mechanism in (ScramMechanism.SCRAM_SHA_256, ScramMechanism.SCRAM_SHA_512):
             info = ScramCredentialInfo(mechanism, 4_096)
-            made = UserScramCredentialUpsertion(NODE, info, secret)
+            made = UserScramCredentialUpsertion(user, info, secret)
             await self._settled(self._admin.alter_user_scram_credentials([made]))
 
     def config(self, password: Path, **client: Any) -> dict[str, Any]:
