@@ -28,6 +28,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 _DATA: Final = re.compile(r"/state|/login|/federation/grant|/(kv|sessions|demo)/.+")
 _CHECKS: Final = (  # routes that change nothing with `?dry_run=true`; all others ignore it
     "/links/shape",
+    "/placements",
     "/mirror/failover",
     "/mirror/failback",
     "/deadletters/{number}/replay",
