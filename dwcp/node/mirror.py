@@ -7,7 +7,7 @@ from typing import Any
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import Log
 from dwcp.config.region import RegionConfig
-from streams.app import nodes
+from streams.app import follow_assignment, nodes
 from streams.mirror.io.fallback import publish_switch
 from streams.mirror.io.mirror import Mirror
 from streams.ownership.assignment import MIRROR
@@ -55,5 +55,6 @@ def join_mirror(
             fail(error)
             raise
 
+    follow_assignment(app, mirror.assign)
     app.task(mirror_topics)
     add_routes(app.web.web_app, mirror, region, forwarder)

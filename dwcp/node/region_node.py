@@ -299,7 +299,6 @@ class RegionNode:
     def _on_moved(self) -> None:
         log.info("partitions.held", region=self._config.region, holds=sorted(self._steward.holds))
         self._moves.happened()
-        self._mirror.hold(self._steward.holds)
         self._exchange.restart("partitions moved")
 
     def _hear(self, peer: str, record: Record) -> None:
@@ -388,7 +387,6 @@ class RegionNode:
         )
         add_config_route(app.web.web_app, config.model_dump(mode="json"))
         if config.mirror.enabled:
-            self._mirror.hold(frozenset(self._steward.holds))  # it opens no other node's slots
             join_mirror(app, self._mirror, config.region, routes.forwarder, self._fail)
         else:
             add_off_routes(app.web.web_app, "mirror.enabled", "/mirror")
@@ -435,6 +433,7 @@ class RegionNode:
             stopping.cancel()
 
     async def _hand_over(self) -> None:
+        self._mirror.hold(frozenset())  # saves its offset maps before a successor fences it
         try:
             async with asyncio.timeout(HAND_OVER_S):
                 await self._steward.hand_over()

@@ -38,6 +38,7 @@ from streams.mirror.io.source import MirrorSource
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.messages import SourceNode
 from streams.mirror.rules import Rule
+from streams.ownership.assignment import Assignment, Share
 from tests.simulation.virtual_time import run
 from transport.amst.traffic import Traffic
 from transport.messages import supported_capabilities
@@ -343,13 +344,8 @@ async def simulate(schedule: Schedule) -> MirrorReport:
     writing = asyncio.ensure_future(world.write())
     everything = frozenset(range(SLOTS))
     while not writing.done():
-        held = _shares(world.dice)
-        if world.dice.random() < 0.2:
-            held = [everything, everything]  # one of them does not know that it is out
+        _rebalance(world.dice, targets)
         lasting_s = world.dice.expovariate(1 / schedule.session_s)
-        for target, slots in zip(targets, held, strict=True):
-            if slots != target.slots:
-                target.hold(slots)
         ends = itertools.product(zip(sources, _shares(world.dice), strict=True), targets)
         await _link(world, lasting_s, [(source, target, slots) for (source, slots), target in ends])
     for mirror in (*sources, *targets):
@@ -383,6 +379,14 @@ def run_mirror(seed: int) -> MirrorReport:
     """Run the schedule of a seed."""
     with capture_logs():  # each fault is logged, and stdout is for results
         return run(simulate(Schedule(seed)))
+
+
+def _rebalance(dice, nodes):
+    """Assign shares, or whole slots as during an upgrade; a zombie keeps what it had."""
+    generation = dice.randbytes(8).hex() if dice.random() < 0.5 else ""
+    for number, (node, slots) in enumerate(zip(dice.sample(nodes, 2), _shares(dice), strict=True)):
+        if dice.random() >= 0.2:
+            node.assign(Assignment(slots, Share(number, 2, generation) if generation else None))
 
 
 def _shares(dice: random.Random) -> list[frozenset[int]]:

@@ -34,6 +34,12 @@ MIRRORING: Final = (
         "claim_key(writer._name)",
     ),
     Mutant(
+        "mirror: writers of different group generations do not fence each other",
+        f"{_SLOT}._read_positions",
+        "self._generation",
+        "self._generation and b'any'",
+    ),
+    Mutant(
         "mirror: what another node stored meanwhile is not looked at",
         f"{_PARTITION}.load",
         "position == self.position",

@@ -81,9 +81,10 @@ class TopicLoad(Load):
     async def connect(self, stack):
         source, target = self.source.broker.bootstrap, self.target.broker.bootstrap
         kafka = StockKafka(source)
-        for topic, count in self._counts.items():
-            await asyncio.to_thread(kafka.create, topic, count)
-            await post_json(self.target.url, "/mirror", {"from": self.source.name, "topic": topic})
+        await asyncio.gather(
+            *(asyncio.to_thread(kafka.create, *item) for item in self._counts.items())
+        )
+        await post_json(self.target.url, "/mirror", {"from": self.source.name, "topic": "*"})
         producer = AIOKafkaProducer(bootstrap_servers=source, enable_idempotence=True)
         self._producer = await stack.enter_async_context(producer)
         consumer = AIOKafkaConsumer(
