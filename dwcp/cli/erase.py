@@ -100,15 +100,27 @@ async def _entities(
 
 async def _waiting(offset: int, url: str, access: NodeAccess) -> list[str]:
     """Return regions that are away or left, or take our keys and have not got so far."""
-    peers = (await get_json(url, "/federation", access))["peers"]
+    federation = await get_json(url, "/federation", access)
+    peers = federation["peers"]
+    distant = {
+        row["region"]: row["has_route"]
+        for row in federation.get("regions", ())
+        if row["state"] != "evicted" and all(peer["region"] != row["region"] for peer in peers)
+    }
     away = {
         peer["region"]
         for peer in peers
         if peer["state"] != "evicted" and all(link["state"] != "up" for link in peer["links"])
     }
+    away |= {region for region, has_route in distant.items() if not has_route}
     if not offset:  # there are no keys
         return sorted(away)
     rows = (await get_json(url, "/mirror", access))["topics"]
-    copies = {row["to"]: row["partitions"]["0"] for row in rows if row["topic"] == "dwcp.keys"}
+    rows = [row for row in rows if row["topic"] == "dwcp.keys"]
+    # Without a region's keys we cannot know that all of the subject's were destroyed.
+    away |= distant.keys() - {row["from"] for row in rows if row["state"] == "up"}
+    copies = {
+        row["to"]: row["partitions"]["0"] for row in rows if row["from"] == federation["region"]
+    }
     behind = {to for to, copy in copies.items() if copy["offset"] is not None}
     return sorted(away | {to for to in behind if copies[to]["offset"] < offset})

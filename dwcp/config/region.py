@@ -34,7 +34,7 @@ from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 from streams.federation.peers import check_address
 from streams.links.shaping import SHARE_MAX
-from streams.mirror.rules import make_rule
+from streams.mirror.rules import CONTROL_TOPICS, make_rule
 
 _PORT_MAX = 65_535
 
@@ -298,7 +298,8 @@ class RegionConfig(Section):
                 make_rule(self.region, topic.model_dump())
             except InvalidChangeError as error:
                 yield ConfigError("mirror.topics", topic.topic, str(error))
-            if topic.source not in self.peers:
+            is_forwarded = self.gossip.enabled and topic.topic in CONTROL_TOPICS
+            if topic.source not in self.peers and not is_forwarded:
                 remedy = f"name one of the peers: {', '.join(self.peers) or 'there are none'}"
                 yield ConfigError("mirror.topics.from", topic.source, remedy)
             if topic.schema_ids and self.mirror.schema_registry.url is None:

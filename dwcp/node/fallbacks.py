@@ -9,6 +9,7 @@ from typing import Any
 from connectors.kafka.log import KafkaLog
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client
+from dwcp.node.links import mirror_through_tunnels
 from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
 from streams.mirror.io.fallback import copy_from_kafka
 from streams.mirror.io.mirror import Mirror
@@ -59,6 +60,8 @@ class Fallbacks:
         tasks = [asyncio.create_task(one.run()) for one in self._fallbacks.values()]
         tasks.append(asyncio.create_task(self._settings.exchange.run()))
         if self._mirror is not None:
+            tunnelling = mirror_through_tunnels(self._mirror, self._settings.exchange)
+            tasks.append(asyncio.create_task(tunnelling))
             for peer, log in self._logs.items():
                 when = (self._settings.after_s, partial(self._is_cut_off, peer))
                 tasks.append(asyncio.create_task(copy_from_kafka(self._mirror, peer, log, *when)))

@@ -8,6 +8,7 @@ from streams.gossip.io.exchange import Exchange, ExchangeSettings
 from streams.gossip.io.receiver import StateReceiver
 from streams.gossip.io.sender import StateSender
 from streams.links.channel import InboundFactory, OutboundFactory
+from streams.mirror.io import tunnelled
 from streams.mirror.io.channel import MirrorReceiver, MirrorSender
 from streams.mirror.io.mirror import Mirror
 from streams.move.io.channel import ImageReceiver, ImageSender
@@ -36,6 +37,12 @@ def link_channels(
     if config.mirror.enabled:
         pairs.append((partial(MirrorReceiver, mirror), partial(MirrorSender, mirror)))
     return LinkChannels([inbound for inbound, _ in pairs], [outbound for _, outbound in pairs])
+
+
+async def mirror_through_tunnels(mirror: Mirror, exchange: Exchange) -> None:
+    """Exchange control topics with regions that are not neighbours, until cancelled."""
+    exchange.tunnels.services[tunnelled.SERVICE] = partial(tunnelled.serve, mirror)
+    await tunnelled.take_from_distant(mirror, exchange.distant_regions, exchange.tunnels.open)
 
 
 def exchange_settings(config: RegionConfig) -> ExchangeSettings:

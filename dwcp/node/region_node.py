@@ -104,7 +104,6 @@ class RegionNode:
         self._encryption = config.encryption.open(self._log)
         if self._encryption is not None:
             self._replica.opened = self._encryption.open_value
-            self._encryption.evicted = lambda: self._peers.known.keys() - self._peers.members
         self._regions = [config.region]  # those that are linked, ours first
         self._mirror = make_mirror(config, self._log, self._peers.known)
         self._mover = Mover(config.move.folder, self._peers.known)
@@ -140,6 +139,9 @@ class RegionNode:
             self._gossip.digest,
             self._hear,
         )
+        self._mirror.federation = self._exchange.residencies
+        if self._encryption is not None:
+            self._encryption.evicted = self._exchange.evicted
         self._remote = RemoteState(self._exchange, self._verifier)
         self._channels = link_channels(
             config, self._exchange, self._verifier, self._mover, self._mirror

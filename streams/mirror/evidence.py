@@ -82,8 +82,8 @@ def _held_up(partition: Partition, around: Surroundings) -> Verdict | None:
     blocker = topic.refusal or topic.blocker
     if blocker is not None and blocker.cause in TOPIC_BLOCKED:
         return status.STOPPED, blocker
-    if around.outage is not None:
-        return status.DOWN, around.outage
+    if around.outage is not None or (blocker is not None and blocker.cause == Cause.NO_LINK):
+        return status.DOWN, around.outage or blocker
     at_source = None if partition.report is None else partition.report.problem
     problem = blocker or problem or at_source or partition.target_problem or topic.check_error
     return None if problem is None else (status.WAITING, problem)

@@ -20,7 +20,8 @@ class SourceNode(NamedTuple):
     Attributes:
         slots: The state partitions that it holds.
         capabilities: Of the session.
-        is_fallback: It is this node itself, reading the region's Kafka.
+        is_fallback: It is no link: this node reads the region's Kafka, or a tunnel.
+        is_tunnelled: It is reached through other regions, and serves only `CONTROL_TOPICS`.
     """
 
     region: str
@@ -28,6 +29,7 @@ class SourceNode(NamedTuple):
     slots: Collection[int]
     capabilities: frozenset[str]
     is_fallback: bool = False
+    is_tunnelled: bool = False
 
 
 class Listing(NamedTuple):

@@ -24,7 +24,9 @@ RULES: Final = "mirror"  # begins the keys in dwcp.settings that `Rules.load` re
 _OPTIONS: Final = "-options"
 SAME_NAMED: Final = "same-name/"  # of keys in dwcp.settings: `Rules.same_named`
 CONSENSUS_LOG: Final = "dwcp.log"
-_COPIED_OWN: Final = (CONSENSUS_LOG, f"{CONSENSUS_LOG}.snapshots", KEYS_TOPIC)  # only these
+# The only topics of DWCP itself that are mirrored, and the only ones that need no direct link.
+CONTROL_TOPICS: Final = (CONSENSUS_LOG, f"{CONSENSUS_LOG}.snapshots", KEYS_TOPIC)
+CONTROL_COPIES: Final = tuple(f".{topic}" for topic in CONTROL_TOPICS)  # end their mirror topics
 
 _FIELDS: Final[Mapping[str, type | tuple[type, ...]]] = {
     "source": str,
@@ -171,7 +173,7 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
         )
     if is_internal(topic):
         raise InvalidChangeError("topic", topic, "this topic is Kafka's or DWCP's own")
-    if given.get("same_name") and topic in _COPIED_OWN:
+    if given.get("same_name") and topic in CONTROL_TOPICS:
         raise InvalidChangeError(
             "same_name", given["same_name"], f"{topic} is written here, too: leave it out"
         )
@@ -186,7 +188,7 @@ def is_internal(topic: str) -> bool:
     """Tell whether a topic is Kafka's or DWCP's own, and not copied."""
     if topic.startswith("__"):
         return topic in _KAFKAS_OWN or is_pattern(topic)
-    return topic.startswith("dwcp.") and topic not in _COPIED_OWN
+    return topic.startswith("dwcp.") and topic not in CONTROL_TOPICS
 
 
 def match_rules(rules: Iterable[Rule], topics: Iterable[str]) -> dict[str, Rule]:
@@ -251,6 +253,7 @@ def wanted_topics(
         if topic in named
         or (
             not topic.startswith(hidden)
+            and not topic.endswith(CONTROL_COPIES)
             and any(fnmatchcase(topic, pattern) for pattern in wildcards)
         )
     )
@@ -273,9 +276,7 @@ def left_out_topics(
 
 
 def refusal(topic: str, own_rules: "Rules", regions: Iterable[str]) -> str:
-    """Return why the source does not ship a topic; empty if it does.
-
-    Copies are not copied again: over any number of regions this would be a loop.
+    """Return why a mirror topic is not simply shipped; empty for others. See `chains`.
 
     Args:
         topic: Its name here, at the source.

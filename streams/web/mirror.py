@@ -26,7 +26,7 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.timing import wall_ms
-from streams.mirror.rules import Rule, make_rule, target_name
+from streams.mirror.rules import CONTROL_TOPICS, Rule, make_rule, target_name
 from streams.mirror.status import joined_rows
 from streams.web.checksums import add_checksum_routes
 from streams.web.groups import GroupRoutes
@@ -58,9 +58,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
 
     async def add(request: web.Request) -> web.Response:
         rule = make_rule(region, await read_fields(request, region))
-        if rule.source not in mirror.regions:
-            known = ", ".join(sorted(mirror.regions - {region})) or "none"
-            raise InvalidChangeError("from", rule.source, f"no such region; linked are: {known}")
+        _check_source(rule, region, mirror)
         return await carry_out(rule, plan_add(rule))
 
     async def remove(request: web.Request) -> web.Response:
@@ -121,6 +119,20 @@ def _answer(rule: Rule, region: str, notes: dict[str, Any]) -> web.Response:
         "target": target_name(rule, rule.topic),
     }
     return web.json_response(names | {key: value for key, value in notes.items() if value})
+
+
+def _check_source(rule: Rule, region: str, mirror: Mirror) -> None:
+    if rule.source in mirror.regions:
+        return
+    known = ", ".join(sorted(mirror.regions - {region})) or "none"
+    if rule.source not in mirror.federation():
+        raise InvalidChangeError("from", rule.source, f"no such region; linked are: {known}")
+    if rule.topic not in CONTROL_TOPICS:
+        remedy = (
+            f"{region} has no link with it: mirror the topic to a region in between, then its "
+            f"mirror topic {rule.source}.{rule.topic} from there; linked are: {known}"
+        )
+        raise InvalidChangeError("from", rule.source, remedy)
 
 
 def _place(fields: dict[str, Any]) -> tuple[str, str]:

@@ -20,6 +20,7 @@ import structlog
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.regions import claim_region
+from dwcp.node.links import mirror_through_tunnels
 from schemas.partitioning import partition_of
 from streams import topics
 from streams.federation.peers import Peers
@@ -34,6 +35,8 @@ from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
+from streams.mirror.io.channel import MirrorReceiver, MirrorSender
+from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.node import Gossip
 from streams.replication import read_origin
 from streams.state.io.replica import Replica
@@ -56,6 +59,7 @@ class Region:
         shares: The partitions of each of its nodes.
         is_legacy: Its nodes announce no capability, like the release before gossip.
         reads_kafka_of: Its `fallback.kafka`.
+        rules: Of its mirror; None turns that off.
     """
 
     name: str
@@ -65,6 +69,7 @@ class Region:
     settings: ExchangeSettings = GOSSIP
     is_legacy: bool = False
     reads_kafka_of: tuple[str, ...] = ()
+    rules: list | None = None
     nodes: list["Node"] = field(default_factory=list)
 
     @property
@@ -112,6 +117,8 @@ class Node:
         self.verifier = Verifier(self.replica, 300, is_shared=region.settings.is_replicated)
         self.remote = RemoteState(self.exchange, self.verifier)
         channels = [partial(StateReceiver, self.exchange), partial(VerifyClient, self.verifier)]
+        self.mirror = None if region.rules is None else self._mirror()
+        channels += [partial(MirrorReceiver, self.mirror)] if self.mirror else []
         self.listener = LinkListener(InboundSettings(self._identity, LinkSettings(), channels))
         self.exchange.reconnect = self.listener.end_all
         shared = FallbackSettings(3, self.exchange, self.replica)
@@ -132,6 +139,17 @@ class Node:
         self.federation.tasks.append(asyncio.ensure_future(work))
         OWNER.reset(token)
 
+    def _mirror(self):
+        region, count = self.region, self.federation.partition_count
+        settings = MirrorSettings(
+            region.name, region.peers.known, count, residency=region.settings.residency
+        )
+        mirror = Mirror(settings, self.log, region.rules)
+        mirror.federation = self.exchange.residencies
+        self.spawn(mirror.run())
+        self.spawn(mirror_through_tunnels(mirror, self.exchange))
+        return mirror
+
     def _identity(self):
         identity = Identity(
             "simulation",
@@ -150,6 +168,7 @@ class Node:
             partial(StateSender, self.exchange, self.log),
             partial(VerifyServer, self.verifier),
         ]
+        channels += [partial(MirrorSender, self.mirror)] if self.mirror else []
         status = SenderStatus(peer, f"{self.host}>{target}:{PORT}")
         return OutboundSettings(
             self._identity, LinkSettings(), channels, status, streams=StreamSettings(1)

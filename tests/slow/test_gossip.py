@@ -1,16 +1,22 @@
 """Four real regions, first as a line and then as a ring with a cut link and a killed node."""
 
 import asyncio
+import json
 from collections import Counter
 
 import pytest
 
 from connectors.kafka.log import KafkaLog
+from connectors.log import NewRecord, TopicSpec
 from dwcp.client.http import get_json, post_json
+from dwcp.client.keys import Keys
+from dwcp.config.encryption import add_master_key
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from schemas.errors import NodeError
 from streams import topics
 from streams.replication import read_origin
+from tests.broker.test_regulated import dwcp
+from tests.slow.test_fallback import values
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.timeout(600)]
@@ -62,6 +68,36 @@ async def check_line(cluster):
     assert (verified["is_equal"], [row["peer"] for row in verified["peers"]]) == (True, list("bcd"))
 
 
+async def check_chain_and_consensus_log(cluster):
+    a, b, c, d = cluster.regions.values()
+    async with KafkaLog({"bootstrap_servers": a.broker.bootstrap}) as log, Keys(a.url) as keys:
+        await log.create_topics([TopicSpec("orders", 1)])
+        await log.append("orders", 0, [NewRecord(None, b"first")])
+        await keys.put("jobs/leader", "a")
+    for target, source, topic in ((b, "a", "orders"), (c, "b", "a.orders"), (d, "a", topics.LOG)):
+        await post_json(target.url, "/mirror", {"from": source, "topic": topic})
+
+    async def are_mirrored():
+        has_key = any(b"jobs/leader" in value for value in await values(d, "a.dwcp.log"))
+        return has_key and await values(c, "b.a.orders") == [b"first"]
+
+    await until(are_mirrored, WAIT_S, "the chain and the consensus log")
+
+
+async def check_erasure(cluster):
+    a, *_, d = cluster.regions.values()
+    await post_json(d.url, "/state", {"entity": "staff/17", "document": {"name": "Ada"}})
+    await get_json(d.url, "/federation/sync/staff/17?wait_s=40")
+
+    async def is_readable():
+        return (await get_json(a.url, "/state/staff%2F17"))["document"] == {"name": "Ada"}
+
+    await until(is_readable, WAIT_S, "d's key in a")
+    code, output = await dwcp("erase", "staff/17", "--url", a.url, "--wait-s", "90", "--json")
+    assert (code, json.loads(output)["keys"]) == (0, 1), output
+    assert b"destroyed" in await values(d, "a.dwcp.keys")
+
+
 async def close_the_ring(cluster):
     for name, other in ("ad", "da"):
         region = cluster.regions[name]
@@ -84,6 +120,8 @@ async def check_broken_ring(cluster):
         return "changes of d do not arrive" in health["cause"]
 
     await until(misses_d, WAIT_S, "b to say that it is cut off")
+    code, output = await dwcp("erase", "staff/17", "--url", b, "--wait-s", "0", "--json")
+    assert (code, "d" in json.loads(output)["waiting"]) == (1, True)
     await cluster.regions["c"].start_node()
     await counts_reach(urls, 11)
     await route_becomes(b, "adcb")
@@ -92,14 +130,20 @@ async def check_broken_ring(cluster):
 
 
 async def test_a_line_and_a_broken_ring_lose_and_repeat_nothing(tmp_path):
-    off = {"forecast": {"enabled": False}, "placement": {"enabled": False}}
+    add_master_key(tmp_path / "keys.json")
+    config = {
+        "encryption": {"key_spaces": ["staff"], "keys": str(tmp_path / "keys.json")},
+        "forecast": {"enabled": False},
+        "placement": {"enabled": False},
+    }
     settings = ClusterSettings(
-        "abcd", tmp_path, partition_count=2, node_config=off, topology="line", gossip=True
+        "abcd", tmp_path, partition_count=2, node_config=config, topology="line", gossip=True
     )
     cluster = DemoCluster(settings)
     try:
         await cluster.start()
         await check_line(cluster)
+        await asyncio.gather(check_chain_and_consensus_log(cluster), check_erasure(cluster))
         await close_the_ring(cluster)
         await check_broken_ring(cluster)
     finally:

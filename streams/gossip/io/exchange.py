@@ -19,7 +19,7 @@ from streams.federation.peers import Peers
 from streams.gossip.directory import REGIONS_MAX, RegionEntry, Update
 from streams.gossip.io.directory_store import DirectoryStore
 from streams.gossip.io.tunnels import Tunnels
-from streams.gossip.origins import Evidence, Standing, standings
+from streams.gossip.origins import PRESENT, Evidence, Standing, standings
 from streams.gossip.routes import Kind, Offer, OriginPartition, Route
 from streams.gossip.subscription import Policy
 from streams.residency import Residency
@@ -220,6 +220,23 @@ class Exchange:
             if key.origin == region and partition in (None, key.partition) and advertised.path:
                 return advertised.path[-2::-1]
         return self.directory.paths_from(self.region, self.peers.left).get(region, ())
+
+    def distant_regions(self) -> list[str]:
+        """Return the regions that are reached only through a trusted neighbour at present."""
+        present = (name for name, standing in self.standings.items() if standing in PRESENT)
+        paths = (self.path_to(name) for name in present if not self.has_session(name))
+        return [hops[-1] for hops in paths if len(hops) > 1 and self.trusts(hops[0])]
+
+    def evicted(self) -> list[str]:
+        """Return the regions that we, or all of their neighbours, have evicted."""
+        return [name for name, standing in self.standings.items() if standing is Standing.EVICTED]
+
+    def residencies(self) -> dict[str, Residency | None]:
+        """Return all other regions, each with its rules if it has announced them."""
+        entries = self.directory.entries
+        return {
+            name: entries[name].residency if name in entries else None for name in self.standings
+        }
 
     def relays(self) -> dict[str, str]:
         """Return which neighbour forwards the log of which origin."""

@@ -42,10 +42,12 @@ def origins_json(exchange: Exchange) -> list[dict[str, Any]]:
 def directory_json(exchange: Exchange) -> list[dict[str, Any]]:
     """Return every other region that is known; `neighbours` is null where it has no entry."""
     entries = exchange.directory.entries
+    routed = {key.origin for key, advertised in exchange.advertised.items() if advertised.path}
     return [
         {
             "region": region,
             "state": standing.value,
+            "has_route": region in routed,
             "neighbours": list(entries[region].neighbours) if region in entries else None,
         }
         for region, standing in exchange.standings.items()

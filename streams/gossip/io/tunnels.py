@@ -17,7 +17,7 @@ from streams.links.channel import Port
 from transport.frame import FrameType
 
 TUNNELS_MAX: Final = 4_096  # of one session
-UNREAD_BYTES_MAX: Final = 4 << 20  # of one tunnel
+UNREAD_BYTES_MAX: Final = 32 << 20  # of one tunnel; its reader does not wait for anything else
 
 
 class Tunnel:

@@ -13,7 +13,7 @@ from schemas.errors import LogError
 from schemas.registry import Record
 from streams.mirror.io.acls import readers
 from streams.mirror.io.timing import Wakeup
-from streams.mirror.problems import Cause, Problem
+from streams.mirror.problems import Problem
 from streams.mirror.rules import SAME_NAMED, Rules, left_out_topics, wanted_topics
 from streams.mirror.topic import COMPACTION_DEFAULTS
 from streams.settings_topic import load_settings
@@ -31,7 +31,7 @@ class Catalog:
         log_: The source's log.
         own_rules: What the source itself mirrors.
         regions: The source's peers.
-        refusal: Returns why a topic must not go to the target; empty if it may.
+        refusal: Returns why a topic must not go to the target; its text is empty if it may.
         on_change: Called with the fields of a `MirrorAnswer` when the list has changed.
 
     Attributes:
@@ -45,7 +45,7 @@ class Catalog:
         log_: Log,
         own_rules: Rules,
         regions: Collection[str],
-        refusal: Callable[[str], str],
+        refusal: Callable[[str], Problem],
         on_change: Callable[[Record], None],
     ) -> None:
         self.patterns: list[str] | None = None
@@ -102,7 +102,7 @@ class Catalog:
         acls, acl_error = await self._acls() if acl_patterns else ([], "")
         topics, records = {}, []
         for name, description in sorted(descriptions.items()):
-            problem = Problem(Cause.REFUSED, self._refusal(name))
+            problem = self._refusal(name)
             if isinstance(description, TopicDescription):
                 info = _with_compaction_settings(description)
             else:

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -12,6 +12,7 @@ from connectors.log import Log
 from schemas.errors import DwcpError, InvalidChangeError, LogError
 from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
+from streams.mirror.chains import Federation, chain_refusal
 from streams.mirror.groups import Home, Homes
 from streams.mirror.io import rows
 from streams.mirror.io.group_sync import HOMES, GroupSync
@@ -47,6 +48,7 @@ from transport.amst.traffic import Traffic
 log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 1.0
+TUNNEL_WINDOW_BYTES: Final = 1 << 20  # tunnels share the connection that carries heartbeats
 READ_BACK_S: Final = 2.0
 MOVES: Final = "group-move/"  # of keys in dwcp.settings: what failovers did
 
@@ -93,6 +95,7 @@ class Mirror:
     Attributes:
         homes: Which consumer groups are carried, and where they are at work.
         replication_factor: Of topics that we create.
+        federation: Returns all other regions and their rules, also those that are not peers.
     """
 
     def __init__(
@@ -104,6 +107,7 @@ class Mirror:
     ) -> None:
         self.homes = Homes(homes)
         self.replication_factor = 1
+        self.federation: Callable[[], Federation] = dict
         self._settings = settings
         self._log = log_
         self._rules = Rules(rules, settings.always)
@@ -157,9 +161,14 @@ class Mirror:
         begun: Callable[[MirrorSource], None],
         capabilities: frozenset[str] = frozenset(),
         control: LinkControl | None = None,
+        transit: Sequence[str] = (),
     ) -> None:
         """Serve a node of another region; `begun` is told who takes its messages."""
         settings = self._source_settings()
+        if transit:
+            settings = replace(
+                settings, transit=transit, groups=None, window_bytes=TUNNEL_WINDOW_BYTES
+            )
         if control is not None:
             fixed = "window" if settings.has_window else "raw"
             modes = unit_modes("auto" if self._settings.adapts_encoding else fixed, capabilities)
@@ -325,7 +334,7 @@ class Mirror:
             result += rows.rule_rows(
                 task, region, [rule for rule in rules if rule.source == source]
             )
-        for peer in self._settings.peers:
+        for peer in sorted({*self._settings.peers, *self.federation()}):
             result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
         return result
 
@@ -335,7 +344,7 @@ class Mirror:
         result = []
         for source, task in self._tasks.items():
             result += rows.topic_rows(source, region, rows.unreported(task), "target")
-        for peer in self._settings.peers:
+        for peer in sorted({*self._settings.peers, *self.federation()}):
             result += rows.topic_rows(region, peer, self._lags.unreported(peer), "source")
         return result
 
@@ -354,7 +363,13 @@ class Mirror:
         """Say why a peer may learn nothing about the records of one of our topics."""
         if is_internal(topic):
             return f"{topic} is Kafka's or DWCP's own topic"
-        return "" if self._origin_of(topic)[0] == peer else self.residency.refusal(topic, peer)
+        origin, _ = self._origin_of(topic)
+        if origin == peer:
+            return ""
+        text = self.residency.refusal(topic, peer)
+        if not text and self.federation().get(origin) is not None:
+            return chain_refusal(topic, peer, self.federation(), self.residency)
+        return text
 
     def _source_settings(self) -> SourceSettings:
         one = self._settings
@@ -367,6 +382,7 @@ class Mirror:
             one.residency,
             self.group_sync,
             one.registry,
+            federation=self.federation,
         )
 
     def _task(self, source: str) -> MirrorTask:

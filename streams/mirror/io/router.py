@@ -169,5 +169,6 @@ class Router:
                 upstream.ask(**{field: records[upstream]})
 
 
-def _drawbacks(upstream: Upstream) -> tuple[bool, bool, bool]:
-    return not upstream.is_alive, bool(upstream.kafka_error), upstream.node.is_fallback
+def _drawbacks(upstream: Upstream) -> tuple[bool, ...]:
+    node = upstream.node
+    return not upstream.is_alive, bool(upstream.kafka_error), node.is_fallback, node.is_tunnelled

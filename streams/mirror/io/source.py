@@ -1,7 +1,7 @@
 """The source's end of one session: serves whichever partitions the target asks for."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,6 +16,7 @@ from schemas.errors import (
 )
 from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
+from streams.mirror.chains import Federation, chain_refusal
 from streams.mirror.io.catalog import Catalog
 from streams.mirror.io.group_exchange import GroupSender
 from streams.mirror.io.group_sync import GroupSync
@@ -27,8 +28,15 @@ from streams.mirror.lag import Lag
 from streams.mirror.messages import EVIDENCE, answer
 from streams.mirror.partition import Start
 from streams.mirror.positions import Place
-from streams.mirror.problems import Problem
-from streams.mirror.rules import PRIORITIES, Rules, is_internal, refusal
+from streams.mirror.problems import Cause, Problem
+from streams.mirror.rules import (
+    CONTROL_COPIES,
+    CONTROL_TOPICS,
+    PRIORITIES,
+    Rules,
+    is_internal,
+    refusal,
+)
 from streams.mirror.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
 from streams.residency import Residency
 from transport.amst.traffic import Traffic
@@ -54,6 +62,8 @@ class SourceSettings:
         groups: Knows what consumer groups have read; None: nobody does.
         registry: Its Schema Registry, if it has one.
         controller: Of the session's link; its choice overrides `has_window`.
+        federation: Returns the other regions and their rules.
+        transit: Regions that the session passes through.
     """
 
     has_window: bool
@@ -65,6 +75,8 @@ class SourceSettings:
     groups: GroupSync | None = None
     registry: Registry | None = None
     controller: EncodingController | None = None
+    federation: Callable[[], Federation] = dict
+    transit: Sequence[str] = ()
 
 
 class MirrorSource:
@@ -94,7 +106,7 @@ class MirrorSource:
         self._send, self._submit = link
         self._capabilities = capabilities
         self._catalog = Catalog(
-            log_, settings.own_rules, settings.regions, self._refusal, self._on_listing
+            log_, settings.own_rules, settings.regions, self._problem, self._on_listing
         )
         self._reporter = LagReporter(log_, lags, has_evidence=EVIDENCE in capabilities)
         self._groups = (
@@ -141,14 +153,27 @@ class MirrorSource:
             if self._shipper is not None:
                 await self._shipper.reader.close()
 
+    def _problem(self, topic: str) -> Problem:
+        if self._settings.transit and topic not in CONTROL_TOPICS:
+            return Problem(Cause.NO_LINK, "no link is open, see `dwcp status`")
+        return Problem(Cause.REFUSED, self._refusal(topic))
+
     def _refusal(self, topic: str) -> str:
         """Return why a topic must not go there, whatever the target's configuration says."""
         if is_internal(topic):
             return "it is Kafka's or DWCP's own topic"
         settings = self._settings
-        return settings.residency.refusal(topic, self._target) or refusal(
-            topic, settings.own_rules, settings.regions
-        )
+        for region in (self._target, *settings.transit):
+            if text := settings.residency.refusal(topic, region):
+                return text if region == self._target else f"{text} (the route passes {region})"
+        if text := refusal(topic, settings.own_rules, ()):  # its name hides where it has been
+            return text
+        if not refusal(topic, settings.own_rules, settings.regions) and not topic.endswith(
+            CONTROL_COPIES
+        ):
+            return ""
+        federation = {**dict.fromkeys(settings.regions), **settings.federation()}
+        return chain_refusal(topic, self._target, federation, settings.residency)
 
     def _on_listing(self, listing: Record) -> None:
         self._reporter.keep_only(self._catalog.topics)
@@ -221,7 +246,7 @@ class MirrorSource:
 
     def _follow(self, place: Place, position: Record, offset: int, leader_epoch: int) -> None:
         assert self._shipper is not None, "it was opened"
-        if text := self._refusal(place[0]):  # a target that was told so does not ask
+        if text := self._problem(place[0]).text:  # a target that was told so does not ask
             self._fail(place, position["generation"], ResidencyError(text))
             return
         lag = self._reporter.lag_of(place, position["target"])
@@ -293,7 +318,7 @@ class MirrorSource:
                 self._send(answer(lag=changes, kafka_error=self._catalog.error))
 
     async def _describe_schema(self, asked: Record) -> None:
-        if text := self._refusal(asked["topic"]):
+        if text := self._problem(asked["topic"]).text:
             schema = {**asked, "versions": [], "error": text}
         else:
             schema = await describe_schema(self._settings.registry, asked)

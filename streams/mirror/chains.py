@@ -1,0 +1,37 @@
+"""Whether a mirror topic may be mirrored again. Pure.
+
+Patterns never match mirror topics, so a chain needs a rule with the exact name. That name lists
+the regions that the records have passed: `b.a.orders` came from a through b.
+"""
+
+from collections.abc import Collection, Mapping
+
+from connectors.encryption import KEYS_TOPIC
+from streams.residency import Residency
+
+Federation = Mapping[str, Residency | None]
+"""All other regions that are known, each with its residency rules if it has announced them."""
+
+
+def lineage(topic: str, regions: Collection[str]) -> list[tuple[str, str]]:
+    """Return each region that a mirror topic came through and its name there, the nearest first."""
+    steps = []
+    while region := next((name for name in regions if topic.startswith(f"{name}.")), None):
+        topic = topic.removeprefix(f"{region}.")
+        steps.append((region, topic))
+    return steps
+
+
+def chain_refusal(topic: str, target: str, federation: Federation, own: Residency) -> str:
+    """Return why a mirror topic must not go on to a region; empty if it may."""
+    for region, name in lineage(topic, {*federation, target}):
+        copy, rules = f"it is a copy of a topic of {region}", federation.get(region)
+        if region == target:
+            return f"{copy}: mirroring it back would be a loop"
+        if name == KEYS_TOPIC:  # an erasure could not reach a copy whose rule was removed
+            return f"{copy}: keys are mirrored from there without a rule"
+        if rules is None:
+            return f"{copy}, which has not announced its residency rules: mirror it from there"
+        if text := rules.refusal(name, target) or own.refusal(name, target):
+            return f"{text} ({copy})"
+    return ""
