@@ -3,6 +3,7 @@
 import asyncio
 import cProfile
 import signal
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from dwcp.cli.output import emit_json, json_option
 Examples:
   dwcp start --config eu-west.yaml
   dwcp start --config eu-west.yaml --bootstrap kafka.eu:9092
+  dwcp start --config eu-west.yaml --workers 4
 """
 )
 @click.option(
@@ -32,13 +34,22 @@ Examples:
     type=click.Path(path_type=Path, dir_okay=False),
     help="At the end write where the time went (cProfile); slows the node by half.",
 )
+@click.option(
+    "--workers",
+    type=click.IntRange(1, 64),
+    default=1,
+    help="Run and supervise this many nodes, on consecutive link and web ports; one uses one core.",
+)
+@click.option("--worker-index", type=click.IntRange(0), default=0, hidden=True)
 @click.option("--log-json", is_flag=True, help="Log JSON lines.")
 @json_option
-def start(
+def start(  # noqa: PLR0913 - one for each option
     config_path: Path,
     bootstrap: str | None,
     profile: Path | None,
     *,
+    workers: int,
+    worker_index: int,
     log_json: bool,
     as_json: bool,
 ) -> None:
@@ -48,11 +59,20 @@ def start(
     from dwcp.config.loading import examine  # noqa: PLC0415
     from dwcp.config.region import RegionConfig  # noqa: PLC0415
     from dwcp.node.logs import configure_logs  # noqa: PLC0415
+    from dwcp.node.workers import worker_config  # noqa: PLC0415
     from transport.aio.loop import run  # noqa: PLC0415
 
     configure_logs(as_json=log_json)
     report = examine(RegionConfig, config_path, bootstrap)
-    config = report.accepted()
+    config = worker_config(report.accepted(), worker_index)
+    if workers > 1:
+        if profile is not None:
+            raise click.UsageError("--profile measures one node: leave out --workers")
+        options = [f"--config={config_path}", *(["--log-json"] if log_json else [])]
+        summary = run(_workers_until_signal(config, workers, options))
+        if as_json:
+            emit_json(summary)
+        return
     for text in report.warnings:
         structlog.get_logger(__name__).warning("config.warning", text=text)
     profiler = cProfile.Profile(time.thread_time)  # CPU of the main thread, not waiting
@@ -69,10 +89,35 @@ def start(
 async def _node_until_signal(config: Any) -> dict[str, Any]:
     from dwcp.node.region_node import RegionNode  # noqa: PLC0415
 
-    stop = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
+    stop = _stop_on_signal()
     node = RegionNode(config)
     await node.run(stop)
     return node.status()
+
+
+async def _workers_until_signal(config: Any, count: int, options: list[str]) -> dict[str, Any]:
+    from dwcp.node.workers import Worker, check_workers, supervise, worker_config  # noqa: PLC0415
+
+    check_workers(config, count)
+    command = [sys.executable, "-P", "-m", "dwcp", "start", *options]
+    # Explicit, because workers inherit the environment variables that set these options.
+    command += ["--workers=1", f"--bootstrap={config.kafka.bootstrap}"]
+    workers = [
+        Worker(worker_config(config, index).node_name, [*command, f"--worker-index={index}"])
+        for index in range(count)
+    ]
+    await supervise(workers, _stop_on_signal())
+    for worker in workers:
+        if worker.fatal_exit_code is not None:
+            raise click.ClickException(
+                f"worker {worker.node} keeps exiting with code {worker.fatal_exit_code}, "
+                "so all workers were stopped; its error is in the log above"
+            )
+    return {"workers": [{"node": worker.node, "restarts": worker.restarts} for worker in workers]}
+
+
+def _stop_on_signal() -> asyncio.Event:
+    stop = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    return stop

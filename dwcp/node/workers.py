@@ -1,0 +1,146 @@
+"""Runs several nodes of one region on this machine, and restarts those that exit."""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import urlsplit
+
+import structlog
+
+from connectors.embedded.guard import guarded
+from dwcp.config.region import RegionConfig
+from schemas.errors import ConfigError
+
+log = structlog.get_logger(__name__)
+
+RESTART_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0)  # by early exits in a row; one more is fatal
+STABLE_S: Final = 60.0  # a worker that ran this long did not exit early
+STOP_TIMEOUT_S: Final = 30.0
+_PORT_MAX: Final = 65_535
+
+
+def worker_config(config: RegionConfig, index: int) -> RegionConfig:
+    """Return the settings of one worker. Worker 0 is the node that the file describes.
+
+    Raises:
+        ConfigError: A port cannot be derived.
+    """
+    if index == 0:
+        return config
+    link = config.link
+    if config.is_linked:
+        host, _, port = link.listen.rpartition(":")
+        listen = f"{host}:{_shifted('link.listen', int(port), index)}"
+        link = link.model_copy(update={"listen": listen})
+    web = {
+        "port": _shifted("web.port", config.web.port, index),
+        "advertise": config.web.advertise and _shifted_url(config.web.advertise, index),
+    }
+    return config.model_copy(
+        update={
+            "node": f"{config.node_name}-w{index}",
+            "data_dir": config.data_dir / f"worker-{index}",
+            "link": link,
+            "web": config.web.model_copy(update=web),
+        }
+    )
+
+
+def check_workers(config: RegionConfig, count: int) -> None:
+    """Raise `ConfigError` if this many workers cannot share the configuration."""
+    if config.kafka.bootstrap is None:
+        remedy = "workers share one Kafka: name its bootstrap servers (`dwcp kafka up` starts one)"
+        raise ConfigError("kafka.bootstrap", None, remedy)
+    exclusive = {
+        "consensus.local.listen": config.consensus.local.listen,
+        "move.folder": config.move.folder,
+    }
+    for field, value in exclusive.items():
+        if value is not None:
+            remedy = "workers cannot share it: start each node with a file of its own"
+            raise ConfigError(field, str(value), remedy)
+    link_port = int(config.link.listen.rpartition(":")[2])
+    if config.is_linked and abs(link_port - config.web.port) < count:
+        remedy = f"workers use consecutive ports: keep it at least {count} away from link.listen"
+        raise ConfigError("web.port", config.web.port, remedy)
+    worker_config(config, count - 1)
+
+
+def _shifted(field: str, port: int, index: int) -> int:
+    if port + index > _PORT_MAX:
+        remedy = f"workers use consecutive ports: give at most {_PORT_MAX - index}"
+        raise ConfigError(field, port, remedy)
+    return port + index
+
+
+def _shifted_url(url: str, index: int) -> str:
+    parts = urlsplit(url)
+    host, _, port = parts.netloc.rpartition(":")
+    if not port.isdecimal():
+        raise ConfigError("web.advertise", url, "workers use consecutive ports: name the first")
+    return parts._replace(netloc=f"{host}:{_shifted('web.advertise', int(port), index)}").geturl()
+
+
+@dataclass(slots=True)
+class Worker:
+    """One supervised process.
+
+    Attributes:
+        fatal_exit_code: Set once it has exited early too often to be started again.
+    """
+
+    node: str
+    command: Sequence[str]
+    restarts: int = 0
+    fatal_exit_code: int | None = None
+
+
+async def supervise(workers: Sequence[Worker], stop: asyncio.Event) -> None:
+    """Run the workers until `stop` is set.
+
+    If one cannot stay up, all stop: a service manager then sees the failure.
+    """
+    async with asyncio.TaskGroup() as tasks:
+        for worker in workers:
+            tasks.create_task(_keep_running(worker, stop))
+
+
+async def _keep_running(worker: Worker, stop: asyncio.Event) -> None:
+    early_exits = 0
+    while True:
+        started_s = time.monotonic()
+        exit_code = await _run_once(worker.command, stop)
+        if stop.is_set():
+            return
+        log.error("worker.exited", node=worker.node, exit_code=exit_code)
+        if time.monotonic() - started_s >= STABLE_S:
+            early_exits = 0
+        if early_exits == len(RESTART_DELAYS_S):
+            worker.fatal_exit_code = exit_code
+            stop.set()
+            return
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(stop.wait(), RESTART_DELAYS_S[early_exits])
+            return
+        early_exits += 1
+        worker.restarts += 1
+
+
+async def _run_once(command: Sequence[str], stop: asyncio.Event) -> int:
+    # The guard stops the worker when its stdin closes, so also when the supervisor is killed.
+    process = await asyncio.create_subprocess_exec(
+        *guarded(command, "--stop-timeout-s", str(STOP_TIMEOUT_S)),
+        stdin=asyncio.subprocess.PIPE,
+        start_new_session=True,
+    )
+    assert process.stdin is not None, "it is a pipe"
+    exiting, stopping = asyncio.create_task(process.wait()), asyncio.create_task(stop.wait())
+    try:
+        await asyncio.wait((exiting, stopping), return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        stopping.cancel()
+        process.stdin.close()
+    return await exiting
