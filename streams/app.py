@@ -56,7 +56,8 @@ class AppSettings:
         data_dir: Folder of Faust's own files.
         web_bind: Address of the web server; web_port its port.
         web_url: Where other nodes of the region reach it.
-        snapshot_interval_s: Time between snapshots.
+        snapshot_interval_s: Least time between snapshots.
+        max_snapshot_delay_s: How long one that is not worth its bytes may be put off.
         session_timeout_s: After how long without a heartbeat the group expels a node.
         heartbeat_s: Time between heartbeats; a move begins within it.
         rebalance_timeout_s: How long the group waits for a node in a move.
@@ -75,6 +76,7 @@ class AppSettings:
     heartbeat_s: float
     rebalance_timeout_s: float
     roles: frozenset[str] = ROLES
+    max_snapshot_delay_s: float = 0.0
 
 
 def build_app(
@@ -242,7 +244,7 @@ def _add_tasks(
         for partition in sorted(replica.held):
             try:
                 with _failing(fail):
-                    await replica.snapshot_partition(partition)
+                    await replica.snapshot_partition(partition, settings.max_snapshot_delay_s)
             except LogError as error:
                 log.warning("snapshot.failed", partition=partition, error=str(error))
 

@@ -3,6 +3,7 @@
 from dwcp.config.region import RegionConfig
 from streams.app import AppSettings
 from streams.ownership.assignment import MIRROR, STATE
+from streams.state.snapshot_pacing import max_snapshot_delay_s
 from streams.web.console import ConsoleSettings
 
 
@@ -18,6 +19,7 @@ def app_settings(config: RegionConfig, bootstrap: str) -> AppSettings:
         web_port=config.web.port,
         web_url=config.web_url,
         snapshot_interval_s=config.state.snapshot_interval_s,
+        max_snapshot_delay_s=max_snapshot_delay_s(config.state.retention_hours * 3_600),
         session_timeout_s=config.group.session_timeout_s,
         heartbeat_s=config.group.heartbeat_s,
         rebalance_timeout_s=config.group.rebalance_timeout_s,

@@ -55,6 +55,7 @@ def merge_bucket(
     state.drop_empty(bucket)
     state.buckets_ahead[bucket] = join_positions(seen, vector)
     state.dirty.add(bucket)
+    state.merges += 1
     return touched
 
 

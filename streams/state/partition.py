@@ -55,6 +55,7 @@ class PartitionState:
         fingerprint: Sum of the fields' hashes modulo 2^64.
         visible_count: Entities that readers see.
         dirty: Buckets that changed since they were last taken for a snapshot.
+        merges: How often state came from a peer's entities, which no replay would bring back.
         skipped: Records that an operator lets all regions pass over, by region and offset.
     """
 
@@ -72,6 +73,7 @@ class PartitionState:
         self.fingerprint = 0
         self.visible_count = 0
         self.dirty: set[int] = set()
+        self.merges = 0
         self.skipped: set[tuple[str, int]] = set()
 
     def apply(self, event: bytes | None, position: Position) -> Outcome:
@@ -204,6 +206,7 @@ class PartitionState:
 
     def replace(self, joined: Entity) -> Entity:
         """Hold what a comparison with another region came to; returns the entity that has it."""
+        self.merges += 1
         entity = self.entity(joined.entity_id)
         was_visible, before, places = entity.is_visible, entity.fingerprint, entity.places
         for name in Entity.__slots__:

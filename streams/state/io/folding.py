@@ -189,4 +189,5 @@ class Folding:
 def _advance(holding: OwnedPartition, place: Place, record: LogRecord) -> None:
     """Move on behind a record; it may come again after a rebalance: never go back."""
     holding.applied[place.topic].note(record)
+    holding.pacing.log_bytes += record.size_bytes
     holding.positions[place.topic] = max(holding.positions[place.topic], place.offset + 1)

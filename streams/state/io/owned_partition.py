@@ -41,6 +41,7 @@ from streams.state.snapshot import (
     origin_key,
     take_dirty,
 )
+from streams.state.snapshot_pacing import SnapshotPacing
 
 FOLDED: Final = (topics.STATE, topics.REPLICA)
 
@@ -57,6 +58,7 @@ class OwnedPartition:
     Attributes:
         positions: Next offset to fold, by topic.
         applied: The records folded lately, by topic.
+        pacing: Says when a snapshot is worth its bytes.
         replica_start: Where the snapshot that was loaded, or an operator, left the replica topic.
         cursors: Next offset wanted of every origin's log, where it is beyond what is folded.
         gaps: By origin, the offsets without a record that end at its cursor.
@@ -75,6 +77,7 @@ class OwnedPartition:
         self.writer = writer
         self.positions = dict.fromkeys(FOLDED, 0)
         self.applied = {topic: AppliedRecords() for topic in FOLDED}
+        self.pacing = SnapshotPacing()
         self.replica_start = 0
         self.cursors: dict[str, int] = {}
         self.gaps: dict[str, range] = {}
@@ -92,6 +95,7 @@ class OwnedPartition:
         self._snapshots_id = ""
         self._snapshotting = asyncio.Lock()
         self._manifest: tuple[int, dict[str, int]] = (0, {})
+        self._saved_merges: int | None = None  # None until this node's first snapshot
 
     @property
     def partition(self) -> int:
@@ -147,8 +151,10 @@ class OwnedPartition:
         self.positions[topics.STATE] = self.state.vector.get(self._region, 0)
         return count
 
-    async def snapshot(self, has_pending: Callable[[], bool]) -> int:
+    async def snapshot(self, has_pending: Callable[[], bool], max_delay_s: float = 0.0) -> int:
         """Write what changed since the last snapshot; returns the number of records written.
+
+        A snapshot that is not yet worth its bytes is put off for up to `max_delay_s`.
 
         One at a time: the manifest of a second one would cover buckets that the first has taken
         and, should it be cancelled, never writes.
@@ -157,7 +163,32 @@ class OwnedPartition:
         refused change was folded: then the snapshot ends early, and the next one goes on.
         """
         async with self._snapshotting:
-            return await self._snapshot(has_pending)
+            try:
+                headers = to_headers(self.applied)
+                is_deferred = await self._can_defer(max_delay_s)
+            except LogUnavailableError:  # a leader election: no reason to lose the partition
+                return 0
+            if not is_deferred:
+                return await self._snapshot(has_pending)
+            # The old offsets with new checksums, so that a restore still notices a truncated log.
+            replica_offset, floor = self._manifest
+            manifest = encode_manifest(floor, self._region, replica_offset)
+            await self._append([NewRecord(MANIFEST_KEY, manifest, headers)])
+            return 1
+
+    async def _can_defer(self, max_delay_s: float) -> bool:
+        """Tell whether no snapshot is due, and the logs hold all that the last one lacks."""
+        now_s = asyncio.get_running_loop().time()
+        is_replayable = self._saved_merges == self.state.merges
+        if not is_replayable or self.pacing.is_due(self.state.dirty, now_s, max_delay_s):
+            return False
+        replica_offset, floor = self._manifest
+        replay_offsets = {topics.STATE: floor.get(self._region, 0), topics.REPLICA: replica_offset}
+        for topic, offset in replay_offsets.items():
+            if (await self._log.start_offsets(topic, [self.partition]))[self.partition] > offset:
+                return False
+        await self.check_applied()
+        return True
 
     async def _snapshot(self, has_pending: Callable[[], bool]) -> int:
         state, floor = self.state, self.state.floor(self._region)
@@ -165,7 +196,7 @@ class OwnedPartition:
         if not state.dirty and self._manifest == place:
             return 0
         manifest = encode_manifest(floor, self._region, self.positions[topics.REPLICA])
-        taken = take_dirty(state)
+        taken, merges = take_dirty(state), state.merges
         headers, written = to_headers(self.applied), 0
         try:
             try:
@@ -184,7 +215,8 @@ class OwnedPartition:
         except BaseException:
             state.dirty.update(taken)  # they are not safe yet: once more next time
             raise
-        self._manifest = place
+        self._manifest, self._saved_merges = place, merges
+        self.pacing.note_snapshot(asyncio.get_running_loop().time())
         if state.reach(floor):
             self.on_reached()
         return written + 1
@@ -249,6 +281,7 @@ class OwnedPartition:
         standing.update(numbers)
         new = [NewRecord(bucket_key(bucket, n), c) for n, c in zip(numbers, chunks, strict=True)]
         await self._append(new)
+        self.pacing.bucket_bytes[bucket] = sum(map(len, chunks))
         if stale:
             await self._append([NewRecord(bucket_key(bucket, number), None) for number in stale])
             standing.difference_update(stale)

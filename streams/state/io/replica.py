@@ -310,14 +310,16 @@ class Replica(Folding):
             written += await self.snapshot_partition(partition)
         return written
 
-    async def snapshot_partition(self, partition: int) -> int:
-        """Write what changed of one partition; nothing where it has to wait."""
+    async def snapshot_partition(self, partition: int, max_delay_s: float = 0.0) -> int:
+        """Write what changed of one partition; see `OwnedPartition.snapshot`."""
         holding = self._holdings.get(partition)
         # A manifest must not cover a record whose dead letter could still be lost.
         if holding is None or holding.is_lost or self.letters.are_under_way(partition):
             return 0
         try:
-            written = await holding.snapshot(lambda: self.letters.are_under_way(partition))
+            written = await holding.snapshot(
+                lambda: self.letters.are_under_way(partition), max_delay_s
+            )
             for topic, pause in [*holding.pauses.items()]:
                 if holding.resume(topic):
                     await self._go_on(holding, topic, pause)
