@@ -67,15 +67,12 @@ class GroupRoutes:
 
     async def _survey(self, request: web.Request, pattern: str, *, check: bool) -> dict[str, Any]:
         """Sync now on all nodes of the region; return their rows, and who did not answer."""
-
-        async def ask_others() -> tuple[list[dict[str, Any]], list[str]]:
-            if FORWARDED in request.headers:
-                return [], []
-            query = urlencode({"group": pattern, "check": str(check).lower()})
-            return await self._forwarder.ask_mirrors(f"/mirror/groups?{query}")
-
         ours = self._mirror.groups(pattern, check=check)
-        own_rows, (answers, silent) = await asyncio.gather(ours, ask_others())
+        if FORWARDED in request.headers:
+            return {"groups": await ours, "slots": sorted(self._mirror.slots)}
+        query = urlencode({"group": pattern, "check": str(check).lower()})
+        others = self._forwarder.ask_mirrors(f"/mirror/groups?{query}")
+        own_rows, (answers, silent) = await asyncio.gather(ours, others)
         rows = joined_groups([own_rows, *(answer["groups"] for answer in answers)])
         for row in rows:
             if silent:

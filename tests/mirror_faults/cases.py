@@ -82,7 +82,9 @@ def fail_over(region, group, wait_s=2 * STATUS_S):
     """Do as `dwcp mirror failover`, and return its last report."""
     for _ in polls(wait_s):
         try:
-            report = region.ask("/mirror/failover", {"group": group})
+            report = region.ask("/mirror/failover?dry_run=true", {"group": group})
+            if not report["problems"]:
+                report = region.ask("/mirror/failover", {"group": group})
         except RefusedError as error:  # this node has not heard of the last change yet
             report = {"moved": False, "problems": [str(error)]}
         if report["moved"]:
@@ -147,6 +149,21 @@ def failover_inside_a_compacted_batch(regions, topic):
     moved(regions.target, topic)
     first = unread(regions.target, topic, oracle.copy)[0]
     assert first == b"a90", f"goes on at {first}"
+
+
+@case
+def failover_and_back_with_partitions_on_both_nodes(regions, topic):
+    oracle = Oracle(regions.source, regions.target, topic)
+    regions.source.kafka.create(topic, 4)
+    for partition in range(4):
+        with regions.source.kafka.transaction(topic, numbered("a", 5), partition):
+            regions.source.kafka.commit(topic, topic, partition + 2, partition)
+    regions.mirror("add", topic)
+    oracle.until_equal()
+    carry(regions, oracle, 2)
+    for region, name in ((regions.target, oracle.copy), (regions.source, topic)):
+        assert (report := moved(region, topic))["exact"], report
+        assert [*map(len, region.kafka.unread(topic, name).values())] == [3, 2, 1, 0]
 
 
 @case

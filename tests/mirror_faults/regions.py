@@ -43,8 +43,10 @@ class Region:
     def ask(self, path, body=None):
         """GET, or POST if there is a body."""
         self._turn += 1
+        # Nodes that take changes at the same time would spend it contending for the audit log.
+        is_audited = body is not None and "dry_run" not in path
         request = urllib.request.Request(  # noqa: S310 - our own node
-            self.urls[self._turn % len(self.urls)] + path,
+            self.urls[0 if is_audited else self._turn % len(self.urls)] + path,
             None if body is None else json.dumps(body).encode(),
             {"Content-Type": "application/json"},
         )

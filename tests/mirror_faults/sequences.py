@@ -5,6 +5,7 @@ The seed fixes the steps. Timing, and so what the mirror has seen before each st
 
 import itertools
 import random
+import sys
 from collections import Counter
 from http import HTTPStatus
 
@@ -32,6 +33,17 @@ WEIGHTS = {
     "reset_group": 1,
     "move_group": 4,
 }
+# Until one of these steps, every move of the group has to be accepted.
+OBSTACLES = {
+    "trim",
+    "compact",
+    "alter_copy",
+    "recreate_source",
+    "delete_copy",
+    "recreate_copy",
+    "pause_or_resume",
+    "reset_group",
+}
 SOURCE_SETTINGS = (
     {"message.timestamp.type": "LogAppendTime"},
     {"compression.type": "gzip"},
@@ -58,12 +70,14 @@ class Sequence:
         self.oracle = Oracle(regions.source, regions.target, topic, topic * self.same_name)
         self.home, self.away = (regions.source, topic), (regions.target, self.oracle.copy)
         self.is_paused = False
+        self.may_refuse = False
         self.numbers = itertools.count()
         self.outcomes = Counter()
 
     def run(self):
         steps = ["create", *self.steps, "recover"]
         for number, step in enumerate(steps):
+            self.may_refuse |= step in OBSTACLES
             try:
                 getattr(self, step)()
             except Exception as error:
@@ -158,10 +172,11 @@ class Sequence:
     def move_group(self):
         """Fail over or back. An accepted move skips nothing and repeats no more than it said."""
         read_before, unread_before = self._split(*self.home)
-        report = fail_over(self.away[0], self.group, 4 * SLOWDOWN)
+        report = fail_over(self.away[0], self.group, (4 if self.may_refuse else 30) * SLOWDOWN)
         if not report["moved"]:
-            assert report["problems"]
+            assert self.may_refuse, f"refused without need: {report['problems']}"
             self.outcomes["moves_refused"] += 1
+            print(f"refused: {report['problems'][0]}", file=sys.stderr)  # noqa: T201 - progress
             return
         self.home, self.away = self.away, self.home
         passed, ahead = self._split(*self.home)
