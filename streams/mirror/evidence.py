@@ -35,12 +35,13 @@ class Surroundings(NamedTuple):
 def status_of(partition: Partition, around: Surroundings) -> CopyStatus:
     """Return a partition's status."""
     topic, position = partition.topic, partition.valid_position
+    trimmed = () if partition.trimmed is None else (str(partition.trimmed),)
     copy = CopyStatus(
         topic.target_name,
         offset=None if position is None else position.offset,
         records=partition.records,
         bytes=partition.bytes,
-        warnings=(*partition.warnings, *topic.warnings),
+        warnings=(*partition.warnings, *trimmed, *topic.warnings),
         topic_id=topic.source.info.topic_id,
         target_id=topic.target_id,
     )

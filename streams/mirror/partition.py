@@ -90,6 +90,7 @@ class Partition:
         report: The source's last word, which was still true at `source_checked_s`.
         target_checked_s: When the end of the mirror partition was last found intact.
         target_problem: Why the latest such check failed.
+        target_start: Its start offset; `trimmed` warns if the source retains earlier records.
         accounted_to: The mirror partition holds no unnoticed foreign record before this offset...
         unexplained: ...except perhaps in these ranges between our transactions.
         active_s: When it last had a reason to be `starting`.
@@ -113,6 +114,8 @@ class Partition:
         self.source_checked_s: float | None = None
         self.target_checked_s: float | None = None
         self.target_problem: Problem | None = None
+        self.target_start = 0
+        self.trimmed: Problem | None = None
         self.accounted_to = 0
         self.unexplained: deque[range] = deque(maxlen=16)
         self.active_s = now_s
@@ -234,7 +237,7 @@ class Partition:
         position = self.valid_position
         self.warnings = () if position is None else position.warnings
         self._caught_up_ms = 0 if position is None else position.caught_up_ms
-        self.accounted_to = 0
+        self.accounted_to, self.target_start, self.trimmed = 0, 0, None
         self.unexplained.clear()
 
     def warn(self, problem: Problem) -> None:

@@ -36,6 +36,7 @@ class Cause(StrEnum):
     SETTING_CORRECTED = "SettingCorrected"
     SETTING_REFUSED = "SettingRefused"
     SHORTER_RETENTION = "ShorterRetention"
+    TARGET_TRIMMED = "TargetTrimmed"
     TIERED_SOURCE = "TieredSource"
 
 

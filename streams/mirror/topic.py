@@ -96,6 +96,20 @@ class MirroredTopic:
         is_compacted = "compact" in _policies(settings)
         return int(_value(settings, "delete.retention.ms")) if is_compacted else None
 
+    @property
+    def retention_ms(self) -> int | None:
+        """The age at which the source's records expire; None if they never do."""
+        settings = self.source.info.settings
+        limit = _limit(settings, "retention.ms")
+        return int(limit) if "delete" in _policies(settings) and limit < math.inf else None
+
+    @property
+    def expires_with_source(self) -> bool:
+        """Whether Kafka removes a record from the mirror topic only once `retention_ms` is over."""
+        if self.target is None or _limit(self.target.settings, "retention.bytes") < math.inf:
+            return False
+        return not any(text.startswith(Cause.SHORTER_RETENTION) for text in self.warnings)
+
     def accepts(self, partition: int) -> bool:
         """Tell whether a partition may be copied now."""
         if self.rule.paused or self.refusal or self.blocker or not self.is_provisioned:

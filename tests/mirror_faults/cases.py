@@ -317,3 +317,30 @@ def rules_that_match_nothing_have_rows(regions, topic):
 @case
 def topic_with_two_underscores_is_mirrored_by_name(regions, topic):
     mirrored(regions, f"__{topic}", [b"a"])
+
+
+def until_warned(regions, topic, cause):
+    until_status(regions, topic, lambda row: row["reason"].startswith(cause), cause)
+
+
+@case
+def target_is_trimmed(regions, topic):
+    mirrored(regions, topic, numbered("a", 10))
+    regions.target.kafka.trim(f"east.{topic}", 1)
+    until_warned(regions, topic, "TargetTrimmed")
+
+
+@case
+def target_gets_a_foreign_record(regions, topic):
+    mirrored(regions, topic, numbered("a", 10))
+    regions.target.kafka.write(f"east.{topic}", numbered("b", 1))
+    until_warned(regions, topic, "ForeignRecords")
+
+
+@case
+def target_begins_to_stamp_its_own_times(regions, topic):
+    oracle = mirrored(regions, topic, numbered("a", 10))
+    regions.target.kafka.alter(f"east.{topic}", {"message.timestamp.type": "LogAppendTime"})
+    until_warned(regions, topic, "SettingCorrected")
+    regions.source.kafka.write(topic, numbered("b", 10))
+    oracle.until_equal()

@@ -20,6 +20,7 @@ EXPLAINING_WARNINGS = (
     "ForeignRecords",
     "SettingCorrected",
     "ShorterRetention",
+    "TargetTrimmed",
 )
 
 

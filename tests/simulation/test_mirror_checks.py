@@ -4,6 +4,7 @@ import pytest
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
+from streams.mirror.io.timing import wall_ms
 from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
 from tests.support.waiting import pause_s
 
@@ -150,6 +151,7 @@ async def test_a_target_that_cannot_be_corrected_is_stopped_until_it_is_altered(
     assert ((await pair.settled())["lag_records"], pair.copied()) == (1, "a")
     pair.west.set_settings("east.t", {})
     assert (await pair.verdict(), pair.copied()) == (("up", ""), "a b")
+    assert pair.row()["reason"].startswith("SettingCorrected")
 
 
 @with_pair
@@ -286,3 +288,24 @@ async def test_a_leaderless_partition_of_an_existing_target_holds_up_no_other(pa
     pair.west.leaderless.add(("east.t", 1))
     await pair.mirror("a")
     assert pair.copied() == "a"
+
+
+@pytest.mark.parametrize(
+    ("retention_ms", "age_ms", "warning"),
+    [("-1", 10**9, "TargetTrimmed"), ("3600000", 0, "TargetTrimmed"), ("3600000", 10**9, "")],
+)
+@with_pair
+async def test_a_trimmed_target_is_named_while_the_source_has_the_records(
+    pair, retention_ms, age_ms, warning
+):
+    pair.east.set_settings("t", {"retention.ms": retention_ms})
+    for _ in range(3):
+        pair.east.append(*SOURCE, NewRecord(b"k", b"v", (), wall_ms() - age_ms))
+    await pair.mirror("")
+    pair.west.truncate(*COPY, 2)
+    assert (await pair.settled())["reason"].partition(":")[0] == warning
+    await pair.stop(pair.target)
+    pair.start_target()
+    assert (await pair.settled())["reason"].partition(":")[0] == warning
+    pair.east.truncate(*SOURCE, 2)
+    assert (await pair.settled())["warnings"] == []

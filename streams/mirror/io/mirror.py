@@ -26,6 +26,7 @@ from streams.mirror.io.slots import Slots
 from streams.mirror.io.source import Link, MirrorSource, SourceSettings
 from streams.mirror.io.task import MirrorTask, TaskContext
 from streams.mirror.io.translator import Translator
+from streams.mirror.io.trim_check import TrimCheck
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.io.verification import verification_plan
 from streams.mirror.messages import EVIDENCE, SourceNode
@@ -120,6 +121,7 @@ class Mirror:
         self.group_sync = GroupSync(settings.region, log_, self.homes, translator)
         self._lags = PeerLags(log_, self._slots)
         self._outlook = MirrorOutlook(settings.region, log_, self._rows)
+        self._trim_check = TrimCheck(log_, self._slots, self.inspector, self._tasks)
         self._schema_ids: KnownIds = {}
         self._has_rules = False
         self._rules_changed = asyncio.Event()
@@ -135,6 +137,7 @@ class Mirror:
             tasks.create_task(self._outlook.run())
             tasks.create_task(self.group_sync.run())
             tasks.create_task(self._slots.run())
+            tasks.create_task(self._trim_check.run())
             for task in self._tasks.values():
                 tasks.create_task(task.run())
             while True:

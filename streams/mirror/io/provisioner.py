@@ -140,6 +140,7 @@ class Provisioner:
         topic.target = description.info._replace(partition_count=count)
         topic.warnings = topic_warnings(topic, after)
         if altering := altering_settings(source.settings, after):
+            self._on_checked(topic, damage)
             raise TopicMismatchError(
                 f"{name} has {describe_differences(altering, after)}, which drops or changes "
                 "records, and Kafka refuses the correction: alter the topic"

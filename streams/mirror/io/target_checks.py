@@ -120,7 +120,7 @@ class TargetChecks:
                 partition.target_problem = (
                     self._open_transaction(partition, offsets) if is_hidden else None
                 )
-                partition.target_checked_s = asked_s
+                partition.target_checked_s, partition.target_start = asked_s, offsets.start_offset
                 self._last_bounds[partition] = offsets
                 # With an empty queue no transaction of ours is under way.
                 if not partition.queue and offsets.last_stable_offset > partition.accounted_to:

@@ -1,0 +1,109 @@
+"""Finds mirror partitions that have lost records at their start which the source still retains.
+
+Start offsets alone cannot tell: the two logs roll their segments at different records, so either
+may hold expired records for longer. The source is asked for its first record that has not expired.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final
+from weakref import WeakKeyDictionary
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import LogError, ResidencyError
+from streams.mirror.io.inspector import Inspector
+from streams.mirror.io.queries import Json
+from streams.mirror.io.slots import Slots
+from streams.mirror.io.task import MirrorTask
+from streams.mirror.io.timing import wall_ms
+from streams.mirror.partition import Partition
+from streams.mirror.problems import Cause, Problem
+from streams.mirror.topic import MirroredTopic
+
+log = structlog.get_logger(__name__)
+
+CHECK_S: Final = 3.0
+CLOCK_SKEW_MS: Final = 60_000  # records this close to expiry do not count
+
+
+class TrimCheck:
+    """Asks and answers. A partition is asked about when its start moves, and while it lacks any."""
+
+    def __init__(
+        self, log_: Log, slots: Slots, inspector: Inspector, tasks: Mapping[str, MirrorTask]
+    ) -> None:
+        self._log = log_
+        self._slots = slots
+        self._inspector = inspector
+        self._tasks = tasks
+        self._harmless: WeakKeyDictionary[Partition, tuple[str, int]] = WeakKeyDictionary()
+        inspector.queries.handlers["retained"] = self._answer
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            for topic, first_offsets in self._moved_starts().items():
+                try:
+                    await self._check(topic, first_offsets)
+                except LogError as error:
+                    log.info("mirror.start_not_compared", topic=topic.name, error=str(error))
+
+    def _moved_starts(self) -> dict[MirroredTopic, dict[Partition, int]]:
+        """Return the source offset at which each mirror partition now begins, if that is news."""
+        moved: dict[MirroredTopic, dict[Partition, int]] = defaultdict(dict)
+        for source, task in self._tasks.items():
+            if not self._inspector.queries.reaches(source):
+                continue
+            for place, partition in task.partitions.items():
+                topic = partition.topic
+                if (
+                    not partition.target_start
+                    or partition.valid_position is None
+                    or not topic.expires_with_source
+                ):
+                    partition.trimmed = None
+                elif partition.request is not None:
+                    offset = (
+                        self._slots.of(source, place[1])
+                        .map(place)
+                        .to_source(partition.target_start)
+                    )
+                    if self._harmless.get(partition) != (topic.target_id, offset):
+                        moved[topic][partition] = offset
+        return moved
+
+    async def _check(self, topic: MirroredTopic, first_offsets: Mapping[Partition, int]) -> None:
+        retention_ms = topic.retention_ms
+        query = {
+            "topic": topic.name,
+            "partitions": [partition.number for partition in first_offsets],
+            "since_ms": None
+            if retention_ms is None
+            else max(0, wall_ms() - retention_ms + CLOCK_SKEW_MS),
+        }
+        reply = await self._inspector.queries.ask(topic.rule.source, "retained", query)
+        for (partition, offset), retained in zip(
+            first_offsets.items(), reply["offsets"], strict=True
+        ):
+            if retained >= offset:
+                partition.trimmed, self._harmless[partition] = None, (topic.target_id, offset)
+                continue
+            text = (
+                f"{topic.target_name}/{partition.number} lacks the records before source offset "
+                f"{offset}, which have not expired at the source; delete the topic to refill it"
+            )
+            partition.trimmed = Problem(Cause.TARGET_TRIMMED, text)
+
+    async def _answer(self, peer: str, query: Json) -> Json:
+        topic, numbers = query["topic"], query["partitions"]
+        if text := self._inspector.refusal(topic, peer):
+            raise ResidencyError(text)
+        if query["since_ms"] is None:
+            offsets = await self._log.start_offsets(topic, numbers)
+        else:
+            offsets = await self._log.offsets_at(topic, dict.fromkeys(numbers, query["since_ms"]))
+        return {"offsets": [offsets[number] for number in numbers]}
