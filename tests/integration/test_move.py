@@ -194,3 +194,17 @@ async def test_what_cannot_be_moved_is_said(
         assert "iad-1: web.img needs" in full.reason
         assert full.state == status.FAILED
     assert ends.arrived() == []
+
+
+async def test_time_left_comes_from_the_link_while_it_is_the_limit(ends, gate, monkeypatch):
+    monkeypatch.setattr("streams.links.control.LinkControl.transfer_s", lambda *_: 42.0)
+    write(ends.here / NAME, image())
+    async with ends.linked():
+        move = ends.source.start(MoveOrder(NAME, "iad"))
+        assert ends.source.to_json()[0]["remaining_s"] is None
+        await until(gate.reached.is_set, WAIT_S, "the third extent")
+        assert ends.source.to_json()[0]["remaining_s"] == 42
+        gate.opened.set()
+        await ends.ended(move)
+
+    assert ends.source.to_json()[0]["remaining_s"] == 0

@@ -114,7 +114,20 @@ async def test_a_link_that_is_too_narrow_gets_typed_differences() -> None:
             return "delta" in flow.encodings
 
         await until(write_until_it_changes, 40, "the other encoding")
-        assert not status.control.capacity.is_lower_bound
+        assert "window-3 needed" in status.to_json()["mode"]["reason"]
         links.keep_to(Shape())
         await until(has_all(target, source), 20, "the records to arrive")
         assert status.rewinds == 0
+
+
+async def test_baseline_is_held_back_until_the_link_has_room():
+    source, target, links = Region("eu-west"), Region("us-east"), PeerLinks()
+    steering = a_steering(source, StreamLimits())
+    async with target.listening(), steered(source, target.address, steering, links) as status:
+        status.control.has_room = lambda _: False
+        links.offer_baseline(7, b"baseline")
+        await until(lambda: len(steering.samples) > 20, 20, "some samples")
+        assert not links.taken
+
+        del status.control.has_room
+        await until(lambda: links.taken == 7, 20, "the baseline to arrive")

@@ -58,7 +58,7 @@ def test_widened_link_returns_to_the_cheapest_mode():
 
 
 def test_dip_is_forgotten_once_the_link_has_carried_more():
-    result = run([5_000] * 20 + [100] * 5 + [5_000] * 60)
+    result = run([5_000] * 20 + [30] * 5 + [5_000] * 60)
 
     assert (result.switches, result.modes[-1]) == (2, WINDOW)
 
@@ -131,6 +131,14 @@ def test_never_full_link_is_estimated_from_the_delivery_rate(rtt_us, is_lower_bo
     assert control.to_json()["utilisation"] == 0.75
     assert control.to_json(is_up=False)["utilisation"] is None
     assert (mode == WINDOW) == is_lower_bound
+
+
+def test_one_fast_second_does_not_cancel_a_measured_limit():
+    control = LinkControl()
+    feed(control, 5, goodput_bytes_per_s=50_000, is_backlogged=True)
+    feed(control, 1, start=5, goodput_bytes_per_s=130_000)
+
+    assert not control.capacity.is_lower_bound
 
 
 def test_burst_through_a_token_bucket_does_not_override_a_measured_limit():

@@ -49,6 +49,7 @@ class CapacityEstimator:
         self._saturated: deque[float] = deque(maxlen=_RECENT_SAMPLES)
         self._delivered: deque[float] = deque(maxlen=_DELIVERY_SAMPLES)
         self._saturated_run = 0
+        self._limit_bytes_s = math.inf
         self._limit_seen_s = -math.inf
 
     @property
@@ -75,11 +76,12 @@ class CapacityEstimator:
             self._saturated.append(sample.goodput_bytes_per_s)
         else:
             self._saturated.clear()
-            if self.capacity and sample.goodput_bytes_per_s > _RECOVERED * self.capacity.bytes_s:
+            if self._has_recovered():
                 self.forget_limit()
         if self.is_saturated and sample.goodput_bytes_per_s:  # a cut link is not a narrow one
             self._limit_seen_s = now_s
             self.capacity = _checked(forecast, statistics.fmean(self._saturated))
+            self._limit_bytes_s = self.capacity.bytes_s
         elif self.capacity is not None and now_s < self._limit_seen_s + LIMIT_MAX_AGE_S:
             carried = min(self.rate_bytes_s, sample.goodput_bytes_per_s)
             self.capacity = Capacity(
@@ -89,7 +91,12 @@ class CapacityEstimator:
             is_limit = self._is_queueing() and self.rate_bytes_s > _QUEUE_LOAD_MIN * delivered
             self.capacity = Capacity(delivered, delivered, is_lower_bound=not is_limit)
             if is_limit:
-                self._limit_seen_s = now_s
+                self._limit_seen_s, self._limit_bytes_s = now_s, delivered
+
+    def _has_recovered(self) -> bool:
+        """Judge by ten free seconds: shapers and proxies deliver single seconds in bursts."""
+        is_free = not any(sample.is_saturated for sample in self._recent)
+        return is_free and self.rate_bytes_s > _RECOVERED * self._limit_bytes_s
 
     def _is_queueing(self) -> bool:
         return len(self._recent) == _RECENT_SAMPLES and all(

@@ -1,0 +1,42 @@
+"""A running mirror follows its link's controller and reports forecasts, in virtual time."""
+
+from functools import partial
+
+import pytest
+
+from dwcp.config.mirror import MirrorConfig
+from streams.links.control import MIRROR, LinkControl
+from tests.simulation.mirror_pair import with_pair
+
+
+@pytest.mark.parametrize(
+    ("encoding", "small", "burst"),
+    [("auto", "raw", "window"), ("raw", "raw", "raw"), ("window", "window", "window")],
+)
+@with_pair
+async def test_configured_encoding_reaches_the_units(pair, encoding, small, burst):
+    source, control, ship = pair.source, LinkControl(), pair.source.ship
+    source._settings = MirrorConfig(encoding=encoding).settings("east", ["west"], source.slot_count)
+    source.ship = partial(ship, control=control)
+
+    for word, expected in (("a" * 9_000, small), ("b" * 600_000, burst)):
+        await pair.mirror(word)
+        controller = control.flows[MIRROR]
+        controller.decide(1.0, None, is_behind=False)
+
+        assert pair.copied().endswith(word)
+        assert (controller.output_bytes_s > len(word) / 4) == (expected == "raw")
+
+
+@with_pair
+async def test_source_checks_retention_while_the_link_is_down(pair):
+    assert (await pair.mirror("a"))["catch_up"] == "caught up"
+    await pair.source._log.alter_topic_settings("t", {"retention.bytes": "1000"})
+
+    await pair.stop(pair.source, pair.target)
+    pair.write("b" * 2_000)
+    await pair.settled()
+
+    assert (await pair.settled())["catch_up_s"] is None
+    at_source = pair.row(node=pair.source)
+    assert (at_source["catch_up"], at_source["retention_loss_s"]) == ("stalled", 0)
