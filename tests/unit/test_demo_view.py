@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 from rich.console import Console, RenderableType
 
-from dwcp.demo.result import DemoResult, DemoSnapshot, LinkResult, RegionSnapshot
+from dwcp.demo.result import DemoResult, DemoSnapshot, LinkResult, MirrorResult, RegionSnapshot
 from dwcp.demo.view import (
     human_bytes,
     human_ratio,
@@ -114,7 +114,7 @@ def test_the_json_keeps_its_keys() -> None:
     assert found.keys() == {
         *("converged", "events", "entities", "lost", "duplicates", "events_per_s", "visible_ms"),
         *("converge_s", "broker", "links", "differences", "cut_s", "heal_to_equal_s", "seconds"),
-        *("sustained_events_per_s", "memory_mib", "input_name"),
+        *("sustained_events_per_s", "memory_mib", "input_name", "mirror"),
     }
 
 
@@ -192,3 +192,12 @@ def test_names_from_outside_are_not_markup() -> None:
 
 def test_no_cut_is_not_mentioned() -> None:
     assert "cut off" not in draw(render_result(replace(RESULT, cut_s=0.0, heal_to_equal_s=None)))
+
+
+@pytest.mark.parametrize(
+    ("differences", "verdict"), [(0, "all 30 records equal"), (2, "2 of 30 records DIFFER")]
+)
+def test_the_result_says_whether_the_mirror_topic_equals_its_source(differences, verdict):
+    mirror = MirrorResult("eu-west", "us-east", "orders", 30, differences)
+
+    assert verdict in draw(render_result(replace(RESULT, mirror=mirror)))
