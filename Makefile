@@ -54,7 +54,7 @@ test-install: $(VENV)/.dev ## The README's quick start from a wheel, an sdist, a
 test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=3.6.2.
 	$(BIN)/python -m connectors.embedded.pin $(VENV)/kafka-$(KAFKA).jars \
 		org.apache.kafka:kafka_2.13:$(KAFKA) org.apache.logging.log4j:log4j-slf4j-impl:2.24.3
-	KAFKA_JARS=$(VENV)/kafka-$(KAFKA).jars $(BIN)/python -m pytest tests/contracts/test_log.py tests/broker $(ARGS)
+	KAFKA_JARS=$(VENV)/kafka-$(KAFKA).jars $(BIN)/python -m pytest tests/contracts tests/broker $(ARGS)
 
 test-containers: $(VENV)/.dev ## Kafka and nodes in containers, where an engine can be had.
 	$(BIN)/python -m pytest -m containers -rs $(ARGS)

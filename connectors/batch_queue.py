@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from connectors.errors import RecordRefusedError
+from connectors.errors import RecordRefusedError, UnreadableBatchError
 from connectors.log import EpochOffset, TopicPartition, Written
 from connectors.record_batch import (
     CODEC_MASK,
@@ -71,11 +71,17 @@ class BatchQueue:
         return count > self._records_max or (count > 1 and len(self._rest[0]) > self._bytes_max)
 
     def offer(self) -> bytes | None:
-        """Return the batch to send next, or None if its only record is too large."""
+        """Return the batch to send next, or None if it cannot be made small enough."""
         while self.must_split:
             count = read_header(self._rest[0]).record_count
             index = self._records_max if count > self._records_max else count // 2
-            self._rest.extendleft(reversed(split_at(self._rest.popleft(), index)))
+            try:
+                head, self._rest[0] = split_at(self._rest[0], index)
+            except UnreadableBatchError as error:
+                cause = f"its batch has to be split, but {error}"
+                self.refused = RecordRefusedError(*self._tp, error.offset, cause)
+                return None
+            self._rest.appendleft(head)
         first = self._rest[0]
         self._offered = [read_header(first).record_count]
         if len(first) > self._limit_bytes:
@@ -116,7 +122,10 @@ class BatchQueue:
             is_small = len(batch) <= SMALL_BYTES and header.record_count <= SMALL_RECORDS
             if not is_small or len(records) + header.record_count > self._records_max:
                 break
-            more = raw_records(batch)
+            try:
+                more = raw_records(batch, room)
+            except UnreadableBatchError:  # it goes alone, and unopened
+                break
             room -= sum(len(record.body) + _RECORD_PREFIX_BYTES for record in more)
             if room < 0 or any(abs(record.time_ms) >= _TIME_MAX for record in more):
                 break

@@ -72,6 +72,20 @@ class CorruptBatchError(LogError):
         return where + super().__str__()
 
 
+class UnreadableBatchError(CorruptBatchError):
+    """A batch has to be opened, and its records are too large for that, or malformed."""
+
+    def __init__(self, offset: int, next_offset: int, bytes_max: int) -> None:
+        super().__init__(offset, next_offset)
+        where = f"the record batch at offsets {offset} to {next_offset - 1}"
+        self.args = (f"{where} does not decompress to at most {bytes_max:,} bytes",)
+
+    @property
+    def reason(self) -> str:
+        """It stops a partition, and is skipped, like a corrupt batch."""
+        return "CorruptBatch"
+
+
 class RecordRefusedError(LogError):
     """A partition refuses one record, and will do so until its topic's settings change.
 

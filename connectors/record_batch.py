@@ -12,7 +12,6 @@ is always verified first.
 
 import struct
 import threading
-import zlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
@@ -21,10 +20,10 @@ from aiokafka import codec
 from aiokafka.errors import CorruptRecordException
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 from aiokafka.record.util import calc_crc32c, decode_varint, encode_varint
-from cramjam import DecompressionError
 
 from connectors.crc import crc_of_difference
-from connectors.errors import CorruptBatchError
+from connectors.decompression import decompress
+from connectors.errors import CorruptBatchError, UnreadableBatchError
 from connectors.log import LogRecord, NewRecord
 from schemas.errors import LogError
 
@@ -39,17 +38,13 @@ _CHECKED_AT: Final = 21  # the checksum covers all from here on
 _MAGIC: Final = 2
 _NO_TIMESTAMP: Final = -1
 
+EXPANDED_BYTES_MAX: Final = 128 << 20  # of the records of a batch that is opened
 CODEC_MASK: Final = 0x07
 ZSTD: Final = 4
 _APPEND_TIME: Final = 0x08
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
 _DELETE_HORIZON: Final = 0x40
-
-
-class _Codec(NamedTuple):
-    encode: Callable[[bytes], bytes]
-    decode: Callable[[bytes], bytes]
 
 
 class _Zstd(threading.local):
@@ -65,11 +60,11 @@ class _Zstd(threading.local):
         return self._compressor.compress(records)
 
 
-_CODECS: Final = {
-    1: _Codec(codec.gzip_encode, codec.gzip_decode),
-    2: _Codec(codec.snappy_encode, codec.snappy_decode),
-    3: _Codec(codec.lz4_encode, codec.lz4_decode),
-    ZSTD: _Codec(_Zstd().encode, codec.zstd_decode),
+_ENCODERS: Final[dict[int, Callable[[bytes], bytes]]] = {
+    1: codec.gzip_encode,
+    2: codec.snappy_encode,
+    3: codec.lz4_encode,
+    ZSTD: _Zstd().encode,
 }
 
 
@@ -245,12 +240,17 @@ def _portable(header: BatchHeader, batch: bytes, from_offset: int) -> list[bytes
 
 
 def pieces(batch: bytes, bytes_max: int) -> Iterator[bytes]:
-    """Yield a batch, halved until each piece is small enough or holds one record."""
+    """Yield a batch, halved until each piece is small enough or cannot be split."""
     header = read_header(batch)
     if len(batch) <= bytes_max or header.record_count == 1:
         yield batch
         return
-    for half in split_at(batch, header.record_count // 2):
+    try:
+        halves = split_at(batch, header.record_count // 2)
+    except UnreadableBatchError:
+        yield batch
+        return
+    for half in halves:
         yield from pieces(half, bytes_max)
 
 
@@ -278,17 +278,18 @@ def renumbered(records: Sequence[RawRecord], like: BatchHeader) -> bytes:
     return _assemble(numbered, like)
 
 
-def raw_records(batch: bytes) -> list[RawRecord]:
+def raw_records(batch: bytes, bytes_max: int = EXPANDED_BYTES_MAX) -> list[RawRecord]:
     """Return the records of a batch, with the times that a consumer sees.
 
     Raises:
         CorruptBatchError: Its checksum is wrong, or its records are malformed.
+        UnreadableBatchError: As `expanded`.
     """
     header = read_header(batch)
     if not _has_valid_crc(header, batch):
         raise CorruptBatchError(header.base_offset, header.next_offset)
     try:
-        return _parse_records(header, expanded(batch))
+        return _parse_records(header, expanded(batch, bytes_max))
     except (ValueError, CorruptRecordException) as error:
         raise CorruptBatchError(header.base_offset, header.next_offset, str(error)) from error
 
@@ -349,8 +350,15 @@ def read_records(batch: bytes) -> list[LogRecord]:
             record.value,
             tuple(record.headers),
         )
-        for record in DefaultRecordBatch(batch)
+        for record in DefaultRecordBatch(_without_codec(batch))
     ]
+
+
+def _without_codec(batch: bytes) -> bytes:
+    """Decompress a batch for aiokafka, which would do so without a limit."""
+    header = read_header(batch)
+    uncompressed = header._replace(attributes=header.attributes & ~CODEC_MASK)
+    return _HEADER.pack(*uncompressed) + memoryview(expanded(batch))[HEADER_BYTES:]
 
 
 def build_batch(
@@ -380,21 +388,19 @@ def build_batch(
     return batch
 
 
-def expanded(batch: bytes) -> bytes:
+def expanded(batch: bytes, bytes_max: int = EXPANDED_BYTES_MAX) -> bytes:
     """Return a batch with its records decompressed; its header still names the codec.
 
     Raises:
-        CorruptBatchError: The codec is unknown, or refuses the records.
+        UnreadableBatchError: They are malformed, or would take more than `bytes_max`.
     """
     header = read_header(batch)
-    named = header.attributes & CODEC_MASK
-    if not named:
+    if not header.attributes & CODEC_MASK:
         return batch
-    try:
-        return batch[:HEADER_BYTES] + bytes(_CODECS[named].decode(batch[HEADER_BYTES:]))
-    except (KeyError, EOFError, OSError, struct.error, zlib.error, DecompressionError) as error:
-        cause = f"codec {named} cannot decompress it ({error!r})"
-        raise CorruptBatchError(header.base_offset, header.next_offset, cause) from error
+    plain = decompress(header.attributes & CODEC_MASK, batch[HEADER_BYTES:], bytes_max)
+    if plain is None:
+        raise UnreadableBatchError(header.base_offset, header.next_offset, bytes_max)
+    return batch[:HEADER_BYTES] + plain
 
 
 def compressed(batch: bytes) -> bytes:
@@ -408,9 +414,9 @@ def compressed(batch: bytes) -> bytes:
     named = read_header(batch).attributes & CODEC_MASK
     if not named:
         return batch
-    if named not in _CODECS:
+    if named not in _ENCODERS:
         raise LogError(f"a record batch with codec {named}")
-    return sealed(batch[:HEADER_BYTES] + _CODECS[named].encode(batch[HEADER_BYTES:]))
+    return sealed(batch[:HEADER_BYTES] + _ENCODERS[named](batch[HEADER_BYTES:]))
 
 
 def sealed(batch: bytes) -> bytes:

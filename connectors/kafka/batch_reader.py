@@ -160,7 +160,8 @@ class KafkaBatchReader:
                 return results
             for task in self._tasks:
                 if task.done():
-                    task.result()
+                    cause = None if task.cancelled() else task.exception()
+                    raise LogUnavailableError(f"the fetcher has ended: {cause!r}") from cause
             self._is_wanted = True
             self._came.clear()
             await self._came.wait()

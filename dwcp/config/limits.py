@@ -76,6 +76,10 @@ _PLACES: Final = {
         "connectors.producer:ProducerSettings.batch_changes_max",
         "changes in one record; more go as several",
     ),
+    "batch.expanded_bytes": (
+        "connectors.record_batch:EXPANDED_BYTES_MAX",
+        "of a batch once decompressed; a larger one is mirrored only if it need not be opened",
+    ),
     "append.timeout_s": (
         "connectors.kafka.log:APPEND_TIMEOUT_S",
         "seconds an append goes on trying; then its outcome is unknown",

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
+from connectors.errors import UnreadableBatchError
 from connectors.record_batch import compressed, expanded, pieces, read_header
 from schemas.errors import EventError, LogError, MalformedMessageError
 from schemas.registry import decode_bare, encode_bare
@@ -123,10 +124,10 @@ class UnitWriter:
         if self._goes_around(topic):
             self._unshrunk[topic] += 1
             return raw_unit(ranges, self._capabilities)
-        plain = _pack(
-            [one._replace(batches=[*map(expanded, one.batches)]) for one in ranges],
-            self._capabilities,
-        )
+        try:
+            plain = _pack(_expanded(ranges), self._capabilities)
+        except UnreadableBatchError:
+            return raw_unit(ranges, self._capabilities)
         if len(plain) > PLAIN_BYTES_MAX:  # a batch that compresses extremely well
             return raw_unit(ranges, self._capabilities)
         kind = _WINDOW if mode.level == self._level else _NEW_WINDOW
@@ -142,6 +143,18 @@ class UnitWriter:
     def _goes_around(self, topic: str) -> bool:
         count = self._unshrunk[topic]
         return count >= _UNSHRUNK_MAX and count % _PROBE_EVERY > 0
+
+
+def _expanded(ranges: Sequence[Range]) -> list[Range]:
+    """Decompress all batches; raises `UnreadableBatchError` once they exceed a unit's limit."""
+    room, plain_ranges = PLAIN_BYTES_MAX, []
+    for part in ranges:
+        batches = []
+        for batch in part.batches:
+            batches.append(expanded(batch, room))
+            room -= len(batches[-1])
+        plain_ranges.append(part._replace(batches=batches))
+    return plain_ranges
 
 
 def raw_unit(ranges: Sequence[Range], capabilities: frozenset[str]) -> bytes:

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 from aiokafka.conn import AIOKafkaConnection
-from aiokafka.protocol.fetch import FetchRequest
 
+from connectors.kafka.fetch import Fetch
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
@@ -151,8 +151,8 @@ async def test_a_fetcher_that_ends_by_itself_ends_the_tail(
     send, is_broken = AIOKafkaConnection.send, False
 
     def break_fetches(self: AIOKafkaConnection, request: Any, **rest: bool) -> Any:
-        if is_broken and isinstance(request, FetchRequest):
-            raise ValueError("what aiokafka does not expect")
+        if is_broken and isinstance(request, Fetch):
+            raise ValueError("what the reader does not expect")
         return send(self, request, **rest)
 
     monkeypatch.setattr(AIOKafkaConnection, "send", break_fetches)

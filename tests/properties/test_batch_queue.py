@@ -1,13 +1,26 @@
 """Joining, splitting and checking batches never changes, loses or reorders a record."""
 
 import pytest
+import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
 from connectors.batch_queue import BatchQueue
-from connectors.errors import CorruptBatchError
+from connectors.errors import CorruptBatchError, UnreadableBatchError
 from connectors.log import LogRecord
-from connectors.record_batch import read_header, read_records, readdressed, rebuilt, scan_fetch
+from connectors.record_batch import (
+    HEADER_BYTES,
+    ZSTD,
+    expanded,
+    pieces,
+    read_header,
+    read_records,
+    readdressed,
+    rebuilt,
+    scan_fetch,
+    sealed,
+)
+from streams.mirror.units import Range, UnitReader, UnitWriter
 
 TP = ("orders", 0)
 PAYLOADS = st.none() | st.binary(max_size=40)
@@ -84,3 +97,23 @@ def test_an_offset_that_goes_back_is_corrupt():
 def test_joining_gives_no_damaged_batch_a_valid_checksum():
     with pytest.raises(CorruptBatchError):
         BatchQueue(TP, [single(0), single(1).replace(b"1000", b"9000")], 1 << 20).offer()
+
+
+@pytest.mark.parametrize("codec", range(1, 5))
+def test_a_batch_is_decompressed_up_to_a_limit_and_no_further(codec):
+    records = [LogRecord(0, 1, None, bytes(300_000), ())]
+    plain, batch = rebuilt(records, 1)[HEADER_BYTES:], rebuilt(records, 1, codec)
+    assert expanded(batch, len(plain))[HEADER_BYTES:] == plain
+    with pytest.raises(UnreadableBatchError):
+        expanded(batch, len(plain) - 1)
+
+
+def test_a_batch_that_expands_to_gigabytes_travels_unopened():
+    header = rebuilt([LogRecord(n, 1, None, bytes(99), ()) for n in (0, 1)], 2, ZSTD)[:HEADER_BYTES]
+    huge = sealed(header + zstandard.compress(bytes(1 << 24)) * 200)
+    part = Range(*TP, 1, 0, 2, [huge])
+
+    assert UnitReader().read(UnitWriter(has_window=True).write([part])) == [part]
+    assert BatchQueue(TP, [huge, single(2)], 1 << 20).offer() == huge
+    assert [*pieces(huge, 100)] == [huge]
+    assert isinstance(scan_fetch(huge, 1, ()).error, UnreadableBatchError)

@@ -88,3 +88,14 @@ def test_a_file_that_cannot_be_used_is_named(files: dict[str, str]) -> None:
                 "password": {"env": "DWCP_TEST_NOWHERE"},
             }
         )
+
+
+def test_faust_s_clients_get_rotated_credentials_too(files):
+    client = of_faust(settings(sasl(files, "SASL_SSL", "PLAIN") | {"ca": files["ca"]}))
+    first_context = client["ssl_context"].current()
+
+    Path(files["password"]).write_text("rotated")
+    Path(files["ca"]).write_text(Path(files["ca"]).read_text() + "\n")
+
+    assert client["sasl_plain_password"].current() == "rotated"
+    assert client["ssl_context"].current() is not first_context

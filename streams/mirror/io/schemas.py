@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from connectors.errors import UnreadableBatchError
 from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.io.registry import Registry
@@ -80,7 +81,10 @@ class SchemaTranslator:
             SchemaRegistryError: One of the registries does not do its part.
         """
         is_small = sum(map(len, batches)) <= INLINE_BYTES
-        opened = _opened(batches) if is_small else await asyncio.to_thread(_opened, batches)
+        try:
+            opened = _opened(batches) if is_small else await asyncio.to_thread(_opened, batches)
+        except UnreadableBatchError as error:
+            raise SchemaRegistryError(f"cannot translate schema ids: {error}") from error
         wanted = {one for batch in opened for one in batch.ids}
         # In turn: where keys are just numbers, the answer for one of them holds for all.
         ids = {one: await self._here(rule, topic, one) for one in wanted}
