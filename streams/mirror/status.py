@@ -130,6 +130,12 @@ def joined_rows(answers: Iterable[Iterable[Row]], expected: Iterable[Row] = ()) 
     return [rows[key] for key in sorted(rows)]
 
 
+def legacy_row(row: Row) -> Row:
+    """Return a row that a node of release 0.1.0 can join: it fails on new states and on None."""
+    state = WAITING if row["state"] == STARTING else row["state"]
+    return row | {"state": state, "lag_s": row["lag_s"] or 0.0}
+
+
 def _joined(first: Row, second: Row) -> Row:
     partitions = dict(first["partitions"])
     for number, entry in second["partitions"].items():

@@ -27,7 +27,7 @@ from streams.mirror.commands import Plan, plan_add, plan_pause, plan_resume, rem
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.timing import wall_ms
 from streams.mirror.rules import CONTROL_TOPICS, Rule, make_rule, target_name
-from streams.mirror.status import joined_rows
+from streams.mirror.status import joined_rows, legacy_row
 from streams.web.checksums import add_checksum_routes
 from streams.web.groups import GroupRoutes
 from streams.web.server.body import read_fields
@@ -104,8 +104,9 @@ async def _copies(
 ) -> list[dict[str, Any]]:
     """Return what all nodes of the region know of each topic."""
     if FORWARDED in request.headers:
-        return joined_rows([mirror.to_json()])
-    others, _ = await forwarder.ask_mirrors("/mirror", within_s=within_s)
+        rows = joined_rows([mirror.to_json()])
+        return rows if "rows" in request.query else [*map(legacy_row, rows)]
+    others, _ = await forwarder.ask_mirrors("/mirror?rows=2", within_s=within_s)
     return joined_rows(
         [mirror.to_json(), *(answer["topics"] for answer in others)], mirror.expected_rows()
     )

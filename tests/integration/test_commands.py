@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
-from aiohttp import web
+from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestClient, TestServer
 from click.testing import CliRunner
 
@@ -21,7 +21,7 @@ from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.status import CopyStatus, topic_row
 from streams.web.mirror import add_routes
 from streams.web.routes import errors_as_json
-from streams.web.server.forwarding import Forwarder, Neighbours
+from streams.web.server.forwarding import FORWARDED, Forwarder, Neighbours
 from tests.integration.test_web import Node, node
 from tests.support.waiting import until
 
@@ -202,3 +202,17 @@ async def test_a_saved_token_goes_only_to_the_node_that_it_was_saved_for(
             (east.port, None),
             (east.port, "Bearer of-east"),  # saved under the region's name
         ]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"), [("", ("waiting", 0.0)), ("?rows=2", ("starting", None))]
+)
+async def test_a_node_of_the_previous_release_gets_rows_that_it_can_join(us_east, query, expected):
+    url, mirror = us_east
+    mirror.to_json = lambda: [topic_row("eu-west", "us-east", "t", {0: CopyStatus("eu-west.t")})]
+    async with (
+        ClientSession(headers={FORWARDED: "sibling"}) as client,
+        client.get(f"{url}mirror{query}") as response,
+    ):
+        (row,) = (await response.json())["topics"]
+    assert (row["state"], row["lag_s"]) == expected

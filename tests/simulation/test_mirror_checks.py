@@ -309,3 +309,17 @@ async def test_a_trimmed_target_is_named_while_the_source_has_the_records(
     assert (await pair.settled())["reason"].partition(":")[0] == warning
     pair.east.truncate(*SOURCE, 2)
     assert (await pair.settled())["warnings"] == []
+
+
+@with_pair
+async def test_a_topic_that_kafka_hides_after_its_rights_are_revoked_keeps_its_row(
+    pair, monkeypatch
+):
+    async def visible_topics(_):
+        return ["other"]
+
+    await pair.mirror("a", pattern="*")
+    pair.east.create(TopicSpec("other", 1))
+    pair.east.denied_topics.add("t")
+    monkeypatch.setattr(MemoryLog, "list_topics", visible_topics)
+    assert await pair.verdict() == ("stopped", "KafkaAccess")

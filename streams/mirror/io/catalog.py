@@ -92,7 +92,8 @@ class Catalog:
 
     async def _list(self, patterns: list[str], acl_patterns: list[str]) -> Record:
         existing = await self._log.list_topics() if patterns else []
-        names = wanted_topics(patterns, existing, self._regions)
+        # Kafka lists no topic whose rights were revoked, but says so when asked by name.
+        names = wanted_topics(patterns, {*existing, *self.topics}, self._regions)
         if {*names} - self.topics.keys() and any(rule.same_name for rule in self._own_rules.all()):
             # Another node may just have created one of them as a mirror topic.
             await load_settings(

@@ -105,5 +105,7 @@ class TrimCheck:
         if query["since_ms"] is None:
             offsets = await self._log.start_offsets(topic, numbers)
         else:
-            offsets = await self._log.offsets_at(topic, dict.fromkeys(numbers, query["since_ms"]))
+            offsets = await self._log.offsets_at(
+                topic, dict.fromkeys(numbers, int(query["since_ms"]))
+            )
         return {"offsets": [offsets[number] for number in numbers]}
