@@ -62,7 +62,7 @@ test-containers: $(VENV)/.dev ## Kafka and nodes in containers, where an engine 
 docker-images: $(VENV)/.dev ## Build the images dwcp-node and dwcp-kafka; ARGS=kafka for one.
 	@$(BIN)/python -m tests.containers.images $(ARGS)
 
-targets: $(VENV)/.dev ## Every target of the first DWCP: definition, measured, met or missed; 5 minutes.
+targets: $(VENV)/.dev ## Every target of the first DWCP: definition, measured, met or missed; 12 minutes.
 	@$(BIN)/python -m benchmarks.targets $(ARGS)
 
 docker-check: $(VENV)/.dev ## Check every file in docker/; with compose and an engine, by them too.

@@ -3,8 +3,8 @@
     python -m benchmarks.control_bytes [--seconds 30] [--rate 200] [--puts 20] [--json]
 
 Two regions on this machine: documents go both ways, and one region's log of linearizable keys is
-copied to the other before all else. Bytes are those on the data streams of the first region's node,
-by class, before TLS; acknowledgements and heartbeats go over a connection that is not counted here.
+copied to the other before all else. The overhead counts all TCP bytes of the first region's link,
+both ways, that are not other classes' data: that log, heartbeats, acknowledgements, frames and TLS.
 """
 
 import argparse
@@ -42,17 +42,20 @@ def main() -> None:
     parser.add_argument("--puts", type=float, default=20.0)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    sent = asyncio.run(measure(options.seconds, options.rate, options.puts))
+    sent, link_bytes = asyncio.run(measure(options.seconds, options.rate, options.puts))
     share = 100 * sent["control"] / sum(sent.values())
     rate = sent["control"] / options.seconds
     Console(stderr=True).print(f"log of keys: {share:.1f} % of what was sent, {rate:,.0f} bytes/s")
+    overhead = 100 * (1 - (sum(sent.values()) - sent["control"]) / link_bytes)
+    Console(stderr=True).print(f"with heartbeats, acknowledgements and framing: {overhead:.1f} %")
     if options.json:
         report = {"machine": machine(kafka=KAFKA_VERSION), **vars(options), "sent_bytes": sent}
+        report |= {"link_bytes": link_bytes, "overhead_percent": overhead}
         sys.stdout.write(json.dumps(report) + "\n")
 
 
-async def measure(seconds: int, rate_per_s: float, puts_per_s: float) -> dict[str, int]:
-    """Return bytes sent from the first region by class of traffic."""
+async def measure(seconds: int, rate_per_s: float, puts_per_s: float) -> tuple[dict[str, int], int]:
+    """Return bytes sent from the first region by class of traffic, and all TCP bytes."""
     with tempfile.TemporaryDirectory(prefix="dwcp-control-") as folder:
         cluster = DemoCluster(ClusterSettings(("east", "west"), Path(folder)))
         log = KafkaLog({"bootstrap_servers": cluster.bootstraps["east"]})
@@ -63,9 +66,12 @@ async def measure(seconds: int, rate_per_s: float, puts_per_s: float) -> dict[st
             async with steady_load(cluster.bootstraps, rate_per_s):
                 await asyncio.sleep(WARM_UP_S)
                 first = (await log.end_offsets(topics.LINKS))[0]
+                (link,) = cluster.links["east", "west"]
+                before = link.forward_bytes + link.backward_bytes
                 await put_keys(cluster.urls["east"], seconds, puts_per_s)
                 last = (await log.end_offsets(topics.LINKS))[0]
-            return await sent_by_class(log, first, last)
+                link_bytes = link.forward_bytes + link.backward_bytes - before
+            return await sent_by_class(log, first, last), link_bytes
         finally:
             await log.close()
             await cluster.stop()

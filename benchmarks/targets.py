@@ -2,8 +2,9 @@
 
     make targets ARGS="--data ../shared/data --json"
 
-Links are emulated, which needs root and a C compiler; regions run on this machine, each with a real
-Kafka. Forecasts and placement need the test data. What cannot be measured here says why.
+Nodes run with default settings, TLS and a real Kafka each. A simple rival stands beside each figure
+that has one. The emulated WAN needs root and a C compiler; forecasts and placement need the test
+data. What cannot be measured here says why.
 """
 
 import argparse
@@ -14,28 +15,37 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+import zstandard
 from rich.console import Console
 
+from benchmarks.forecast import narrow_link
+from benchmarks.wan.emulator import EmulatedWan, LinkShape, why_missing
+from benchmarks.wan.regions import WanRegion, wan_regions
+from benchmarks.wan.transfers import Rates, fill_topic, mirror_topic, plain_tcp
+from connectors.kafka.log import KafkaLog
+from connectors.records import records_until
 from dwcp.client.http import get_json, get_text, post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.steady import steady_load
 from dwcp.machine import machine
 from schemas.errors import NodeError
+from streams import topics
+from streams.histogram import Histogram
 
 REGIONS: Final = ("east", "west", "south")
 CHANGES_PER_S: Final = 200.0
 WARM_UP_S: Final = 15
 CUT_S: Final = 10
 RECOVERY_S_MAX: Final = 120
+LOSS: Final = 0.001
 PATHS: Final = {
-    "100 ms": "100m-100ms-0%-bbr",
-    "500 ms": "100m-500ms-0%-bbr",
-    "fast": "500m-100ms-0%-bbr",
-    "lossy": "100m-100ms-0.1%-cubic",
+    "near": LinkShape(100, 100, LOSS),
+    "far": LinkShape(100, 500, LOSS),
+    "fast": LinkShape(500, 100, LOSS),
 }
 
 Json = dict[str, Any]
@@ -46,6 +56,7 @@ class Target(NamedTuple):
 
     Attributes:
         least: What the value has to reach; `most` what it must not exceed.
+        rival: The simple alternative; `rival_value` is its figure by the same definition.
     """
 
     name: str
@@ -55,6 +66,22 @@ class Target(NamedTuple):
     least: float | None = None
     most: float | None = None
     note: str = ""
+    rival: str = ""
+    rival_value: float | None = None
+
+    def beside(self, rival: str, value: float | None) -> "Target":
+        """Return it with a rival's figure."""
+        return self._replace(rival=rival, rival_value=value)
+
+    def __str__(self) -> str:
+        bounds = (("≥", self.least), ("≤", self.most))
+        wanted = " and ".join(f"{sign} {bound:g}" for sign, bound in bounds if bound is not None)
+        measured = self.note if self.value is None else f"{self.value:.4g} {self.unit}"
+        text = f"{self.verdict:13}{self.name}: {measured}, wanted {wanted} {self.unit}"
+        if self.rival_value is None:
+            return text
+        verdict = self._replace(value=self.rival_value).verdict
+        return f"{text}; {self.rival}: {self.rival_value:.4g} {self.unit} ({verdict})"
 
     @property
     def verdict(self) -> str:
@@ -72,56 +99,101 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("--data", type=Path, default=Path("../shared/data"))
-    parser.add_argument("--seconds", type=int, default=20, help="of the regions under load")
+    parts: dict[str, Callable[[], Iterable[Target]]] = {
+        "links": lambda: links(options.seconds),
+        "streams": lambda: streams(options.seconds),
+        "cpu": lambda: cpu(options.seconds),
+        "regions": lambda: asyncio.run(regions(options.seconds)),
+        "keys": keys,
+        "models": lambda: models(options.data),
+        "elsewhere": elsewhere,
+    }
+    parser.add_argument("--seconds", type=int, default=20, help="of each measurement")
+    parser.add_argument("--only", action="append", choices=parts, help="may be repeated")
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
-    parts = (
-        links,
-        lambda: asyncio.run(regions(options.seconds)),
-        keys,
-        lambda: models(options.data),
-        elsewhere,
-    )
+    options: argparse.Namespace = parser.parse_args()
     console, targets = Console(stderr=True, width=190, highlight=False), []
-    for one in (target for measure in parts for target in measure()):
+    for one in (target for part in options.only or parts for target in parts[part]()):
         targets.append(one)
-        wanted = f"≥ {one.least:g}" if one.least is not None else f"≤ {one.most or 0:g}"
-        measured = one.note if one.value is None else f"{one.value:.4g} {one.unit}"
-        console.print(f"{one.verdict:13}{one.name}: {measured}, wanted {wanted} {one.unit}")
+        console.print(str(one), markup=False)
         console.print(f"{'':13}{one.definition}", style="dim")
     if options.json:
         rows = [one._asdict() | {"verdict": one.verdict} for one in targets]
         sys.stdout.write(json.dumps({"machine": machine(), "targets": rows}) + "\n")
 
 
-def links() -> Iterator[Target]:
-    """Fill emulated links with one transfer each."""
-    found = {name: _run("benchmarks.link", "--scenario", path, "--rival", "dwcp", "--quick")
-             for name, path in PATHS.items()}  # fmt: skip
+def links(seconds: int) -> Iterator[Target]:
+    """Mirror a full topic over each emulated path, slow start included, beside plain TCP."""
+    note = why_missing() or ""
+    rates: dict[str, tuple[Rates, Rates]] = {}
+    for path, shape in () if note else PATHS.items():
+        with EmulatedWan(shape) as wan:
+            with wan_regions(wan) as (source, target):
+                count = fill_topic(source, "bulk", shape.rate_mbit_s * 125_000 * seconds)
+                mirrored = mirror_topic(wan, target, "bulk", count)
+            rates[path] = mirrored, plain_tcp(wan, seconds)
 
-    def best(name: str, field: str) -> float | None:
-        rows = found[name].get("rows") or []
-        return max((row[field] for row in rows), default=None)
+    def measured(target: Target, path: str, figure: Callable[[Rates], float]) -> Target:
+        if note:
+            return target._replace(note=note)
+        ours, rival = map(figure, rates[path])
+        return target._replace(value=ours).beside("one TCP connection, no Kafka", rival)
 
-    note = found["100 ms"].get("note", "")
-    of_link = best("100 ms", "of_link")
-    share = None if of_link is None else 100 * of_link
-    text = "payload by the link's rate, one transfer at 100 Mbit/s and 100 ms"
-    yield Target("WAN efficiency", text, share, least=85, note=note)
-    yield Target("utilisation", "the same; it may be more than 85 %", share, least=70, note=note)
-    far = best("500 ms", "of_link")
-    text = "the same at 500 ms"
-    yield Target("latency tolerance", text, None if far is None else 100 * far, least=85, note=note)
-    fast = best("fast", "goodput_mbit_s")
-    text = "payload over 500 Mbit/s and 100 ms"
-    value = None if fast is None else fast / 8
-    yield Target("throughput", text, value, "MB/s", least=50, note=note)
-    rows = found["lossy"].get("rows") or []
-    one = [row["goodput_mbit_s"] for row in rows if row["streams"] == 1]
-    most = best("lossy", "goodput_mbit_s")
-    text = "less time for a transfer by several streams than by one; 100 ms, 0.1 % loss, cubic"
-    value = 100 * (1 - one[0] / most) if one and most else None
-    yield Target("gain of streams", text, value, least=30, note=note or "one row only")
+    # On a line of 100 Mbit/s, a rate in Mbit/s is a percentage.
+    text = "record bytes committed at the target ÷ line rate; 100 Mbit/s, 100 ms, 0.1 % loss"
+    yield measured(Target("WAN efficiency", text, None, least=85), "near", lambda r: r.payload)
+    text = "IP bytes on the line ÷ line rate, in the same transfer"
+    yield measured(Target("utilisation", text, None, least=70, most=85), "near", lambda r: r.line)
+    text = "WAN efficiency at 500 ms"
+    yield measured(Target("latency tolerance", text, None, least=85), "far", lambda r: r.payload)
+    text = "record bytes committed at the target; 500 Mbit/s, 100 ms, 0.1 % loss"
+    yield measured(Target("throughput", text, None, "MB/s", 50), "fast", lambda r: r.payload / 8)
+
+
+def streams(seconds: int) -> Iterator[Target]:
+    """Compare the latency of state changes under the default stream count and under one stream."""
+    text = (
+        "lower median latency of changes than with one stream, beside the WAN efficiency transfer"
+    )
+    gain = Target("gain of streams", text, None, least=30, note=why_missing() or "")
+    if gain.note:
+        yield gain
+        return
+    shape, medians_ms = PATHS["near"], []
+    with EmulatedWan(shape) as wan, wan_regions(wan) as (source, target):
+        for topic, link in (("default", {}), ("single", {"data_streams_max": 1})):
+            source.submit(source.restart_node(target, {"link": link})).result()
+            count = fill_topic(source, topic, shape.rate_mbit_s * 125_000 * seconds)
+            with source.writing(CHANGES_PER_S):
+                time.sleep(WARM_UP_S)
+                latencies = Histogram()
+                latencies.add(-seen for seen in _latency_counts(target))
+                mirror_topic(wan, target, topic, count)
+                latencies.add(_latency_counts(target))
+            medians_ms.append(latencies.quantile_ms(0.5))
+    ours, single = medians_ms
+    text = f"{text}: {ours:g} ms, one stream {single:g} ms"
+    yield gain._replace(definition=text, value=100 * (1 - ours / single))
+
+
+def _latency_counts(region: WanRegion) -> list[int]:
+    buckets = region.get("/status")["visible_ms"]["buckets"]
+    return [buckets.get(str(number), 0) for number in range(len(Histogram().counts))]
+
+
+def cpu(seconds: int) -> Iterator[Target]:
+    """Measure encoding on a wide link, then on one that needs the costly `delta`."""
+    load = f"{narrow_link.CHANGES_PER_S} changes a second over {narrow_link.KBIT_S} kbit/s"
+    text = f"of a core, to encode and decode {load}"
+    if note := why_missing():
+        yield Target("CPU", text, None, most=5, note=note)
+        return
+    with EmulatedWan(LinkShape(100, narrow_link.RTT_MS)) as wan, wan_regions(wan) as pair:
+        wide = narrow_link.watch(*pair, WARM_UP_S + seconds)
+        wan.change(rate_mbit_s=narrow_link.KBIT_S / 1_000, queue_bytes=None)
+        narrow = narrow_link.watch(*pair, 2 * (WARM_UP_S + seconds))
+    target = Target("CPU", f"{text}, as {narrow['mode']}", narrow["cpu_percent"], most=5)
+    yield target.beside(f"{wide['mode']} on a wide link", wide["cpu_percent"])
 
 
 async def regions(seconds: int) -> list[Target]:
@@ -135,24 +207,35 @@ async def regions(seconds: int) -> list[Target]:
                 before = await _look(cluster)
                 await asyncio.sleep(seconds)
                 after = await _look(cluster)
-            return [*under_load(before, after, seconds), *await cut_off(cluster)]
+            zstd_ratio = await _zstd_ratio(cluster.bootstraps[REGIONS[0]])
+            return [*under_load(before, after, zstd_ratio), *await cut_off(cluster)]
         finally:
             await cluster.stop()
 
 
-def under_load(before: Json, after: Json, seconds: int) -> Iterator[Target]:
+async def _zstd_ratio(bootstrap: str) -> float:
+    """Return what zstd makes of each batch of changes alone, as a Kafka producer would."""
+    async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
+        span = await log.start_offsets(topics.STATE), await log.end_offsets(topics.STATE)
+        values = [
+            record.value or b"" async for _, record in records_until(log, topics.STATE, *span)
+        ]
+    return sum(map(len, values)) / sum(len(zstandard.compress(value)) for value in values)
+
+
+def under_load(before: Json, after: Json, zstd_ratio: float) -> Iterator[Target]:
     """Compare the counters of two moments."""
     grown = {name: after[name] - before[name] for name in after}
     raw, encoded, wire = grown["raw_bytes"], grown["encoded_bytes"], grown["wire_bytes"]
     load = f"{CHANGES_PER_S:g} changes a second in 3 regions"
-    yield Target("compression", f"bytes before and after encoding; {load}", raw / encoded, "x", 10)
-    yield Target("savings", "of the same, bytes not on the wire", 100 * (1 - wire / raw), least=40)
-    text = "of the bytes on the wire, what is not encoded state: frames, baselines"
+    text = f"bytes before ÷ after encoding; {load}"
+    yield Target("compression", text, raw / encoded, "x", 10).beside("zstd per batch", zstd_ratio)
+    text = "fewer TCP bytes, with TLS, heartbeats and acknowledgements, than zstd per batch alone"
+    yield Target("savings", text, 100 * (1 - wire * zstd_ratio / raw), least=40)
+    text = "of those TCP bytes, what is not encoded state"
     overhead = 100 * (1 - encoded / wire) if wire >= encoded else None
     note = "units still waited to be sent: use a quieter machine"
     yield Target("communication overhead", text, overhead, most=15, note=note)
-    text = f"of a core, for encoding; {load}"
-    yield Target("CPU", text, 100 * grown["cpu_s"] / seconds, most=5)
     text = "resident memory of a whole node, by its links"
     yield Target("memory a connection", text, after["memory_bytes"] / 2**20 / 2, "MiB", most=100)
     text = "from write to visible elsewhere, p99; twice a staleness of 5 s"
@@ -188,8 +271,9 @@ def keys() -> Iterator[Target]:
     """Copy the log of linearizable keys beside a steady load."""
     found = _run("benchmarks.control_bytes", "--seconds", "15")
     sent = found.get("sent_bytes")
-    value = 100 * sent["control"] / sum(sent.values()) if sent else None
-    text = "of a link's bytes, the log of keys; 20 writes and 200 changes a second"
+    value = found["overhead_percent"] if sent else None
+    text = "of a link's TCP bytes: the log of keys, heartbeats, acknowledgements and framing; "
+    text += "20 writes and 200 changes a second"
     yield Target("consensus overhead", text, value, most=5, note=found.get("note", ""))
 
 
@@ -197,22 +281,28 @@ def models(data: Path) -> Iterator[Target]:
     """Test forecasts and placement on recorded data."""
     traces = data / "cloud-interregion-iperf" / "traces.csv.gz"
     found = _run("dwcp", "forecast", "backtest", "--input", str(traces))
-    rows = [r for r in found.get("summary", ()) if (r["horizon_s"], r["model"]) == (30, "pool")]
-    text = "1 - mean error by mean throughput, 30 s ahead, links between clouds"
-    value = 100 * rows[0]["a"] if rows else None
-    yield Target("prediction", text, value, least=70, note=found.get("note", ""))
+    accuracy = {
+        row["model"]: 100 * row["a"]
+        for row in found.get("summary", ())
+        if (row["horizon_s"], row["target"]) == (30, "window")
+    }
+    text = "1 - mean error ÷ mean throughput, 30 s ahead, recorded links between clouds"
+    target = Target("prediction", text, accuracy.get("river"), least=70, note=found.get("note", ""))
+    yield target.beside("last value", accuracy.get("last"))
     found = _run("benchmarks.placement", "--only", "workflows", "--data", str(data))
-    rows = [r for r in found.get("summary", ()) if (r["regions"], r["placed_by"]) == (3, "dwcp")]
-    row, note = (rows[0] if rows else None), found.get("note", "")
+    rows = {r["placed_by"]: r for r in found.get("summary", ()) if r["regions"] == len(REGIONS)}
+
+    def placed(name: str, text: str, least: float, share: Callable[[Json], float]) -> Target:
+        ours, rival = (100 * share(rows[by]) if by in rows else None for by in ("dwcp", "blocks"))
+        target = Target(name, text, ours, least=least, note=found.get("note", ""))
+        return target.beside("equal blocks", rival)
+
     text = "fewer bytes between 3 regions than by round-robin, executed workflows"
-    value = 100 * (1 - row["of_round_robin"]) if row else None
-    yield Target("cross-WAN traffic", text, value, least=40, note=note)
+    yield placed("cross-WAN traffic", text, 40, lambda row: 1 - row["of_round_robin"])
     text = "workflows whose busiest region has at most 5 % above its share"
-    value = 100 * row["lif_5"] / row["workflows"] if row else None
-    yield Target("load imbalance", text, value, least=100, note=note)
+    yield placed("load imbalance", text, 100, lambda row: row["lif_5"] / row["workflows"])
     text = "workflows whose transfers between regions take at most 10 % of the time of their work"
-    value = 100 * row["ccr_10"] / row["workflows"] if row else None
-    yield Target("communication to computation", text, value, least=100, note=note)
+    yield placed("communication to computation", text, 100, lambda r: r["ccr_10"] / r["workflows"])
 
 
 def elsewhere() -> Iterator[Target]:
@@ -230,15 +320,14 @@ async def _look(cluster: DemoCluster) -> Json:
     url = cluster.urls[REGIONS[0]]
     status = await get_json(url, "/status")
     text = await get_text(url, "/metrics")
-    names = ("raw_bytes", "encoded_bytes", "wire_bytes")
+    names = ("raw_bytes", "encoded_bytes")
     memory = next(x for x in text.splitlines() if x.startswith("process_resident_memory_bytes"))
     return {
         **{name: sum(link[name] for link in status["links_out"]) for name in names},
-        "cpu_s": sum(
-            encoding["cpu_s"]
-            for link in (*status["links_out"], *status["links_in"])
-            for flow in link["flows"].values()
-            for encoding in flow["encodings"].values()
+        "wire_bytes": sum(
+            link.forward_bytes + link.backward_bytes
+            for peer in REGIONS[1:]
+            for link in cluster.links[REGIONS[0], peer]
         ),
         "memory_bytes": float(memory.split()[1]),
         "visible_ms": status["visible_ms"]["p99"],

@@ -1,0 +1,103 @@
+"""Two real regions, each a Kafka and a node with TLS, at the ends of an emulated WAN."""
+
+import asyncio
+import contextlib
+import tempfile
+import threading
+from collections.abc import Coroutine, Iterator, Mapping
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any, TypeVar
+
+from benchmarks.wan.emulator import A_ADDRESS, B_ADDRESS, EmulatedWan, Side
+from connectors.embedded.broker import KafkaBroker
+from connectors.embedded.host import free_port
+from dwcp.certs.authority import Authority
+from dwcp.client.http import get_json
+from dwcp.demo.node import NodeProcess
+from dwcp.demo.steady import steady_load
+
+T = TypeVar("T")
+
+
+class WanRegion:
+    """One region. A network namespace belongs to a thread, so each region has its own loop."""
+
+    def __init__(self, wan: EmulatedWan, name: Side, folder: Path) -> None:
+        self.name = name
+        self.broker = KafkaBroker(folder / name / "kafka", port=free_port())
+        host = A_ADDRESS if name == "a" else B_ADDRESS
+        self.node = NodeProcess(f"{name}-1", folder / name / "node", host=host)
+        self._certs = folder / "certs"
+        self._loop = asyncio.new_event_loop()
+        self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
+        with wan.inside(name):
+            self._thread.start()
+
+    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        """Run a coroutine inside the region."""
+        return asyncio.run_coroutine_threadsafe(work, self._loop)
+
+    def get(self, path: str) -> dict[str, Any]:
+        """Ask the node."""
+        return self.submit(get_json(self.node.url, path)).result()
+
+    async def restart_node(self, peer: "WanRegion", settings: Mapping[str, Any]) -> None:
+        """Start the node with the defaults and `settings`, stopping it first if it runs."""
+        files = {"ca": "ca.pem", "cert": f"{self.name}.pem", "key": f"{self.name}.key"}
+        tls = {kind: str(self._certs / name) for kind, name in files.items()}
+        await self.node.stop()
+        await self.node.start(
+            {
+                **settings,
+                "region": self.name,
+                "cluster": "wan",
+                "kafka": {"bootstrap": self.broker.bootstrap},
+                "link": {"tls": tls, **settings.get("link", {})},
+                "peers": {peer.name: peer.node.link_address},
+            }
+        )
+
+    @contextlib.contextmanager
+    def writing(self, changes_per_s: float) -> Iterator[None]:
+        """Write the demo's documents at a steady rate."""
+        load = steady_load({self.name: self.broker.bootstrap}, changes_per_s)
+        writer = self.submit(load.__aenter__()).result()
+        try:
+            yield
+            if writer.done():  # it failed, so the figures are of an idle link
+                writer.result()
+        finally:
+            self.submit(load.__aexit__(None, None, None)).result()
+
+    def close(self) -> None:
+        """Stop the node, the broker and the loop."""
+        self.submit(self.node.stop()).result()
+        self.submit(self.broker.stop()).result()
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        self._thread.join()
+        self._loop.close()
+
+
+@contextlib.contextmanager
+def wan_regions(
+    wan: EmulatedWan, settings: Mapping[str, Any] | None = None
+) -> Iterator[tuple[WanRegion, WanRegion]]:
+    """Run the regions `a` and `b`."""
+
+    async def start(region: WanRegion, peer: WanRegion) -> None:
+        await region.broker.start()
+        await region.restart_node(peer, settings or {})
+
+    with (
+        tempfile.TemporaryDirectory(prefix="dwcp-wan-") as folder,
+        contextlib.closing(WanRegion(wan, "a", Path(folder))) as a,
+        contextlib.closing(WanRegion(wan, "b", Path(folder))) as b,
+    ):
+        authority = Authority(Path(folder) / "certs")
+        authority.init("wan")
+        for region in (a, b):
+            authority.issue(region.name)
+        for started in (a.submit(start(a, b)), b.submit(start(b, a))):
+            started.result()
+        yield a, b
