@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from schemas.errors import BadUnitError, LinkClosedError
+from schemas.errors import BadUnitError, LinkClosedError, LogUnavailableError, PeerRefusedError
 from streams import topics
 from streams.federation.peers import EVICTED, LEFT, Peer
 from streams.gossip.directory import RegionEntry, Update
@@ -31,7 +31,7 @@ def expire(region, topic):
         region.cluster.truncate(topic, partition, end)
 
 
-@pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7, 12, 30])))
+@pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7, 12])))
 def test_a_random_connected_graph_converges_with_links_cut_for_good(seed, region_count):
     simulate(random_schedule(seed, region_count))
 
@@ -244,6 +244,36 @@ async def test_restricted_changes_take_a_route_that_may_hold_them_or_status_says
     await ring.sleep(5)
     assert (ring["b"].entities(), ring["c"].entities()) == (set(), ring.written)
     assert ring["c"].origin("a")["path"] == list("adc")
+
+
+@simulated
+async def test_a_far_region_learns_which_log_its_offsets_refer_to():
+    line = await converged([*LINE, "de"])
+
+    for name in "bcde":
+        with pytest.raises(PeerRefusedError, match="federation evict a"):
+            line[name].node.replica.check_origin("a", "the id of a recreated topic")
+
+
+@simulated
+async def test_an_unreadable_state_topic_ends_no_session(monkeypatch):
+    async def unavailable(*_):
+        raise LogUnavailableError("no leader")
+
+    line = Federation(LINE[:2])
+    line.start("a", "b")
+    await line.write("b", 4)
+    await line.sleep(1)
+    monkeypatch.setattr(line["b"].node.log, "end_offsets", unavailable)
+    line.start("c")
+    forwarded = await line.write("a", 4)
+    await line.sleep(15)
+    assert line["c"].entities() == forwarded
+    assert "b has sent nothing" in line["c"].origin("b")["reason"]
+
+    monkeypatch.undo()
+    await line.converge()
+    assert [sender.status.sessions for sender in line["b"].node.senders] == [1, 1]
 
 
 @simulated

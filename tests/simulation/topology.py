@@ -2,12 +2,16 @@
 
 Nodes run the product's dialler, listener, channels, exchange and replica with default timers.
 Sockets and Kafka are simulated, and `Node._apply` stands in for Faust.
+
+    python -m tests.simulation.topology --schedules 28 --seed 0
 """
 
+import argparse
 import asyncio
 import contextlib
 import gc
 import logging
+import sys
 import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
@@ -356,3 +360,18 @@ async def random_schedule(seed, region_count):
     for region in federation.regions.values():
         assert all(node.replica.regions == set(names) for node in region.nodes)
     return seconds
+
+
+def main():
+    parser = argparse.ArgumentParser(description="Random connected graphs of 3 to 30 regions.")
+    parser.add_argument("--schedules", type=int, default=28)
+    parser.add_argument("--seed", type=int, default=0)
+    options = parser.parse_args()
+    for seed in range(options.seed, options.seed + options.schedules):
+        count = 3 + seed % 28
+        seconds = simulate(random_schedule(seed, count))
+        sys.stdout.write(f"seed {seed}: {count} regions converged in {seconds:.1f} s\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -66,13 +66,18 @@ class DirectoryStore:
 
     async def save(self) -> None:
         """Return when everything merged so far is durable; retries while Kafka is away."""
+        while True:
+            try:
+                return await self.try_save()
+            except LogError as error:
+                log.warning("directory.not_saved", error=str(error))
+                await asyncio.sleep(RETRY_S)
+
+    async def try_save(self) -> None:
+        """Store everything merged so far; raises `LogError`."""
         async with self._saving:
             while unsaved := set(self.directory.updates.values()) - set(self._stored.values()):
-                try:
-                    await self._save(min(unsaved))
-                except LogError as error:
-                    log.warning("directory.not_saved", error=str(error))
-                    await asyncio.sleep(RETRY_S)
+                await self._save(min(unsaved))
 
     async def _save(self, update: Update) -> None:
         value = {"stamp": update.stamp, "entry": update.entry}
@@ -83,8 +88,16 @@ class DirectoryStore:
         self._stored[update.region] = update
 
     def _on_setting(self, region: str, value: Any) -> None:
-        self._stored[region] = Update(region, **value)
+        self._stored[region] = _read_update(region, value)
         self.merge(self._stored[region])
+        self._changed.set()  # compaction keeps the last record, so that must be the newest entry
+
+
+def _read_update(region: str, value: Any) -> Update:
+    match value:
+        case {"stamp": int(stamp), "entry": str(entry)}:
+            return Update(region, stamp, entry)
+    raise ValueError("a directory entry needs `stamp` and `entry`")
 
 
 async def read_published(region: str, remote_log: Log) -> Update | None:
@@ -99,7 +112,7 @@ async def read_published(region: str, remote_log: Log) -> Update | None:
     async for _, record in records_until(remote_log, topics.REGION, starts, ends):
         if record.key == PUBLISHED_KEY:
             try:
-                update = Update(region, **json.loads(record.value or b""))
-            except (TypeError, ValueError) as error:
+                update = _read_update(region, json.loads(record.value or b""))
+            except ValueError as error:
                 log.warning("directory.entry_ignored", region=region, error=str(error))
     return update

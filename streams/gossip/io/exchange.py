@@ -71,7 +71,7 @@ class Upstream(Protocol):
 
 
 class Exchange:
-    """See the module.
+    """Chooses the route of every partition of every origin.
 
     Args:
         settings: What the operator chose.
@@ -131,7 +131,7 @@ class Exchange:
         """
         await self.store.load()
         self.refresh()
-        await self.store.save()
+        await self.store.try_save()
 
     async def run(self) -> None:
         """Keep routes current, until cancelled."""

@@ -99,16 +99,17 @@ class Subscriber:
             key = OriginPartition(record["origin"], record["partition"])
             if key.partition in self._port.partitions:
                 self._advertised[key] = Advertisement(tuple(record["path"]), record["log_id"])
+                self._rerouted.set()  # the neighbour may have learnt the log id only now
                 self._exchange.wake()
         if len(self._advertised) > 2 * REGIONS_MAX * len(self._port.partitions):
             raise MalformedMessageError(f"paths of more than {2 * REGIONS_MAX} regions")
         for refusal in message["refusals"]:
             if refusal["alias"] in self._keys:
+                self._subscribed.discard(self._keys[refusal["alias"]])
                 self.refuse(self._keys[refusal["alias"]], refusal["reason"])
 
     def refuse(self, key: OriginPartition, reason: str) -> None:
         """Let a partition take another route."""
-        self._subscribed.discard(key)
         if route := self._exchange.routes.get(key):
             route.note_refusal(self.kind, self._port.peer, reason, time.monotonic())
             self._exchange.wake()
@@ -126,12 +127,11 @@ class Subscriber:
         replica = self._exchange.replica
         while await self._rerouted.wait():
             self._rerouted.clear()
-            unchecked = sorted(self.wanted() - self._subscribed)
-            checked = [key for key in unchecked if await self._is_known_log(key)]
+            checked = {key for key in sorted(self.wanted()) if await self._is_known_log(key)}
             ended = self._subscribed - self.wanted()
             self._subscribed -= ended
             started = []
-            for key in checked:
+            for key in sorted(checked - self._subscribed):
                 offset = replica.cursors(key.origin).get(key.partition)
                 if offset is not None:
                     self._subscribed.add(key)
@@ -143,6 +143,8 @@ class Subscriber:
     async def _is_known_log(self, key: OriginPartition) -> bool:
         """Check that the neighbour's offsets refer to the same topic as ours."""
         log_id = self._advertised.get(key, Advertisement()).log_id
+        if log_id in ("", self._exchange.advertised.get(key, Advertisement()).log_id):
+            return True
         try:
             await self._exchange.replica.note_origin(key.origin, log_id)
         except PeerRefusedError:
