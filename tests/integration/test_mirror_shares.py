@@ -84,6 +84,21 @@ async def test_new_topics_new_partitions_and_damaged_records_move_nothing():
     assert {*owners(nodes, {"small-0": 2})} == {*nodes}
 
 
+async def test_after_the_settings_lost_records_new_topics_wait_for_a_rebalance():
+    log, nodes = await region(2)
+    await nodes[0].register("east", {"a": 1})
+    log._cluster.cut_end(topics.SETTINGS, 0, 0)
+
+    for _ in range(2):
+        with pytest.raises(LogUnavailableError, match="restart one node"):
+            await nodes[0].register("east", {"a": 1, "b": 1})
+
+    rebalance(nodes)
+    for node in nodes:
+        await node.register("east", {"a": 1, "b": 1})
+    assert {*owners(nodes, {"a": 1, "b": 1})} == {*nodes}
+
+
 async def test_a_survivor_takes_over_positions_and_fences_the_expelled_node():
     _, nodes = await region(2, slot_count=1)
     slots = [node.of("east", 0) for node in nodes]

@@ -16,6 +16,7 @@ import structlog
 
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
+from schemas.errors import LogUnavailableError
 from streams import topics
 
 log = structlog.get_logger(__name__)
@@ -36,6 +37,7 @@ class TopicOrder:
         self._log = log_
         self._next_number = 0
         self._next_offset = 0
+        self._is_truncated = False
         self._lock = asyncio.Lock()
 
     async def refresh(self) -> None:
@@ -51,7 +53,9 @@ class TopicOrder:
         for start in range(0, len(unknown), _TOPICS_PER_RECORD):
             value = {"source": source, "topics": dict(unknown[start : start + _TOPICS_PER_RECORD])}
             record = NewRecord(_PREFIX + uuid.uuid4().hex.encode(), json.dumps(value).encode())
+            read_to = self._next_offset
             (offset,) = await self._log.append(topics.SETTINGS, 0, [record])
+            self._is_truncated |= offset < read_to
             async with self._lock:
                 await self._read_until(offset + 1)
 
@@ -59,6 +63,11 @@ class TopicOrder:
         return sorted((t, n) for t, n in counts.items() if (source, t) not in self.first_numbers)
 
     async def _read_until(self, end: int) -> None:
+        if self._is_truncated:  # nodes could number a topic differently, and both copy it
+            raise LogUnavailableError(
+                f"{topics.SETTINGS} has lost records, so new topics cannot be assigned: "
+                "restart one node that runs the mirror"
+            )
         if end <= self._next_offset:
             return
         start = max(self._next_offset, (await self._log.start_offsets(topics.SETTINGS))[0])
