@@ -180,6 +180,7 @@ async def measure_real_ring() -> dict[str, Any]:
                         link.cut()
                     cut_s = await count_up(cluster, 8)
                     cluster.regions["c"].kill_node()
+                    await cluster.regions["c"].stop_node()  # reaps the process
                     killed_s = time.monotonic()
                     await cluster.regions["c"].start_node()
                     restart_s = round(time.monotonic() - killed_s, 2)

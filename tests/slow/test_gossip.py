@@ -113,6 +113,7 @@ async def check_broken_ring(cluster):
         link.cut()
     await add_everywhere(urls)
     cluster.regions["c"].kill_node()
+    await cluster.regions["c"].stop_node()  # reaps the process
     await add_everywhere([a, b, d])
 
     async def misses_d():
