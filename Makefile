@@ -107,6 +107,12 @@ fuzz-frames: $(VENV)/.dev ## Hostile frames against all that reads a peer: ARGS=
 bench: $(VENV)/.dev ## Where the time of one change goes; one module a question.
 	@$(BIN)/python -m benchmarks.change_cost $(ARGS)
 
+simulate-gossip: $(VENV)/.dev ## Random graphs of 3 to 30 regions with cut links: ARGS="--schedules 28".
+	@$(BIN)/python -m tests.simulation.topology $(ARGS)
+
+bench-gossip: $(VENV)/.dev ## Convergence time and bytes by region count: ARGS="--regions 5 --json".
+	@$(BIN)/python -m benchmarks.gossip $(ARGS)
+
 bench-link: $(VENV)/.dev ## Links beside raw sockets and iperf3: ARGS="--quick --json".
 	@$(BIN)/python -m benchmarks.link $(ARGS)
 

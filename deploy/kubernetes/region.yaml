@@ -8,6 +8,7 @@ data:
     data_dir: /data
     kafka: {bootstrap: "kafka:9092"}
     peers: {us-east: "dwcp.us-east.example:7400"}
+    gossip: {enabled: true}
     link:
       listen: "0.0.0.0:7400"
       tls: {ca: /certs/ca.pem, cert: /certs/tls.crt, key: /certs/tls.key}
