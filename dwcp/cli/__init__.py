@@ -13,37 +13,52 @@ import dwcp
 from dwcp.deprecated.commands import GroupWithAliases
 from schemas.errors import DwcpError
 
-_COMMANDS: Final = {
-    "audit": "Show who changed what, and verify the record of it.",
-    "balance": "Compare the regions' load, and move tasks.",
-    "certs": "Make, renew and show the certificates of links.",
-    "completion": "Let the shell complete commands.",
-    "config": "Show, check or compare configurations of regions.",
-    "context": "Save nodes by name, instead of --url each time.",
-    "deadletter": "List and show records that could not be handled.",
-    "demo": "Three regions on this machine: write, cut, converge, compare.",
-    "down": "Stop the regions that `dwcp up` started.",
-    "federation": "Link regions, and end that, while nodes run.",
-    "erase": "Let nobody read any more what belongs to a subject.",
-    "forecast": "Test forecasts on recorded links.",
-    "hde": "Make baselines for links and list them.",
-    "kafka": "Start, stop and look at a broker of our own.",
-    "keys": "Make and replace the master keys of encrypted key-spaces.",
-    "kv": "Get and put linearizable keys, compare and set them.",
-    "link": "Show links and shape them.",
-    "lock": "Hold locks: only one command at a time runs under a name.",
-    "mirror": "Copy topics between regions.",
-    "move": "Move images of disks and memory to another region.",
-    "place": "Place a graph of tasks in regions, so that few bytes cross the WAN.",
-    "produce": "Write entity documents (JSONL) into a region.",
-    "quota": "Limit what clients write to a region's Kafka and read from it.",
-    "start": "Run one region's node.",
-    "state": "Get, watch or dump a region's state.",
-    "status": "Show nodes and their links.",
-    "support": "Pack what is known of nodes into one file, without secrets.",
-    "topics": "Recover from truncated or recreated internal topics.",
-    "up": "Start linked regions on this machine.",
+_SECTIONS: Final = {
+    "Try it on this machine": {
+        "up": "Start linked regions.",
+        "down": "Stop the regions that `dwcp up` started.",
+        "demo": "Run three regions under load and check that they converge.",
+        "kafka": "Run the embedded broker and Kafka's tools; print ACLs.",
+    },
+    "Replicate": {
+        "mirror": "Mirror topics and fail consumer groups over.",
+        "state": "Read, change, watch or dump shared state.",
+        "produce": "Write entity documents (JSONL) into a region.",
+        "move": "Move disk images and running guests to another region.",
+    },
+    "Run nodes": {
+        "start": "Run a region's node.",
+        "config": "Show, check or compare configuration files.",
+        "federation": "Add and remove regions, and share resources.",
+        "link": "Show links and limit their rate.",
+        "hde": "Create and list compression baselines.",
+        "quota": "Set Kafka's produce and fetch quotas.",
+    },
+    "Diagnose and recover": {
+        "status": "Show the health of nodes and links.",
+        "deadletter": "List and show records that could not be applied.",
+        "topics": "Recover from truncated or recreated internal topics.",
+        "support": "Write a diagnostics bundle without secrets.",
+    },
+    "Coordinate and plan": {
+        "kv": "Get, put and compare-and-set linearizable keys.",
+        "lock": "Run a command while holding a lock.",
+        "place": "Place a task graph so that few bytes cross the WAN.",
+        "balance": "Compare the regions' load, and move tasks.",
+        "forecast": "Train and backtest bandwidth forecasts.",
+    },
+    "Security": {
+        "certs": "Issue, renew and show link certificates.",
+        "keys": "Create and rotate master encryption keys.",
+        "erase": "Destroy a subject's encryption keys in all regions.",
+        "audit": "Show and verify the audit log.",
+    },
+    "Shell": {
+        "context": "Save a node's URL under a name.",
+        "completion": "Print the shell completion script.",
+    },
 }
+_COMMANDS: Final = sorted(name for section in _SECTIONS.values() for name in section)
 
 
 class _Lazy(GroupWithAliases):
@@ -88,7 +103,7 @@ class _Lazy(GroupWithAliases):
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names."""
         del ctx
-        return sorted(_COMMANDS)
+        return list(_COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import the command."""
@@ -102,8 +117,10 @@ class _Lazy(GroupWithAliases):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the overview without importing anything."""
         del ctx
-        with formatter.section("Commands"):
-            formatter.write_dl(sorted(_COMMANDS.items()))
+        width = max(map(len, _COMMANDS))
+        for title, summaries in _SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), text) for name, text in summaries.items()])
 
 
 def _name_variables(command: click.Command, prefix: str) -> None:
@@ -136,4 +153,4 @@ def _suggestion(error: click.UsageError) -> str:
 )
 @click.version_option(dwcp.__version__)
 def main() -> None:
-    """Cross-region state replication for Kafka."""
+    """Cross-region replication for Kafka."""
