@@ -41,9 +41,9 @@ class Home:
         return asdict(self)
 
 
-def matches(group: str, pattern: str) -> bool:
-    """Tell whether a name or pattern means a group; a name may contain brackets."""
-    return group == pattern or fnmatchcase(group, pattern)
+def matches(group: str, *patterns: str) -> bool:
+    """Tell whether any name or pattern means a group; a name may contain brackets."""
+    return group in patterns or any(fnmatchcase(group, pattern) for pattern in patterns)
 
 
 class Homes:
@@ -87,11 +87,11 @@ class Homes:
         home = self.of(group)
         return "" if home is None else home.region
 
-    def regions(self, pattern: str) -> set[str]:
-        """Return the regions in which groups of a name or pattern may be at home."""
-        if is_pattern(pattern):
+    def regions(self, *patterns: str) -> set[str]:
+        """Return the regions in which groups of these names or patterns may be at home."""
+        if any(map(is_pattern, patterns)):
             return {home.region for home in self._homes.values()} - {""}
-        return {self.region_of(pattern)} - {""}
+        return {*map(self.region_of, patterns)} - {""}
 
     def require(self, group: str) -> Home:
         """Return as `of`.

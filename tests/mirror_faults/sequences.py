@@ -12,6 +12,7 @@ from http import HTTPStatus
 from tests.mirror_faults.cases import COMPACT_AT_ONCE, fail_over, until_status
 from tests.mirror_faults.oracle import SLOWDOWN, Oracle, polls
 from tests.mirror_faults.regions import SOURCE, RefusedError
+from tests.mirror_faults.stock import unless_deleted
 
 STEP_COUNT = 10
 RESUMABLE = ("TopicRecreated", "RetentionOverrun")
@@ -130,7 +131,7 @@ class Sequence:
 
     def alter_copy(self):
         settings = self.random.choice(COPY_SETTINGS)
-        if self.target.partition_count(self.oracle.copy):
+        with unless_deleted():
             self.target.alter(self.oracle.copy, settings)
 
     def recreate_source(self):
@@ -140,7 +141,7 @@ class Sequence:
         self.write()
 
     def delete_copy(self):
-        if self.target.partition_count(self.oracle.copy):
+        with unless_deleted():
             self.target.delete(self.oracle.copy)
 
     def recreate_copy(self):
@@ -225,7 +226,8 @@ class Sequence:
         region, topic = self.home
         for partition, records in partitions.items():
             if read := self._prefix(records):
-                region.kafka.commit(self.group, topic, read[-1] + 1, partition)
+                with unless_deleted():
+                    region.kafka.commit(self.group, topic, read[-1] + 1, partition)
 
     def _prefix(self, records):
         return [*records][: 1 + int(self.random.random() * 1.3 * len(records))]

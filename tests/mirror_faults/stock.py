@@ -164,6 +164,16 @@ class StockKafka:
         return contextlib.closing(Consumer(self.config | defaults | (config or {})))
 
 
+@contextlib.contextmanager
+def unless_deleted():
+    """Ignore a missing topic. Asking first would not do: metadata lags behind a deletion."""
+    try:
+        yield
+    except KafkaException as error:
+        if error.args[0].code() not in _GONE:
+            raise
+
+
 def _wait(futures):
     (future,) = futures.values()
     return future.result(TIMEOUT_S)

@@ -28,6 +28,7 @@ from streams.mirror.io.queries import QueryError
 from streams.mirror.rules import Rule
 from streams.residency import Residency
 from streams.web.mirror import add_routes
+from streams.web.server.forwarding import SILENCE_S
 from tests.simulation.mirror import session
 from tests.simulation.virtual_time import run
 from tests.support.waiting import pause_s
@@ -273,6 +274,26 @@ async def test_a_commit_past_a_transaction_marker_is_no_skip():
     await world.commit(3, "west")
     assert (await world.move())["exact"]
     assert world.unread() == "c"
+
+
+@simulated
+async def test_many_groups_move_at_once_on_a_slow_kafka(monkeypatch):
+    world = await started("abc", 1)
+    names, commits = [f"g{number}" for number in range(40)], MemoryGroups.commits
+    world.east.group_offsets.update({name: {("orders", 0): 2} for name in names})
+    for node in world.nodes.values():
+        node.homes.learn(Home("g*", "east"))
+
+    async def slow_commits(groups, name):
+        await pause_s(0.5)
+        return await commits(groups, name)
+
+    monkeypatch.setattr(MemoryGroups, "commits", slow_commits)
+    async with asyncio.timeout(SILENCE_S):  # virtual; then other nodes give up on this one
+        answers = await asyncio.gather(*(world.nodes["west"].groups(n, check=True) for n in names))
+    for name, (row,) in zip(names, answers, strict=True):
+        assert row["group"] == name
+        assert move_report([row], name, "east", "west")["exact"]
 
 
 @simulated

@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 import structlog
@@ -18,6 +17,7 @@ from streams.mirror.io.group_carrier import Carried, GroupCarrier
 from streams.mirror.io.home_groups import HomeGroups
 from streams.mirror.io.move_check import check_move
 from streams.mirror.io.remote_groups import RemoteGroups
+from streams.mirror.io.rounds import Rounds, for_each
 from streams.mirror.io.translator import Translator
 from streams.settings_topic import load_settings, save_setting
 
@@ -62,6 +62,7 @@ class GroupSync:
         self._carrier = GroupCarrier(region, log_, translator)
         self._states: dict[str, tuple[str, str]] = {}  # home and sync state, by group
         self._syncing = asyncio.Lock()
+        self._rounds = Rounds(self._sync_now)
 
     async def run(self) -> None:
         """Read our groups and carry the others', until cancelled."""
@@ -74,9 +75,7 @@ class GroupSync:
 
         With `check`, the position of each group that could move here is compared with its home's.
         """
-        await self._translator.slots.refresh()
-        await self.at_home.look(pattern)
-        results = await self._sync(pattern, is_fresh=True)
+        results = [r for r in await self._rounds.join(pattern) if matches(r.group, pattern)]
         if check:
             movable = [result for result in results if result.is_known and not result.members_in]
             partitions = [(r.home, carried) for r in movable for carried in r.partitions]
@@ -130,7 +129,7 @@ class GroupSync:
 
     async def _sync_all(self) -> None:
         try:
-            results = await self._sync("*", is_fresh=False)
+            results = await self._sync(["*"], is_fresh=False)
         except LogError:
             self._states = {name: (home, "failed") for name, (home, _) in self._states.items()}
             raise
@@ -140,10 +139,15 @@ class GroupSync:
         }
         self._carrier.keep_only(self._states)
 
-    async def _sync(self, pattern: str, *, is_fresh: bool) -> list[_Result]:
+    async def _sync_now(self, patterns: list[str]) -> list[_Result]:
+        await self._translator.slots.refresh()
+        await self.at_home.look(patterns)
+        return await self._sync(patterns, is_fresh=True)
+
+    async def _sync(self, patterns: list[str], *, is_fresh: bool) -> list[_Result]:
         async with self._syncing:  # an older answer must not be committed after a newer one
-            regions = sorted(self.homes.regions(pattern) - {self._region})
-            fetches = (self.remote.fetch(region, pattern, is_fresh=is_fresh) for region in regions)
+            regions = sorted(self.homes.regions(*patterns) - {self._region})
+            fetches = (self.remote.fetch(region, patterns, is_fresh=is_fresh) for region in regions)
             groups = {
                 (name, region): group
                 for region, fetched in zip(regions, await asyncio.gather(*fetches), strict=True)
@@ -153,26 +157,30 @@ class GroupSync:
             return await self._carry(groups) if groups else []
 
     async def _carry(self, groups: dict[tuple[str, str], HomeGroup]) -> list[_Result]:
-        def may_commit(name: str, home: str) -> bool:  # a command may have moved it meanwhile
-            return not active.get(name) and self.homes.region_of(name) == home
-
         results = []
+
+        async def carry(key: tuple[str, str]) -> None:
+            (name, home), group = key, groups[key]
+
+            def may_commit() -> bool:  # a command may have moved it meanwhile
+                return not active.get(name) and self.homes.region_of(name) == home
+
+            partitions, error = [], group.error
+            try:
+                partitions = await self._carrier.carry(kafka, name, group, may_commit)
+            except LogError as failure:  # the other groups go on
+                log.warning("group.not_carried", group=name, error=str(failure))
+                error = str(failure)
+            members = {self._region: active.get(name), home: group.has_members}
+            members_in = [region for region, has_members in members.items() if has_members]
+            count = sum(position.committed is not None for position in group.positions.values())
+            is_known = home not in self.remote.silent
+            results.append(_Result(name, home, is_known, members_in, error, partitions, count))
+
         await self._carrier.survey(groups.values())
         async with self._log.consumer_groups() as kafka:
             active = await kafka.active()
-            for (name, home), group in groups.items():
-                partitions, error = [], group.error
-                try:
-                    is_allowed = partial(may_commit, name, home)
-                    partitions = await self._carrier.carry(kafka, name, group, is_allowed)
-                except LogError as failure:  # the other groups go on
-                    log.warning("group.not_carried", group=name, error=str(failure))
-                    error = str(failure)
-                members = {self._region: active.get(name), home: group.has_members}
-                members_in = [region for region, has_members in members.items() if has_members]
-                count = sum(position.committed is not None for position in group.positions.values())
-                is_known = home not in self.remote.silent
-                results.append(_Result(name, home, is_known, members_in, error, partitions, count))
+            await for_each(groups, carry)
         return results
 
     def _home_row(self, name: str, group: HomeGroup) -> Row:

@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from connectors.log import GroupCommit, Log, TopicDescription, TopicPartition
@@ -12,6 +12,7 @@ from streams.kafka_access import group_of
 from streams.mirror.group_positions import HomeGroup, HomePosition
 from streams.mirror.groups import Homes, Origin, matches
 from streams.mirror.io.queries import Json
+from streams.mirror.io.rounds import Rounds, for_each
 from streams.mirror.io.translator import Topics, Translator, described, is_compacted
 
 Commits = Mapping[TopicPartition, GroupCommit]
@@ -27,42 +28,48 @@ class HomeGroups:
         self._homes = homes
         self._translator = translator
         self._looking = asyncio.Lock()
+        self._rounds = Rounds(self.look)
         self._is_current = False
         translator.inspector.queries.handlers["groups"] = self._answer
 
-    async def look(self, pattern: str = "*", *, for_old_peer: bool = False) -> None:
+    async def look(self, patterns: Sequence[str] = ("*",), *, for_old_peer: bool = False) -> None:
         """Read what groups have committed by now; raises LogError.
 
         Args:
-            pattern: Which groups.
+            patterns: Which groups.
             for_old_peer: Also translate other nodes' partitions of the slots that we hold. Release
                 0.1.0 takes a slot's offsets only from the node that holds its state partition.
         """
         async with self._looking:
             try:
-                fresh = await self._read(pattern, for_old_peer=for_old_peer)
+                fresh = await self._read(patterns, for_old_peer=for_old_peer)
             except LogError:
                 self._is_current = False
                 raise
-            others = {name: g for name, g in self.groups.items() if not matches(name, pattern)}
+            others = {name: g for name, g in self.groups.items() if not matches(name, *patterns)}
             self.groups, self._is_current = others | fresh, True
 
-    async def _read(self, pattern: str, *, for_old_peer: bool) -> dict[str, HomeGroup]:
+    async def _read(self, patterns: Sequence[str], *, for_old_peer: bool) -> dict[str, HomeGroup]:
         if not self._homes.is_complete:
             raise LogUnavailableError("this node has not read dwcp.settings yet: try again")
-        if self._region not in self._homes.regions(pattern):
+        if self._region not in self._homes.regions(*patterns):
             return {}
-        groups: dict[str, HomeGroup] = {}
         commits: dict[str, Commits] = {}
+
+        async def read_commits(name: str) -> None:
+            try:
+                commits[name] = await kafka.commits(name)
+            except LogError as error:
+                groups[name] = replace(groups[name], error=str(error))
+
         async with self._log.consumer_groups() as kafka:
             # Members first: the offsets of a group that had none are final.
-            for name, has_members in (await kafka.active()).items():
-                if matches(name, pattern) and self._is_at_home(name):
-                    groups[name] = HomeGroup(has_members)
-                    try:
-                        commits[name] = await kafka.commits(name)
-                    except LogError as error:
-                        groups[name] = HomeGroup(has_members, error=str(error))
+            groups = {
+                name: HomeGroup(has_members)
+                for name, has_members in (await kafka.active()).items()
+                if matches(name, *patterns) and self._is_at_home(name)
+            }
+            await for_each(groups, read_commits)
         names = sorted({topic for committed in commits.values() for topic, _ in committed})
         topics = await self._log.inspect_topics(names) if names else {}
         for name, committed in commits.items():
@@ -115,14 +122,14 @@ class HomeGroups:
         return position._replace(offset=offset, topic_id=reached.topic_id, copied_to=reached.offset)
 
     async def _answer(self, peer: str, query: Json) -> Json:
-        """Report the groups of a pattern, or only a version if the peer has that already."""
-        pattern = query["pattern"]
+        """Report the groups of some patterns, or only a version if the peer has that already."""
+        patterns = [*map(str, query["patterns"])]
         if query["is_fresh"] or not self._is_current:
-            await self.look(pattern)
+            await self._rounds.join(*patterns)
         groups = {
             name: self._visible_to(peer, group).to_json()
             for name, group in self.groups.items()
-            if matches(name, pattern) and self._is_at_home(name)
+            if matches(name, *patterns) and self._is_at_home(name)
         }
         version = hashlib.sha256(json.dumps(groups, sort_keys=True).encode()).hexdigest()[:32]
         return {"version": version} | ({} if version in query["versions"] else {"groups": groups})

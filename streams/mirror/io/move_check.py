@@ -12,6 +12,7 @@ from schemas.errors import LogError
 from streams.mirror.alignment import Comparison, Digest, Window, compare
 from streams.mirror.io.group_carrier import Carried
 from streams.mirror.io.inspector import Inspector, LogRange
+from streams.mirror.io.rounds import for_each
 
 RECORDS_AHEAD: Final = 20_000  # compared per partition
 OFFSETS_BEHIND: Final = 100
@@ -21,19 +22,17 @@ BUDGET_S: Final = 15.0  # for all partitions: the node that asks us waits 30 s
 
 async def check_move(inspector: Inspector, partitions: Sequence[tuple[str, Carried]]) -> None:
     """Check partitions, each given with its group's home. Without time, `may_repeat` stays None."""
-    waiting = iter(partitions)
 
-    async def work() -> None:
-        for home, carried in waiting:
-            try:
-                await _check(inspector, home, carried)
-            except LogError as error:
-                carried.error = f"its position could not be checked: {error}"
+    async def check(partition: tuple[str, Carried]) -> None:
+        home, carried = partition
+        try:
+            await _check(inspector, home, carried)
+        except LogError as error:
+            carried.error = f"its position could not be checked: {error}"
 
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(BUDGET_S), asyncio.TaskGroup() as tasks:
-            for _ in range(CONCURRENCY):
-                tasks.create_task(work())
+        async with asyncio.timeout(BUDGET_S):
+            await for_each(partitions, check, CONCURRENCY)
 
 
 async def _check(inspector: Inspector, region: str, carried: Carried) -> None:

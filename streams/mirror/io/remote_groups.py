@@ -5,7 +5,7 @@ Current nodes are queried. Nodes of release 0.1.0 push bare offsets, each for th
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -16,7 +16,7 @@ from streams.mirror.io.queries import Json, Queries
 from streams.mirror.io.slots import Slots
 from streams.mirror.messages import SourceNode
 
-ANSWER_S: Final = 5.0
+ANSWER_S: Final = 10.0
 
 
 class RemoteGroups:
@@ -50,10 +50,12 @@ class RemoteGroups:
                 positions[origin] = HomePosition(entry["offset"], committed=entry["offset"])
             self._pushed[region][record["group"]] = HomeGroup(record["has_members"], positions)
 
-    async def fetch(self, region: str, pattern: str, *, is_fresh: bool) -> dict[str, HomeGroup]:
+    async def fetch(
+        self, region: str, patterns: Sequence[str], *, is_fresh: bool
+    ) -> dict[str, HomeGroup]:
         """Return a region's groups; with `is_fresh`, it reads them from its Kafka first."""
         queried, old_slots = await asyncio.gather(
-            self._query(region, pattern, is_fresh=is_fresh),
+            self._query(region, patterns, is_fresh=is_fresh),
             self._ask_old_nodes(region, is_fresh=is_fresh),
         )
         if queried is None and len(old_slots) < self._slots.count:
@@ -63,22 +65,22 @@ class RemoteGroups:
         pushed = self._pushed[region] if old_slots else {}
         if queried is not None:
             kept = {
-                n: group for n, group in self._groups[region].items() if not matches(n, pattern)
+                n: group for n, group in self._groups[region].items() if not matches(n, *patterns)
             }
             filled = {name: _filled(group, pushed.get(name)) for name, group in queried.items()}
             self._groups[region] = kept | filled
         else:
             self._groups[region].update(pushed)
-        return {n: group for n, group in self._groups[region].items() if matches(n, pattern)}
+        return {n: group for n, group in self._groups[region].items() if matches(n, *patterns)}
 
     async def _query(
-        self, region: str, pattern: str, *, is_fresh: bool
+        self, region: str, patterns: Sequence[str], *, is_fresh: bool
     ) -> dict[str, HomeGroup] | None:
         known = self._replies[region]
-        arguments = {"pattern": pattern, "is_fresh": is_fresh, "versions": [*known]}
+        arguments = {"patterns": patterns, "is_fresh": is_fresh, "versions": [*known]}
         replies = await self._queries.ask_all(region, "groups", arguments, ANSWER_S)
         reports = {r["version"]: r.get("groups", known.get(r["version"], {})) for r in replies}
-        if pattern == "*":
+        if "*" in patterns:
             self._replies[region] = reports
         return merge_replies(reports.values()) if reports else None
 
