@@ -157,7 +157,7 @@ class GroupSync:
             return await self._carry(groups) if groups else []
 
     async def _carry(self, groups: dict[tuple[str, str], HomeGroup]) -> list[_Result]:
-        results = []
+        results: list[_Result] = []
 
         async def carry(key: tuple[str, str]) -> None:
             (name, home), group = key, groups[key]
