@@ -13,7 +13,7 @@ def figures(status: Mapping[str, Any]) -> Json:
         status: As the node gives it.
 
     Returns:
-        `counters`, and by cluster: `utilisation`, rate ÷ capacity (None while the link is down);
+        `counters`, and by cluster: `utilisation`, rate ÷ capacity (0 while the link is down);
         `compression_ratio`; `sync_success`, the share of units that were taken at once;
         `baselines_per_hour`, which go to all; `partition_events`, sessions that broke.
     """
@@ -42,7 +42,7 @@ def figures(status: Mapping[str, Any]) -> Json:
             peer: {
                 "utilisation": max(
                     (link["utilisation"] for link in links if link.get("utilisation") is not None),
-                    default=None,
+                    default=0.0,
                 ),
                 "utilisation_is_upper_bound": any(
                     link.get("capacity_is_lower_bound") for link in links

@@ -133,6 +133,14 @@ def test_never_full_link_is_estimated_from_the_delivery_rate(rtt_us, is_lower_bo
     assert (mode == WINDOW) == is_lower_bound
 
 
+def test_delivery_rate_is_corrected_for_segments_that_were_not_full():
+    reading = StreamReading(
+        acked_bytes=700, sent_bytes=700, full_segment_bytes=1_400, delivered_bytes_per_s=100_000
+    )
+
+    assert LinkSampler(0).sample(SAMPLE_NS, {0: reading}).delivered_bytes_per_s == 50_000
+
+
 def test_one_fast_second_does_not_cancel_a_measured_limit():
     control = LinkControl()
     feed(control, 5, goodput_bytes_per_s=50_000, is_backlogged=True)

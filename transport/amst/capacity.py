@@ -1,7 +1,7 @@
 """Estimates what a link can carry, whether or not it has ever been full. Pure.
 
-A saturated link shows its capacity directly. Otherwise TCP's delivery rate says how fast the best
-recent burst arrived. That is only a lower bound, unless packets queue on the path at that rate.
+A saturated link shows its capacity directly. Otherwise TCP's delivery rate says how fast recent
+bursts arrived. That is only a lower bound, unless packets queue on the path at that rate.
 A token bucket lets short bursts pass at line rate, so saturation always counts more.
 """
 
@@ -17,8 +17,7 @@ _RECENT_SAMPLES: Final = 10
 _DELIVERY_SAMPLES: Final = 60
 _SATURATED_RUN: Final = 2  # a single second may be a burst, or TCP's slow start
 _RECOVERED: Final = 1.5  # carrying this multiple of the limit shows that it was only a dip
-_QUEUE_DELAY_MIN_US: Final = 5_000
-_QUEUE_RTT_RATIO: Final = 1.25
+_QUEUE_DELAY_MIN_US: Final = 10_000
 _QUEUE_LOAD_MIN: Final = 0.5  # below it, delayed ACKs explain a long round trip better
 
 
@@ -70,7 +69,8 @@ class CapacityEstimator:
         """Take a sample, and the forecast that was learnt from saturated seconds, if any."""
         now_s = sample.at_ns / 1e9
         self._recent.append(sample)
-        self._delivered.append(max(sample.delivered_bytes_per_s, sample.goodput_bytes_per_s))
+        if sample.goodput_bytes_per_s or sample.delivered_bytes_per_s:
+            self._delivered.append(max(sample.delivered_bytes_per_s, sample.goodput_bytes_per_s))
         self._saturated_run = self._saturated_run + 1 if sample.is_saturated else 0
         if sample.is_saturated:
             self._saturated.append(sample.goodput_bytes_per_s)
@@ -87,7 +87,9 @@ class CapacityEstimator:
             self.capacity = Capacity(
                 max(self.capacity.bytes_s, carried), max(self.capacity.safe_bytes_s, carried)
             )
-        elif delivered := max(self._delivered):
+        elif self._delivered:
+            carried = max(recent.goodput_bytes_per_s for recent in self._recent)
+            delivered = max(statistics.median(self._delivered), carried)
             is_limit = self._is_queueing() and self.rate_bytes_s > _QUEUE_LOAD_MIN * delivered
             self.capacity = Capacity(delivered, delivered, is_lower_bound=not is_limit)
             if is_limit:
@@ -99,10 +101,8 @@ class CapacityEstimator:
         return is_free and self.rate_bytes_s > _RECOVERED * self._limit_bytes_s
 
     def _is_queueing(self) -> bool:
-        return len(self._recent) == _RECENT_SAMPLES and all(
-            sample.rtt_us > _QUEUE_RTT_RATIO * sample.min_rtt_us + _QUEUE_DELAY_MIN_US
-            for sample in self._recent
-        )
+        delay_us = statistics.median(sample.rtt_us - sample.min_rtt_us for sample in self._recent)
+        return len(self._recent) == _RECENT_SAMPLES and delay_us > _QUEUE_DELAY_MIN_US
 
 
 def _checked(forecast: Capacity | None, measured: float) -> Capacity:

@@ -29,6 +29,7 @@ class StreamReading:
         delivered_bytes_per_s: The last rate at which the peer took what was sent.
         busy_us: Time with something under way; `send_buffer_limited_us` of it with the send
             buffer full and nothing else in the way, `receive_window_limited_us` likewise.
+        full_segment_bytes: What `sent_bytes` would be if every segment had been full.
     """
 
     congestion_control: str = ""
@@ -43,6 +44,7 @@ class StreamReading:
     busy_us: int = 0
     send_buffer_limited_us: int = 0
     receive_window_limited_us: int = 0
+    full_segment_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,11 +181,14 @@ class LinkSampler:
 
 def _growth(now: StreamReading, before: StreamReading) -> StreamReading:
     """Return what was counted between two readings of one stream; never below nought."""
+    # The kernel's delivery rate counts every segment as full, which inflates it for small units.
+    full_bytes = now.full_segment_bytes - before.full_segment_bytes
+    fill = _share(now.sent_bytes - before.sent_bytes, full_bytes)
     return StreamReading(
         acked_bytes=max(0, now.acked_bytes - before.acked_bytes),
         sent_bytes=max(0, now.sent_bytes - before.sent_bytes),
         repeated_bytes=max(0, now.repeated_bytes - before.repeated_bytes),
-        delivered_bytes_per_s=now.delivered_bytes_per_s,
+        delivered_bytes_per_s=round(fill * now.delivered_bytes_per_s),
         busy_us=max(0, now.busy_us - before.busy_us),
         send_buffer_limited_us=max(0, now.send_buffer_limited_us - before.send_buffer_limited_us),
         receive_window_limited_us=max(
