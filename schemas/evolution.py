@@ -37,6 +37,7 @@ EVENTS: Final = (
     "LogEntry",
     "LogSnapshot",
     "Forecast",
+    "ServiceLogBatch",
 )
 REMEDY: Final = "python -m schemas.evolution --keep"
 

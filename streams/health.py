@@ -94,6 +94,13 @@ def _state(status: Json) -> tuple[str, list[str]]:
     texts += [f"{peer} holds other state" for peer, n in status["contradictions"].items() if n]
     if not status["is_ready"] and not texts:
         texts.append("partitions are being loaded")
+    for space, counts in status.get("clear_text", {}).items():
+        if counts["entities"] or counts["writer"]:
+            writer = f", last written by {counts['writer']}" if counts["writer"] else ""
+            texts.append(
+                f"clear text in the encrypted key-space {space} (entities: {counts['entities']:,}, "
+                f"changes: {counts['changes']:,}{writer})"
+            )
     return (DEGRADED if ownership["holds"] else FAILED), texts
 
 

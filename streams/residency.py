@@ -8,9 +8,10 @@ from collections.abc import Collection, Mapping
 from fnmatch import fnmatchcase
 from typing import Final
 
+from connectors.clear_text import is_clear_change, may_name
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import LogRecord, RecordRange
-from schemas.changes import WITHHELD
+from schemas.changes import WITHHELD, StateChange
 from schemas.errors import EventError
 from schemas.partitioning import key_space_of
 from schemas.registry import Record, encode_event
@@ -40,14 +41,21 @@ class Residency:
             `dwcp.keys` is held back by its name only: its keys are encrypted, and erasures go the
             same way.
         key_spaces: By key-space.
+        clear_text: Key-spaces whose changes leave only if they are encrypted.
 
     Attributes:
         topics: As given; `key_spaces` likewise.
     """
 
-    def __init__(self, topics: Rules | None = None, key_spaces: Rules | None = None) -> None:
+    def __init__(
+        self,
+        topics: Rules | None = None,
+        key_spaces: Rules | None = None,
+        clear_text: Collection[str] = (),
+    ) -> None:
         self.topics = topics or {}
         self.key_spaces = key_spaces or {}
+        self.clear_text = clear_text
 
     def refusal(self, topic: str, target: str) -> str:
         """Return why a topic must not be copied to a region; empty if it may."""
@@ -62,19 +70,19 @@ class Residency:
     def withhold(self, ranges: list[RecordRange], peer: str) -> tuple[list[RecordRange], int]:
         """Return records of the state topic as a peer may have them, and how many were changed."""
         kept = self.kept_from(peer)
-        if not kept:
+        if not kept and not self.clear_text:
             return ranges, 0
         count = 0
         found = []
         for part in ranges:
-            records = [_without(record, kept) for record in part.records]
+            records = [_without(record, kept, self.clear_text) for record in part.records]
             count += sum(a is not b for a, b in zip(records, part.records, strict=True))
             found.append(part._replace(records=records))
         return found, count
 
     def is_free(self, record: LogRecord) -> bool:
         """Tell whether a record of the state topic may go anywhere."""
-        return _without(record, list(self.key_spaces)) is record
+        return _without(record, list(self.key_spaces), self.clear_text) is record
 
     def to_json(self) -> dict[str, dict[str, list[str]]]:
         """Return the rules as JSON values."""
@@ -85,7 +93,7 @@ class Residency:
 
     def may_have(self, peer: str, entity_id: str) -> bool:
         """Tell whether an entity, or its id, may go to a region."""
-        return key_space_of(entity_id) not in self.kept_from(peer)
+        return key_space_of(entity_id) not in (*self.kept_from(peer), *self.clear_text)
 
     def kept_from(self, peer: str) -> list[str]:
         """Return the key-spaces that a region must not have."""
@@ -96,21 +104,24 @@ def _where(regions: Collection[str]) -> str:
     return f"may only go to {', '.join(sorted(regions))}" if regions else "never leaves its region"
 
 
-def _without(record: LogRecord, kept: Collection[str]) -> LogRecord:
+def _without(record: LogRecord, kept: Collection[str], clear_text: Collection[str]) -> LogRecord:
     """Return a record without the changes of some key-spaces; the same one if it has none.
 
     One that names such a key-space and cannot be read does not leave at all.
     """
-    value = record.value or b""
-    text = value + (record.key or b"")
-    is_json = value.lstrip().startswith(b"{")  # it may name a key-space by escapes
-    if not is_json and not any(f"{space}/".encode() in text for space in kept):
+
+    def stays(change: StateChange) -> bool:
+        space = key_space_of(change["entity_id"])
+        return space in kept or (space in clear_text and is_clear_change(change))
+
+    text = (record.value or b"") + (record.key or b"")
+    if not may_name(text, (f"{space}/" for space in (*kept, *clear_text))):
         return record
     try:
         producer, changes = changes_of(record.value, "")
     except EventError:
         return record._replace(key=None, value=encode_event("StateBatch", _NOTHING), headers=())
-    left = [_GAP if key_space_of(one["entity_id"]) in kept else one for one in changes]
+    left = [_GAP if stays(one) else one for one in changes]
     if _GAP not in left:
         return record
     batch = {"producer": producer, "changes": left}

@@ -25,6 +25,7 @@ PLACEMENTS: Final = "dwcp.placements"  # where their tasks run, by the graph's n
 WANTED: Final = "dwcp.wanted"  # whole documents that a fold asks producers for
 LOG: Final = "dwcp.log"  # entries of consensus groups, one group a partition
 LOG_SNAPSHOTS: Final = "dwcp.log.snapshots"
+SERVICE_LOGS: Final = "dwcp.wal."  # prefix of the consensus logs of services
 
 RECORD_BYTES_MAX: Final = 1 << 20  # producers split their batches below this
 SHIPPED_BYTES_MAX: Final = 8 << 20  # what the link carries at most: topics may be set up to it
@@ -85,6 +86,17 @@ def log_specs(group_count: int, replication_factor: int) -> list[TopicSpec]:
         TopicSpec(LOG, group_count, replication_factor, log | large | durable),
         TopicSpec(LOG_SNAPSHOTS, group_count, replication_factor, _COMPACTED | large | durable),
     ]
+
+
+def service_log_spec(topic: str, replication_factor: int) -> TopicSpec:
+    """Return the topic of a service's log. It is read from its first record, so nothing expires."""
+    settings = {
+        "cleanup.policy": "delete",
+        "retention.ms": "-1",
+        "retention.bytes": "-1",
+        "max.message.bytes": str(RECORD_BYTES_MAX),
+    }
+    return TopicSpec(topic, 1, replication_factor, settings | _durable(replication_factor))
 
 
 def _durable(replication_factor: int) -> dict[str, str]:

@@ -32,26 +32,35 @@ Examples:
     show_default=True,
     help="For other regions to hear it.",
 )
+@click.option(
+    "--search-s",
+    type=click.IntRange(1, 86_400),
+    default=300,
+    show_default=True,
+    help="For each region to search its topics for readable data.",
+)
 @asks_node
-def erase(subject: str, wait_s: float, url: str, access: NodeAccess, *, as_json: bool) -> None:
+def erase(
+    subject: str, wait_s: float, search_s: int, url: str, access: NodeAccess, *, as_json: bool
+) -> None:
     """Delete the entities of SUBJECT, as patients/17, and destroy its keys in all regions.
 
-    What was encrypted cannot be read from then on, wherever it stands; the rest goes when retention
-    ends, and the command says when. Exit code 1: something is left, or some region has not heard it
-    yet.
+    What was encrypted cannot be read from then on. All regions then search their state topics and
+    mirrored topics for what was not. Exit code 1: readable data remains, a search did not finish,
+    or a region has not heard of the erasure yet.
     """
     found = asyncio.run(_erase(subject, wait_s, url, access))
+    with console.status("searching all regions for readable data"):
+        found |= asyncio.run(_search(subject, search_s, url, access))
     if as_json:
         emit_json(found)
     else:
-        gone = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(found["gone_by_s"]))
         console.print(f"{subject}: {found['entities']} entities deleted")
         if found["keys"] is None:
             console.print("no keys destroyed: this node has no encryption.keys")
         else:
             console.print(f"{found['keys']} keys destroyed: what they encrypted cannot be read")
-        console.print(f"what was not encrypted leaves the state topics by {gone},")
-        console.print("and copied topics when their own retention ends")
+        _print_remains(found)
         if found["unread"]:
             console.print(
                 f"{found['unread']:,} keys need a master key that this node lacks:", style="red"
@@ -65,8 +74,36 @@ def erase(subject: str, wait_s: float, url: str, access: NodeAccess, *, as_json:
             console.print(
                 f"{region} has not heard it yet: it will when its link is up", style="red"
             )
-    if found["left"] or found["waiting"] or found["unread"]:
+    if any(found[key] for key in ("left", "waiting", "unread", "readable", "unsearched")):
         raise SystemExit(FAILED)
+
+
+def _print_remains(report: dict[str, Any]) -> None:
+    for row in report["readable"]:
+        console.print(
+            f"still readable in {row['region']}: {row['topic']} partition {row['partition']}, "
+            f"{row['records']:,} record(s) up to offset {row['last_offset']}",
+            style="red",
+        )
+    for row in report["unsearched"]:
+        place = f"{row['topic'] or 'topics'} in {row['region'] or 'all regions'}"
+        console.print(f"not searched: {place}: {row['reason']}", style="red")
+    if report["readable"] or report["unsearched"]:
+        gone = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report["gone_by_s"]))
+        console.print(f"what was not encrypted leaves the state topics by {gone},")
+        console.print("and mirrored topics when their own retention ends")
+    else:
+        console.print("nothing readable in state topics, or under its key in mirrored topics")
+
+
+async def _search(subject: str, search_s: int, url: str, access: NodeAccess) -> dict[str, Any]:
+    params = {"subject": subject, "search_s": str(search_s)}
+    try:
+        (result,) = [line async for line in get_lines(url, "/keys/remains", params, access)]
+    except NodeError as error:  # the erasure itself is done, and must still be reported
+        row = {"region": None, "topic": None, "reason": str(error)}
+        return {"readable": [], "unsearched": [row]}
+    return result
 
 
 async def _erase(subject: str, wait_s: float, url: str, access: NodeAccess) -> dict[str, Any]:

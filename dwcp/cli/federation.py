@@ -22,6 +22,8 @@ Examples:
   dwcp federation evict sa-east
   dwcp federation sync vm-17 --to us-east --to sa-east
   dwcp federation request cpu 8
+  dwcp federation grant 5f2c81aa --region us-east --ttl-s 600
+  dwcp federation accounts
 """
 )
 def federation() -> None:
@@ -153,15 +155,46 @@ def request(kind: str, amount: int, url: str, access: NodeAccess, *, as_json: bo
 @federation.command()
 @click.argument("id_", metavar="ID")
 @click.option("--region", required=True, help="Who grants.")
+@click.option("--ttl-s", type=float, help="Until the grant expires. Default: an hour.")
 @node_options(default_url_option, region_flag="--node-region")
 @access_options
 @json_option
-def grant(id_: str, region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Grant the request ID, at a node of the region that asked; only the first one does."""
-    found = asyncio.run(resources.grant(url, access, id_, region))
+def grant(
+    id_: str, region: str, ttl_s: float | None, url: str, access: NodeAccess, *, as_json: bool
+) -> None:
+    """Grant the request ID from a region's offer, or renew the grant.
+
+    Ask a node of that region or of the one that made the request.
+    """
+    found = asyncio.run(resources.grant(url, access, id_, region, ttl_s))
     _show(found, f"{id_}: granted by {found['granted_by']}", as_json=as_json)
     if found["granted_by"] != region:
         raise SystemExit(FAILED)
+
+
+@federation.command()
+@click.argument("id_", metavar="ID")
+@asks_node
+def release(id_: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
+    """End the grant of the request ID, so that its amount is free again."""
+    answer = asyncio.run(post_json(url, "/federation/release", {"id": id_}, access))
+    outcome = "released" if answer["released"] else "had no grant to release"
+    _show(answer, f"{id_}: {outcome}", as_json=as_json)
+
+
+@federation.command()
+@asks_node
+def accounts(url: str, access: NodeAccess, *, as_json: bool) -> None:
+    """Show what each region offers, has granted and has free."""
+    rows = asyncio.run(resources.accounts(url, access))
+    if as_json:
+        emit_json({"accounts": rows})
+        return
+    columns = ("region", "kind", "offered", "granted", "free")
+    table = Table(*columns, box=None)
+    for row in rows:
+        table.add_row(*(str(row[column]) for column in columns))
+    console.print(table)
 
 
 def _show(found: dict[str, Any], text: str, *, as_json: bool) -> None:

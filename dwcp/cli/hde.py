@@ -7,6 +7,7 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import asks_node
+from dwcp.cli.literal import visible
 from dwcp.cli.output import console, emit_json
 from dwcp.client.http import get_json, post_json
 from dwcp.deprecated.commands import GroupWithAliases
@@ -32,10 +33,11 @@ def baseline(url: str, access: Any, *, is_list: bool, as_json: bool) -> None:
     made = {} if is_list else asyncio.run(post_json(url, "/baselines", {}, access))
     found = made | asyncio.run(get_json(url, "/baselines", access))
     table = Table(box=None)
-    for name in ("name", "region", "node", "bytes", "hits"):
+    for name in ("name", "region", "node", "bytes", "hits", "id"):
         table.add_column(name)
     for one in found["held"]:
-        table.add_row(*(str(one[column.header]) for column in table.columns))
+        row = one | {"id": visible(one.get("id") or "-")}
+        table.add_row(*(str(row[column.header]) for column in table.columns))
     console.print(table)
     if as_json:
         emit_json(found)

@@ -1,12 +1,10 @@
-"""Resources that regions lend each other: offers and requests are state, a grant is a lock.
-
-Everybody sees `offers/REGION/KIND` and `requests/ID`; the region that asked keeps who granted what.
-"""
+"""Resources that regions lend each other; see docs/resources.md."""
 
 import secrets
 from typing import Any
+from urllib.parse import quote
 
-from dwcp.client.http import NodeAccess, get_json, post_json
+from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 
 
 async def offer(url: str, access: NodeAccess, kind: str, amount: int) -> dict[str, Any]:
@@ -15,7 +13,9 @@ async def offer(url: str, access: NodeAccess, kind: str, amount: int) -> dict[st
     found = {"region": region, "kind": kind, "amount": amount}
     document = found if amount else None
     change = {"entity": f"offers/{region}/{kind}", "type": "offer", "document": document}
-    await post_json(url, "/state", change, access)
+    token = (await post_json(url, "/state", change, access))["token"]
+    if amount:  # so that the next grant sees it
+        await get_json(url, f"/state/offers/{region}/{quote(kind, safe='')}?token={token}", access)
     return found
 
 
@@ -29,16 +29,33 @@ async def request(url: str, access: NodeAccess, kind: str, amount: int) -> dict[
     return {"id": name, **found}
 
 
-async def grant(url: str, access: NodeAccess, name: str, region: str) -> dict[str, Any]:
-    """Grant a request, at a node of the region that asked.
+async def grant(
+    url: str, access: NodeAccess, name: str, region: str, ttl_s: float | None = None
+) -> dict[str, Any]:
+    """Grant a request from the offer of `region`, or renew that grant.
 
     Returns:
-        The request, with who has granted it: only the first one does.
+        The request, with who has granted it: only the first region does.
 
     Raises:
-        NodeError: There is no such request, or another region made it.
+        NodeError: There is no such request, or the offer does not cover it.
     """
-    return await post_json(url, "/federation/grant", {"id": name, "region": region}, access)
+    body: dict[str, Any] = {"id": name, "region": region}
+    if ttl_s is not None:
+        body["ttl_s"] = ttl_s
+    return await post_json(url, "/federation/grant", body, access)
+
+
+async def accounts(url: str, access: NodeAccess) -> list[dict[str, Any]]:
+    """Return the account of everything that is offered or still granted."""
+    names = {
+        line["entity"].removeprefix(prefix)
+        for prefix in ("offers/", "grants/")
+        async for line in get_lines(url, "/state", {"prefix": prefix}, access)
+    }
+    paths = (f"/federation/accounts/{quote(name)}" for name in sorted(names) if "/" in name)
+    rows = [await get_json(url, path, access) for path in paths]
+    return [row for row in rows if row["offered"] or row["granted"]]
 
 
 async def _region(url: str, access: NodeAccess) -> str:

@@ -49,6 +49,10 @@ class ConsensusConfig(Section):
         {}, description="global, regional or local for each key-space; others are regional"
     )
     local: LocalConfig = LocalConfig()
+    accept_logs: bool = Field(
+        default=True,
+        description="mirror a service's log when an append in another region names this one",
+    )
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""

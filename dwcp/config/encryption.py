@@ -5,7 +5,7 @@ import json
 import os
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from pydantic import Field
 
@@ -38,10 +38,22 @@ class EncryptionConfig(Section):
     rotate_hours: float = Field(
         24.0, gt=0, allow_inf_nan=False, description="after which a subject gets a new key"
     )
+    clear_text: Literal["report", "withhold"] = Field(
+        "report",
+        description="for unencrypted changes in these key-spaces: `report` degrades health, "
+        "`withhold` also keeps them in this region",
+    )
+
+    @property
+    def withheld(self) -> tuple[str, ...]:
+        """The key-spaces whose clear text must not leave the region."""
+        return self.key_spaces if self.clear_text == "withhold" else ()
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
         yield from key_space_problems("encryption.key_spaces", self.key_spaces)
+        if self.clear_text == "withhold" and not self.key_spaces:
+            yield ConfigError("encryption.clear_text", "withhold", "set encryption.key_spaces too")
         if self.key_spaces and self.keys is None:
             yield ConfigError("encryption.keys", None, "make a file with `dwcp keys new`")
 

@@ -159,7 +159,7 @@ def neighbours_of(
         web.token("write"),
         web.regions,
         config.region,
-        config.residency.rules(),
+        config.residency.rules(config.encryption.withheld),
         nodes,
     )
 

@@ -24,10 +24,12 @@ from dwcp.node.merges import load_merges
 from dwcp.node.mirror import announce_mirror, join_mirror, make_mirror
 from dwcp.node.own_broker import own_broker
 from dwcp.node.preparation import make_data_dir, prepare_topics, record_start
+from dwcp.node.service_calls import ServiceCalls, add_task
 from dwcp.node.status import modules_on, ownership_json, summed
 from schemas.errors import ConfigError
 from schemas.registry import Record
 from streams.app import build_app, nodes, owners, watch_for_crash
+from streams.clear_text.io.monitor import ClearTextMonitor
 from streams.faust_credentials import use_credentials
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import Peers
@@ -54,6 +56,7 @@ from streams.state.io.replica import Replica
 from streams.verify.io.verifier import Verifier
 from streams.web.consensus import KeyRoutes
 from streams.web.console import Console, Sources
+from streams.web.faust_pages import add_routes as add_faust_pages
 from streams.web.federation import add_routes as add_federation
 from streams.web.keys import add_routes as add_keys
 from streams.web.metrics import StatusCollector
@@ -95,7 +98,10 @@ class RegionNode:
         self._log = KafkaLog(self._client, transaction_timeout_ms=timeout_ms)
         self._replica = Replica(config.region, config.state.partition_count, self._log)
         self._replica.merges = load_merges(config.state.merges)
-        self._replica.store.resident = frozenset(config.residency.key_spaces)
+        self._replica.store.resident = frozenset(
+            {*config.residency.key_spaces, *config.encryption.withheld}
+        )
+        self._clear_text = ClearTextMonitor(self._replica, config.encryption.key_spaces)
         self._moves = RebalanceSignal()
         addresses = (
             config.peer_addresses if config.link.enabled else dict.fromkeys(config.peers, ())
@@ -246,6 +252,7 @@ class RegionNode:
                 "is_plain": self._config.link.plain,
                 "tls": self._tls and self._tls.to_json(),
             },
+            "clear_text": self._clear_text.to_json(),
             "refused_requests": dict(self._guard.access.refused),
             "refused_connections": dict(self._receiver.refused),
             "baselines": self._baselines.to_json(),
@@ -357,6 +364,18 @@ class RegionNode:
         else:
             add_off_routes(app.web.web_app, "forecast.enabled", "/forecasts")
 
+    def _add_calls(
+        self, app: Any, keys: KeyRoutes, producer: StateProducer, routes: Routes
+    ) -> None:
+        """Add linearizable keys, and the calls of services that span regions."""
+        self._parts["groups"] = keys.to_json
+        entities = GlobalKeys(self._replica, producer, routes.forwarder)
+        keys.add_to(app.web.web_app, entities)
+        calls = ServiceCalls(self._config, self._log, self._mirror, self._exchange)
+        for work in calls.add_to(app.web.web_app, keys, entities, producer):
+            add_task(app, work, self._fail)
+        add_task(app, self._clear_text.run, self._fail)
+
     @contextlib.asynccontextmanager
     async def _app(self, producer: StateProducer, keys: KeyRoutes) -> AsyncIterator[None]:
         config = self._config
@@ -372,8 +391,8 @@ class RegionNode:
         neighbours = neighbours_of(config, self._owners, self._moves, lambda: nodes(app))
         routes = Routes(self._replica, producer, self.status, self.links, registry, neighbours)
         routes.add_to(app.web.web_app)
-        self._parts["groups"] = keys.to_json
-        keys.add_to(app.web.web_app, GlobalKeys(self._replica, producer, routes.forwarder))
+        self._add_calls(app, keys, producer, routes)
+        add_faust_pages(app.web.web_app, app)
         add_shaping(app.web.web_app, self._senders.links)
         known = (self._replica, self._log, self._gossip, self._peers)
         sync = SyncRoutes(*known, routes.forwarder, self.status)

@@ -122,6 +122,13 @@ class GroupAgent:
         age_s = max(0.0, time.time() - self._read_ms / 1_000) if self._read_ms else None
         return self._group.machine.get(key), age_s
 
+    def values(self, prefix: str) -> dict[str, str]:
+        """Return the values that this node last read below a prefix, by the rest of their key."""
+        items = self._group.machine.items
+        return {
+            key.removeprefix(prefix): items[key].value for key in items if key.startswith(prefix)
+        }
+
     def unavailable(self) -> UnavailableError:
         """Return what to raise when nobody leads."""
         why = f": {self._trouble}" if self._trouble else ""

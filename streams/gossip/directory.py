@@ -25,7 +25,7 @@ class RegionEntry(BaseModel):
         neighbours: The peers that it is configured to link with, whether reachable or not.
         left: Regions that it took out with `federation leave`; likewise `evicted`.
         is_replicated: Its `state.replicated`.
-        key_spaces: Its residency rules; likewise `topics`.
+        key_spaces: Its residency rules; likewise `topics` and `clear_text`.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -36,11 +36,12 @@ class RegionEntry(BaseModel):
     is_replicated: bool = True
     key_spaces: Mapping[str, tuple[str, ...]] = {}
     topics: Mapping[str, tuple[str, ...]] = {}
+    clear_text: tuple[str, ...] = ()
 
     @property
     def residency(self) -> Residency:
         """Where its data may go."""
-        return Residency(self.topics, self.key_spaces)
+        return Residency(self.topics, self.key_spaces, self.clear_text)
 
 
 class Update(NamedTuple):

@@ -40,7 +40,8 @@ class Policy(NamedTuple):
             return cls(own, passes_withheld=False)
         kept = {*origin.residency.kept_from(peer), *own.kept_from(peer)}
         passes_withheld = kept.issuperset(origin.residency.kept_from(region))
-        return cls(Residency(key_spaces=dict.fromkeys(kept, ())), passes_withheld)
+        rules = Residency(key_spaces=dict.fromkeys(kept, ()), clear_text=origin.clear_text)
+        return cls(rules, passes_withheld)
 
 
 @dataclass(slots=True, eq=False)
@@ -62,7 +63,7 @@ class Subscription:
     obstacle: Obstacle | None = None
 
     def take(self, copies: Iterable[Copied], end: int, policy: Policy) -> RecordRange:
-        """Return what follows without a hole, of the origin's copies before replica offset `end`."""
+        """Return what follows without a hole, of the origin's copies before our offset `end`."""
         first, records = self.offset, []
         for copy in copies:
             if copy.record.offset < self.offset:

@@ -17,6 +17,7 @@ from transport.hde.blob import decode_blob, encode_blob
 from transport.hde.unit import NOTHING, Named
 
 CONTENT_BYTES_MAX: Final = 1 << 24
+POSTED: Final = " posted "  # in `Baseline.node`, before a service's id: older nodes accept that
 _SAMPLE_BYTES: Final = 2_048
 _LEVEL: Final = 3
 
@@ -143,7 +144,8 @@ class Directory:
             {
                 "name": f"{name:016x}",
                 "region": one.region,
-                "node": one.node,
+                "node": one.node.partition(POSTED)[0],
+                "id": one.node.partition(POSTED)[2] or None,
                 "created_ms": one.created_ms,
                 "bytes": len(one.content),
                 "hits": self._hits[name],

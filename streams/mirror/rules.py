@@ -11,7 +11,7 @@ from connectors.encryption import KEYS_TOPIC
 from connectors.log import KEPT_AS_SHIPPED
 from schemas.errors import InvalidChangeError
 from schemas.ids import check_region
-from streams.topics import FOREIGN_TIMES
+from streams.topics import FOREIGN_TIMES, SERVICE_LOGS
 from transport.amst.traffic import Traffic
 
 PRIORITIES: Final[Mapping[str, Traffic]] = {
@@ -173,7 +173,7 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
         )
     if is_internal(topic):
         raise InvalidChangeError("topic", topic, "this topic is Kafka's or DWCP's own")
-    if given.get("same_name") and topic in CONTROL_TOPICS:
+    if given.get("same_name") and is_control(topic):
         raise InvalidChangeError(
             "same_name", given["same_name"], f"{topic} is written here, too: leave it out"
         )
@@ -184,11 +184,16 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
     return Rule(**given)
 
 
+def is_control(topic: str) -> bool:
+    """Tell whether one of DWCP's topics may be mirrored, also across regions in between."""
+    return topic in CONTROL_TOPICS or (topic.startswith(SERVICE_LOGS) and not is_pattern(topic))
+
+
 def is_internal(topic: str) -> bool:
     """Tell whether a topic is Kafka's or DWCP's own, and not copied."""
     if topic.startswith("__"):
         return topic in _KAFKAS_OWN or is_pattern(topic)
-    return topic.startswith("dwcp.") and topic not in CONTROL_TOPICS
+    return topic.startswith("dwcp.") and not is_control(topic)
 
 
 def match_rules(rules: Iterable[Rule], topics: Iterable[str]) -> dict[str, Rule]:

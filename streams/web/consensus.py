@@ -9,8 +9,6 @@ GET  /kv/{key}?changed_from=VERSION  the same, as soon as the version is another
                                      `wait_s`
 POST /kv/{key}                       writes; 409 `Conflict` where `expected` is not the version
 POST /sessions/{key-space}           {"session"}: makes commands safe to send again
-POST /federation/grant               grants what this region asked for: {"id", "region"}; answers
-                                     with the request and `granted_by`, the first one that did
 GET  /consensus                      groups, leaders, locks, latency
 ===================================  ====================================================
 
@@ -27,7 +25,8 @@ import json
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Self
+from urllib.parse import quote
 
 import aiohttp
 from aiohttp import web
@@ -38,8 +37,8 @@ from schemas.errors import InvalidChangeError
 from streams.consensus.agent import GroupAgent
 from streams.consensus.machine import Answer, Command
 from streams.consensus.scopes import KeySpaces, Place, Scope
-from streams.web.server.access import json_error
-from streams.web.server.body import read_fields, read_json
+from streams.resources.io.lending import ACCOUNTS
+from streams.web.server.body import read_json
 from streams.web.server.forwarding import FORWARDED
 from streams.web.state.global_keys import GlobalKeys
 
@@ -54,6 +53,20 @@ _UNAVAILABLE: Final = '"reason": "Unavailable"'
 _FIELDS: Final = ("value", "add", "renew", "expected", "ttl_ms", "session", "sequence")
 NUMBER_MAX: Final = (1 << 53) - 1  # what JSON numbers are good for everywhere
 WAITING_MAX: Final = 128
+
+
+class _Call(NamedTuple):
+    """A request as the leader gets it, if that is another node."""
+
+    method: str
+    path: str
+    body: bytes
+    is_forwarded: bool = False
+
+    @classmethod
+    async def of(cls, request: web.Request) -> Self:
+        body = await request.read()
+        return cls(request.method, str(request.rel_url), body, FORWARDED in request.headers)
 
 
 class KeyRoutes:
@@ -83,7 +96,6 @@ class KeyRoutes:
         app.router.add_get("/kv/{key:.+}", self.get)
         app.router.add_post("/kv/{key:.+}", self.post)
         app.router.add_post("/sessions/{space}", self.open_session)
-        app.router.add_post("/federation/grant", self.grant)
         app.router.add_get("/consensus", self.show)
 
     async def get(self, request: web.Request) -> web.Response:
@@ -104,7 +116,7 @@ class KeyRoutes:
         def answered(answer: Answer) -> web.Response:
             return web.json_response(_shown(key, place, answer))
 
-        return await self._decide(request, agent, Command("get", key), answered)
+        return await self._decide(await _Call.of(request), agent, Command("get", key), answered)
 
     async def post(self, request: web.Request) -> web.Response:
         """Write a key."""
@@ -112,6 +124,10 @@ class KeyRoutes:
         place, body = self._spaces.place(key), await read_json(request)
         if place.scope is Scope.GLOBAL:
             return await self._converging.put(key, body)
+        if key.startswith(ACCOUNTS) and FORWARDED not in request.headers:
+            raise InvalidChangeError(
+                "key", key, "nodes keep it: use /federation/grant and /release"
+            )
         command, space = _command(key, body), key.partition("/")[0]
         if command.value is not None and space in self._encrypted:
             remedy = f"only global keys are encrypted: set consensus.scopes.{space} to global"
@@ -123,34 +139,26 @@ class KeyRoutes:
             written = {"value": body["value"]} if "value" in body else {}
             return web.json_response(_shown(key, place, answer) | written)
 
-        return await self._decide(request, self._agent(place), command, answered)
+        return await self._decide(await _Call.of(request), self._agent(place), command, answered)
 
-    async def grant(self, request: web.Request) -> web.Response:
-        """Let a region grant a request of ours, unless another one did; only keys can decide it."""
-        body = await read_fields(request)
-        name, region = body.get("id"), body.get("region")
-        if not isinstance(name, str) or not isinstance(region, str) or not region:
-            raise InvalidChangeError("body", body, 'send {"id": ..., "region": ...}')
-        entity, key = f"requests/{name}", f"grants/{name}"
-        asked = await self._converging.document(entity)
-        if asked is None:
-            return json_error(404, "NotFound", f"there is no entity {entity!r} in this region")
-        if (asker := asked.get("region")) != self._converging.region:
-            text = (
-                f"{asker} asked, not {self._converging.region}: grant it at a node of that region"
-            )
-            return json_error(400, "WrongRegion", text)
-        agent = self._agent(self._spaces.place(key))
+    async def execute(self, key: str, body: dict[str, Any] | None) -> web.Response:
+        """Read a linearizable key for the node itself or, with a body, write it."""
+        place, path = self._spaces.place(key), f"/kv/{quote(key, safe='')}"
+        if body is None:
+            call, command = _Call("GET", path, b""), Command("get", key)
+        else:
+            call, command = _Call("POST", path, json.dumps(body).encode()), _command(key, body)
 
         def answered(answer: Answer) -> web.Response:
-            if answer.refusal not in ("", "Conflict"):
+            if answer.refusal:
                 return _refused(key, answer)
-            first = json.loads(agent.look(key)[0].value or "null")
-            return web.json_response({**asked, "id": name, "granted_by": first})
+            return web.json_response(_shown(key, place, answer))
 
-        return await self._decide(
-            request, agent, _command(key, {"value": region, "expected": 0}), answered
-        )
+        return await self._decide(call, self._agent(place), command, answered)
+
+    def agent_of(self, key: str) -> GroupAgent:
+        """Return this node's member of a key's group; raises UnavailableError."""
+        return self._agent(self._spaces.place(key))
 
     async def open_session(self, request: web.Request) -> web.Response:
         """Open a client session."""
@@ -161,7 +169,9 @@ class KeyRoutes:
         def answered(answer: Answer) -> web.Response:
             return web.json_response({"session": answer.version})
 
-        return await self._decide(request, self._agent(place), Command("open"), answered)
+        return await self._decide(
+            await _Call.of(request), self._agent(place), Command("open"), answered
+        )
 
     async def show(self, _: web.Request) -> web.Response:
         """Answer with what is known of all groups."""
@@ -192,7 +202,7 @@ class KeyRoutes:
 
     async def _decide(
         self,
-        request: web.Request,
+        call: _Call,
         agent: GroupAgent,
         command: Command,
         answered: Callable[[Answer], web.Response],
@@ -208,10 +218,10 @@ class KeyRoutes:
                 answer = await agent.ask(command, left_s)
                 if answer is not None:
                     return answered(answer)
-            elif FORWARDED in request.headers:
+            elif call.is_forwarded:
                 break  # who sent it knows better by now
             elif url := agent.leader_url:
-                response = await self._forward(url, request, min(left_s, FORWARD_S))
+                response = await self._forward(url, call, min(left_s, FORWARD_S))
                 if response is not None:
                     return response
             with contextlib.suppress(TimeoutError):
@@ -219,16 +229,14 @@ class KeyRoutes:
                     await changed.wait()
         raise agent.unavailable()
 
-    async def _forward(
-        self, url: str, request: web.Request, timeout_s: float
-    ) -> web.Response | None:
+    async def _forward(self, url: str, call: _Call, timeout_s: float) -> web.Response | None:
         """Ask another node; None: nothing happened there."""
-        is_read = request.method == "GET"
+        is_read = call.method == "GET"
         try:
             async with self._converging.forwarder.request(
-                request.method,
-                f"{url}{request.rel_url}",
-                data=await request.read(),
+                call.method,
+                f"{url}{call.path}",
+                data=call.body,
                 timeout=aiohttp.ClientTimeout(total=timeout_s),
             ) as response:
                 text = await response.text()

@@ -27,6 +27,13 @@ SEGMENT_HOURS: Final = (
 )
 
 
+def check_subject(subject: object) -> str:
+    """Return a subject's id; raises InvalidChangeError."""
+    if not isinstance(subject, str) or "/" not in subject or subject_of(subject) != subject:
+        raise InvalidChangeError("subject", subject, "write KEY-SPACE/NAME, as patients/17")
+    return subject
+
+
 def add_routes(
     app: web.Application, encryption: Encryption | None, log_: Log, retention_hours: int
 ) -> None:
@@ -42,9 +49,7 @@ def add_routes(
     async def destroy(request: web.Request) -> web.Response:
         """Answer also when what was not encrypted is gone: that needs no keys."""
         body = await read_json(request)
-        subject = body.get("subject") if isinstance(body, dict) else None
-        if not isinstance(subject, str) or "/" not in subject or subject_of(subject) != subject:
-            raise InvalidChangeError("subject", subject, "write KEY-SPACE/NAME, as patients/17")
+        subject = check_subject(body.get("subject") if isinstance(body, dict) else None)
         if encryption is None:
             count, offset, unread = None, 0, (await log_.end_offsets(KEYS_TOPIC))[0]
         else:

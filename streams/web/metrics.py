@@ -106,11 +106,21 @@ class StatusCollector(Collector):
         yield from group_metrics(status.get("group_sync", ()))
         yield from _flows(status)
         yield from deprecated_metrics(status)
+        yield from _clear_text(status.get("clear_text", {}))
         yield from _baselines(status["baselines"])
 
     def describe(self) -> Iterator[Metric]:
         """Yield nothing: names are known only from a live node."""
         return iter(())
+
+
+def _clear_text(key_spaces: dict[str, Any]) -> Iterator[Metric]:
+    for family, name in ((CounterMetricFamily, "changes"), (GaugeMetricFamily, "entities")):
+        help_text = f"Unencrypted {name} in an encrypted key-space"
+        metric = family(f"dwcp_clear_text_{name}", help_text, labels=["key_space"])
+        for key_space, counts in key_spaces.items():
+            metric.add_metric([key_space], counts[name])
+        yield metric
 
 
 def _expected_labels(status: dict[str, Any]) -> dict[str, Iterable[str]]:

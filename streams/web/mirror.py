@@ -26,7 +26,7 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.timing import wall_ms
-from streams.mirror.rules import CONTROL_TOPICS, Rule, make_rule, target_name
+from streams.mirror.rules import Rule, is_control, make_rule, target_name
 from streams.mirror.status import joined_rows, legacy_row
 from streams.web.checksums import add_checksum_routes
 from streams.web.groups import GroupRoutes
@@ -128,7 +128,7 @@ def _check_source(rule: Rule, region: str, mirror: Mirror) -> None:
     known = ", ".join(sorted(mirror.regions - {region})) or "none"
     if rule.source not in mirror.federation():
         raise InvalidChangeError("from", rule.source, f"no such region; linked are: {known}")
-    if rule.topic not in CONTROL_TOPICS:
+    if not is_control(rule.topic):
         remedy = (
             f"{region} has no link with it: mirror the topic to a region in between, then its "
             f"mirror topic {rule.source}.{rule.topic} from there; linked are: {known}"

@@ -104,6 +104,15 @@ paths:
     get:
       summary: What Faust's monitor counts, by node and agent
       responses: {"200": {$ref: "#/components/responses/Object"}}
+  /assignment/:
+    get:
+      summary: The partitions of this node's Faust consumer
+      responses: {"200": {$ref: "#/components/responses/Object"}}
+  /graph/:
+    get:
+      summary: Faust's graph of running services
+      parameters: [{name: format, in: query, schema: {enum: [dot]}}]
+      responses: {"200": {description: "PNG where Graphviz is installed, else DOT text"}}
   /status:
     get:
       summary: What the node knows of itself and its links
@@ -119,6 +128,13 @@ paths:
   /keys/destroy:
     post:
       summary: "Destroy the keys of a subject in all regions, {\"subject\": \"patients/17\"}"
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /keys/remains:
+    get:
+      summary: Search all regions for readable data of a subject
+      parameters:
+        - {name: subject, in: query, required: true, schema: {type: string}}
+        - {name: search_s, in: query, schema: {type: integer, default: 300}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /keys/rewrap:
     post:
@@ -193,9 +209,42 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /federation/grant:
     post:
-      summary: Grant what this region asked for; the first region that does has granted it
-      requestBody: {content: {application/json: {schema: {type: object}, example: {id: 5f2c81aa, region: us-east}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "404": {$ref: "#/components/responses/Error"}}
+      summary: Grant a request from a region's offer, or renew the grant
+      requestBody: {content: {application/json: {schema: {type: object}, example: {id: 5f2c81aa, region: us-east, ttl_s: 3600}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "404": {$ref: "#/components/responses/Error"}, "409": {$ref: "#/components/responses/Error"}}
+  /federation/release:
+    post:
+      summary: End the grant of a request
+      requestBody: {content: {application/json: {schema: {type: object}, example: {id: 5f2c81aa}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
+  /federation/accounts/{region}/{kind}:
+    get:
+      summary: What a region has offered, granted and free
+      parameters: [{name: region, in: path, required: true, schema: {type: string}}, {name: kind, in: path, required: true, schema: {type: string}}]
+      responses: {"200": {$ref: "#/components/responses/Object"}}
+  /logs:
+    get:
+      summary: The consensus logs of services that this region holds
+      responses: {"200": {$ref: "#/components/responses/Object"}}
+  /logs/{log}:
+    get:
+      summary: Entries of a service's log; data is base64
+      parameters:
+        - {name: log, in: path, required: true, schema: {type: string}}
+        - {name: from, in: query, description: First index, schema: {type: integer}}
+        - {name: limit, in: query, schema: {type: integer, default: 1000, maximum: 10000}}
+        - {name: origin, in: query, description: The region that writes it, schema: {type: string}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
+    post:
+      summary: Append entries, and wait for none, one, a majority or all of the target regions
+      parameters: [{name: log, in: path, required: true, schema: {type: string}}]
+      requestBody: {content: {application/json: {schema: {type: object}, example: {entries: [{term: 1, index: 1, data: aGk=}], regions: [us-east], wait: all}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "409": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /logs/{log}/regions:
+    get:
+      summary: What each target region holds of a log that is written here
+      parameters: [{name: log, in: path, required: true, schema: {type: string}}]
+      responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
   /mirror/groups:
     get:
       summary: Consumer groups whose offsets are carried between regions, and how far they have come
@@ -311,7 +360,7 @@ paths:
       summary: Baselines held here
       responses: {"200": {$ref: "#/components/responses/Object"}}
     post:
-      summary: Make a new baseline now and ship it
+      summary: Train a baseline and ship it; with id and data (or data_base64), ship that
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /demo/links:
     get:

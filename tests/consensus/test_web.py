@@ -13,14 +13,11 @@ import aiohttp
 import pytest
 import pytest_asyncio
 from aiohttp import web
-from dwcp_client import Client, DwcpError
 
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import StateProducer
-from dwcp.client.http import NodeAccess
 from dwcp.client.keys import ConflictError, Found, Keys
-from dwcp.client.resources import grant
 from schemas.consensus_errors import UnavailableError
 from schemas.errors import NodeError
 from streams import topics
@@ -74,14 +71,11 @@ async def nodes() -> AsyncIterator[list[Node]]:
     async with StateProducer(log, region="eu-west", name="http") as producer:
         converging = GlobalKeys(replica, producer, Forwarder(Neighbours()))
         folding = asyncio.create_task(fold(log, replica))
-        for name, region in (("ours", "eu-west"), ("theirs", "us-east")):
-            await (await producer.put(f"requests/{name}", {"region": region, "kind": "cpu"}))
         made = [Node(number, log, converging) for number in range(2)]
         await made[0].start()
         await until(lambda: made[0].agent.is_leader, 10, "a leader")
         await made[1].start()
         await until(lambda: bool(made[1].agent.leader_url), 10, "the other to know it")
-        await until(lambda: replica.store.get("requests/theirs") is not None, 10, "the requests")
         yield made
         await asyncio.gather(*(node.stop() for node in made))
         await converging.forwarder.close()
@@ -116,19 +110,6 @@ async def test_any_node_answers_and_the_leader_decides(nodes: list[Node]) -> Non
         with pytest.raises(NodeError, match="whole number"):
             await ours.add("jobs/a", 1)
         assert await ours.put("jobs/a", None) == await theirs.get("jobs/a") == Found(None, 0)
-
-
-async def test_the_first_region_grants_what_was_asked_for_here(nodes: list[Node]) -> None:
-    url, access = nodes[1].url, NodeAccess()
-    granted = await grant(url, access, "ours", "ap-south")
-
-    assert granted == {"id": "ours", "region": "eu-west", "kind": "cpu", "granted_by": "ap-south"}
-    async with Client(nodes[0].url) as client:
-        assert await client.grant("ours", "us-east") == "ap-south"
-        with pytest.raises(DwcpError, match="us-east asked"):
-            await client.grant("theirs", "us-east")
-    with pytest.raises(NodeError, match="there is no entity"):
-        await grant(url, access, "nothing", "us-east")
 
 
 async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(nodes: list[Node]) -> None:

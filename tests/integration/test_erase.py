@@ -18,7 +18,11 @@ from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import StateProducer
 from dwcp.cli.erase import erase
 from streams import topics
+from streams.clear_text.io.search import RemainsSearch
+from streams.mirror.io.mirror import Mirror, MirrorSettings
+from streams.mirror.io.queries import Queries
 from streams.state.io.replica import Replica
+from streams.web import remains
 from streams.web.keys import add_routes
 from streams.web.routes import Routes
 from tests.integration.test_web import fold
@@ -54,6 +58,10 @@ class Region:
         app.router.add_get("/federation", federation)
         app.router.add_get("/mirror", mirror)
         add_routes(app, encryption, self.log, 168)
+        search = RemainsSearch(
+            "eu", self.log, Mirror(MirrorSettings("eu", (), 4), self.log), Queries()
+        )
+        remains.add_routes(app, search, list)
         async with StateProducer(self.log, region="eu", name="x", encryption=encryption) as states:
             Routes(self.replica, states, dict, dict, CollectorRegistry()).add_to(app)
             async with TestClient(TestServer(app)) as client:
@@ -102,7 +110,8 @@ async def test_counters_sets_and_concurrent_values_are_named_until_they_are_empt
 
     nothing = {"add": {"/n": -2}, "discard": {"/tags": ["ill"]}, "concurrent": {"/by": None}}
     code, report = await region.erase(None, nothing)
-    assert (code, report["left"]) == (0, [])
+    assert (code, report["left"]) == (1, [])  # the old records were never encrypted
+    assert [row["topic"] for row in report["readable"]] == [topics.STATE]
 
 
 async def test_a_region_that_left_is_waited_for_and_one_that_was_evicted_is_not(

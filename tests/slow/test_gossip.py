@@ -82,6 +82,8 @@ async def check_chain_and_consensus_log(cluster):
         return has_key and await values(c, "b.a.orders") == [b"first"]
 
     await until(are_mirrored, WAIT_S, "the chain and the consensus log")
+    append = {"entries": [{"term": 1, "index": 1}], "regions": ["d"], "wait": "all", "wait_s": 50}
+    assert (await post_json(a.url, "/logs/raft", append))["held_by"] == ["d"]
 
 
 async def check_erasure(cluster):

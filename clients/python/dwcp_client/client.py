@@ -1,18 +1,22 @@
 """The client: one HTTP request for each call."""
 
+import asyncio
+import base64
+import io
 import json
 import secrets
 import ssl
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
-from typing import Any, Literal, Self
+from typing import Any, Literal, NamedTuple, Self
 from urllib.parse import quote
 
 import aiohttp
 
 Document = dict[str, Any]
 OnStale = Literal["serve", "wait", "forward", "fail"]
+Wait = Literal["none", "one", "majority", "all"]
 
 LINE_BYTES_MAX = 16 << 20  # one entity is one line
 
@@ -23,12 +27,22 @@ class DwcpError(Exception):
     Attributes:
         reason: What kind of error, in one word.
         status: HTTP status; 0 if no answer came.
+        details: The whole answer, such as `last_index` of a log that refused entries.
     """
 
     def __init__(self, reason: str, message: str, status: int = 0) -> None:
         super().__init__(message)
         self.reason = reason
         self.status = status
+        self.details: dict[str, Any] = {}
+
+
+class LogEntry(NamedTuple):
+    """An entry of a service's consensus log."""
+
+    term: int
+    index: int  # type: ignore[assignment] # Raft's word; hides tuple.index
+    data: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +258,77 @@ class Client:
         name: str | None = (await self._ask("POST", "/baselines", json={}))["baseline"]
         return name
 
+    async def propagate_baseline(self, baseline_id: str, data: bytes) -> str:
+        """Ship typical bytes that new link sessions compress against; return their name."""
+        body = {"id": baseline_id, "data_base64": base64.b64encode(data).decode()}
+        name: str = (await self._post_patiently("/baselines", body))["baseline"]
+        return name
+
+    async def append_log(  # noqa: PLR0913 - the fields of the request
+        self,
+        log: str,
+        entries: Iterable[tuple[int, int, bytes]],
+        *,
+        regions: Sequence[str] | None = None,
+        wait: Wait = "none",
+        wait_s: float = 10.0,
+        leader_term: int | None = None,
+        previous_term: int | None = None,
+    ) -> dict[str, Any]:
+        """Append entries (term, index, data) to a log and replicate it. Safe to repeat.
+
+        Args:
+            log: Its name.
+            entries: With consecutive indexes.
+            regions: Where to; None: the regions named before, or else all.
+            wait: How many of them must hold the entries before this returns.
+            wait_s: For how long at most.
+            leader_term: The writer's term, if later than that of the last entry.
+            previous_term: The term that the entry before the first must have.
+
+        Returns:
+            `appended`, `last_index`, `held_by` and `pending`.
+
+        Raises:
+            DwcpError: `NotYet`: stored, but not in enough regions yet. `StaleTerm`, `IndexGap`,
+                `EntryMismatch`: not stored.
+        """
+        body = {
+            "entries": [
+                {"term": term, "index": index, "data": base64.b64encode(data).decode()}
+                for term, index, data in entries
+            ],
+            "regions": regions,
+            "wait": wait,
+            "wait_s": wait_s,
+            "leader_term": leader_term,
+            "previous_term": previous_term,
+        }
+        given = {name: value for name, value in body.items() if value is not None}
+        timeout = aiohttp.ClientTimeout(total=wait_s + self._timeout_s)
+        return await self._post_patiently(f"/logs/{quote(log, safe='')}", given, timeout=timeout)
+
+    async def read_log(
+        self, log: str, from_index: int = 0, *, origin: str = ""
+    ) -> AsyncIterator[LogEntry]:
+        """Yield the entries that the node's region holds of a log, from an index to the end.
+
+        Raises:
+            DwcpError: `NotFound`; `Overwritten`: a later term replaced entries already yielded.
+        """
+        last_term = None
+        while True:
+            params = {"from": from_index, "origin": origin}
+            page = await self._ask("GET", f"/logs/{quote(log, safe='')}", params=params)
+            if last_term not in (None, page["previous_term"]):
+                raise DwcpError("Overwritten", f"entry {from_index - 1} was replaced: read again")
+            for entry in page["entries"]:
+                last_term = entry["term"]
+                yield LogEntry(last_term, entry["index"], base64.b64decode(entry["data"]))
+            from_index, origin = page["next_index"], page["origin"]
+            if from_index > page["last_index"]:
+                return
+
     async def metrics(self) -> dict[str, Any]:
         """Return the node's `counters`, and five figures of each of the `clusters`."""
         return await self._ask("GET", "/federation/metrics")
@@ -252,27 +337,38 @@ class Client:
         """Offer an amount of something to other regions; 0 takes the offer back."""
         region = await self._region()
         document = {"region": region, "kind": kind, "amount": amount} if amount else None
-        await self._write(
-            {"entity": f"offers/{region}/{kind}", "type": "offer", "document": document}
-        )
+        entity = f"offers/{region}/{kind}"
+        token = await self._write({"entity": entity, "type": "offer", "document": document})
+        await self.get(entity, token=token)  # so that the next grant sees it
 
     async def request(self, kind: str, amount: int) -> str:
         """Ask all regions for an amount of something; return the request's id."""
         name = secrets.token_hex(4)
         document = {"region": await self._region(), "kind": kind, "amount": amount}
-        token = await self.put(f"requests/{name}", document, type="request")
+        change = {"entity": f"requests/{name}", "type": "request", "document": document}
+        token = (await self._post_patiently("/state", change))["token"]
         await self.get(f"requests/{name}", token=token)  # now it can be granted
         return name
 
-    async def grant(self, request: str, region: str) -> str:
-        """Grant a request, at a node of the region that asked; return who has granted it.
+    async def grant(self, request: str, region: str, *, ttl_s: float = 3_600) -> str:
+        """Grant a request from a region's offer, or renew that grant; return who has granted it.
 
         Raises:
-            DwcpError: `NotFound`: there is no such request; `WrongRegion`: another region asked.
+            DwcpError: `NoOffer`, `NotEnoughFree`, `GrantEnded`; `NotFound`: no such request;
+                `WrongRegion`: the node's region neither asked nor grants.
         """
-        body = {"id": request, "region": region}
-        found: str = (await self._ask("POST", "/federation/grant", json=body))["granted_by"]
-        return found
+        body = {"id": request, "region": region, "ttl_s": ttl_s}
+        lender: str = (await self._post_patiently("/federation/grant", body))["granted_by"]
+        return lender
+
+    async def release(self, request: str) -> bool:
+        """End the grant of a request; return whether it still held."""
+        answer = await self._post_patiently("/federation/release", {"id": request})
+        return bool(answer["released"])
+
+    async def account(self, region: str, kind: str) -> dict[str, Any]:
+        """Return what a region has `offered`, `granted` and `free`, and its `grants`."""
+        return await self._ask("GET", f"/federation/accounts/{region}/{quote(kind, safe='')}")
 
     async def copy(self, topic: str, source: str, *, priority: str = "bulk") -> str:
         """Copy a topic of another region to the node's region; return what it is called there.
@@ -293,6 +389,19 @@ class Client:
         token: str = (await self._ask("POST", "/state", json=change))["token"]
         return token
 
+    async def _post_patiently(self, path: str, body: Any, **options: Any) -> dict[str, Any]:
+        """Try again while the node is too busy to look at the request."""
+        deadline_s = asyncio.get_running_loop().time() + self._timeout_s
+        while True:
+            try:
+                content = io.BytesIO(json.dumps(body).encode())  # aiohttp warns of large `json=`
+                return await self._ask("POST", path, data=content, **options)
+            except DwcpError as error:
+                is_late = asyncio.get_running_loop().time() > deadline_s
+                if error.reason != "TooManyRequests" or is_late:
+                    raise
+            await asyncio.sleep(0.25)
+
     async def _ask(self, method: str, path: str, **options: Any) -> dict[str, Any]:
         try:
             async with self._open().request(
@@ -302,7 +411,9 @@ class Client:
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise DwcpError("Unreachable", f"{self._url}: {error}") from error
         if not answer.ok:
-            raise DwcpError(body["error"]["reason"], body["error"]["message"], answer.status)
+            refusal = DwcpError(body["error"]["reason"], body["error"]["message"], answer.status)
+            refusal.details = body
+            raise refusal
         return body
 
     async def _lines(self, path: str, prefix: str) -> AsyncIterator[dict[str, Any]]:

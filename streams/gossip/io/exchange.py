@@ -251,6 +251,7 @@ class Exchange:
                 "left": sorted(peers.left & peers.members),
                 "evicted": sorted(peers.left - peers.members),
                 "is_replicated": self.settings.is_replicated,
+                "clear_text": sorted(self.settings.residency.clear_text),
                 **self.settings.residency.to_json(),
             }
         )
@@ -286,6 +287,7 @@ class Exchange:
         self.replica.members = self.replica.regions | left
         entries = self.directory.entries.values()
         resident = {key_space for entry in entries for key_space in entry.key_spaces}
+        resident.update(self.settings.residency.clear_text, *(e.clear_text for e in entries))
         self.replica.store.set_resident(frozenset({*resident, *self.settings.residency.key_spaces}))
 
     def _update_routes(self, now_s: float) -> None:

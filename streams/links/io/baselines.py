@@ -17,7 +17,7 @@ from connectors.records import records_until
 from schemas.errors import BadUnitError, EventError, LogError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.links.baselines import Chain, Directory, name_bytes, train
+from streams.links.baselines import POSTED, Chain, Directory, name_bytes, train
 from streams.links.io.outbound_settings import OutboundSettings
 
 log = structlog.get_logger(__name__)
@@ -72,6 +72,7 @@ class Baselines:
         self.made_count = 0
         self._chain = Chain(region, node, settings.chain_max)
         self._ends: dict[int, int] = {}  # of our log, when the newest one was made
+        self._posted: NewRecord | None = None  # used in place of trained ones
         self._making = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -87,23 +88,52 @@ class Baselines:
         """Learn what stands in the topic: of us, of other nodes of our region, of peers."""
         if value is None:
             self.directory.forget(int.from_bytes(key, "big"))
+            if self._posted is not None and self._posted.key == key:
+                self._drop_posted()
             return
         try:
             name, record = decode_event(value)
             if name == "Baseline":
                 self.directory.take(record)
+                if record["region"] == self._region and POSTED in record["node"]:
+                    self._posted = NewRecord(key, value)
+                    self._offer(int.from_bytes(key, "big"), value)
         except (EventError, BadUnitError) as error:
             log.warning("baseline.unreadable", error=str(error))
 
     async def make(self) -> dict[str, Any]:
         """Make a baseline now, unless nothing was written since the last."""
         async with self._making:
+            if (posted := self._posted) is not None:
+                await self._append([posted])  # outlives the topic's retention, reaches new peers
+                return {"baseline": (posted.key or b"").hex()}
             try:
                 await self._make()
             except LogError as error:  # the next interval tries again
                 log.warning("baseline.not_made", error=str(error))
             name = self._chain.newest.name
             return {"baseline": f"{name:016x}" if name else None}
+
+    async def post(self, baseline_id: str, content: bytes) -> dict[str, Any]:
+        """Make a service's bytes the baseline of all nodes of the region; raises LogError."""
+        chain = Chain(self._region, f"{self._chain.node}{POSTED}{baseline_id}")
+        record, _ = await asyncio.to_thread(chain.add, content, time.time_ns() // 1_000_000)
+        key, value = record["name"], encode_event("Baseline", record)
+        async with self._making:
+            records = [NewRecord(key, value)]
+            if self._posted is not None and self._posted.key != key:
+                records.append(NewRecord(self._posted.key, None))
+            await self._log.append(topics.BASELINES, 0, records)
+            self.on_record(key, value)
+            self.made_count += 1
+        return {"baseline": key.hex(), "id": baseline_id, "bytes": len(content)}
+
+    async def withdraw(self) -> None:
+        """Go back from a posted baseline to trained ones; raises LogError."""
+        async with self._making:
+            if self._posted is not None:
+                await self._log.append(topics.BASELINES, 0, [NewRecord(self._posted.key, None)])
+                self._drop_posted()
 
     def baseline(self, sender: OutboundSettings) -> bytes:
         """Return the newest one that the peer has; empty: none."""
@@ -149,9 +179,15 @@ class Baselines:
         self.made_count += 1
         gone = [NewRecord(name_bytes(name), None) for name in pruned]
         await self._append([NewRecord(record["name"], encode_event("Baseline", record)), *gone])
-        value = encode_event("Baseline", whole)
+        self._offer(chain.newest.name, encode_event("Baseline", whole))
+
+    def _offer(self, name: int, value: bytes) -> None:
         for links in {sender.links for sender in self._senders}:
-            links.offer_baseline(chain.newest.name, value)
+            links.offer_baseline(name, value)
+
+    def _drop_posted(self) -> None:
+        self._posted, self._ends = None, {}
+        self._chain = Chain(self._region, self._chain.node, self._settings.chain_max)
 
     async def _append(self, records: list[NewRecord]) -> None:
         try:

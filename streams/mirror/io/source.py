@@ -31,9 +31,9 @@ from streams.mirror.positions import Place
 from streams.mirror.problems import Cause, Problem
 from streams.mirror.rules import (
     CONTROL_COPIES,
-    CONTROL_TOPICS,
     PRIORITIES,
     Rules,
+    is_control,
     is_internal,
     refusal,
 )
@@ -154,7 +154,7 @@ class MirrorSource:
                 await self._shipper.reader.close()
 
     def _problem(self, topic: str) -> Problem:
-        if self._settings.transit and topic not in CONTROL_TOPICS:
+        if self._settings.transit and not is_control(topic):
             return Problem(Cause.NO_LINK, "no link is open, see `dwcp status`")
         return Problem(Cause.REFUSED, self._refusal(topic))
 

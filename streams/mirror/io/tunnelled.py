@@ -18,7 +18,7 @@ from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.source import MirrorSource
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.messages import EVIDENCE, SourceNode
-from streams.mirror.rules import CONTROL_TOPICS
+from streams.mirror.rules import is_control
 from transport.amst.traffic import Traffic
 from transport.session.control import MIRROR_FLOWS, MIRROR_UNIT_BYTES_MAX
 
@@ -82,7 +82,7 @@ async def take_from_distant(
             wanted = {
                 region
                 for region in distant_regions()
-                if any(rule.topic in CONTROL_TOPICS for rule in mirror.rules_of(region))
+                if any(is_control(rule.topic) for rule in mirror.rules_of(region))
             }
             for region in running.keys() - wanted:
                 running.pop(region).cancel()

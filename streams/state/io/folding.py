@@ -54,6 +54,7 @@ class Folding:
         merges: Services' own merge functions, for those who read.
         opened: Decrypts for them; None: this node has no keys.
         watchers: Told of entities that changed.
+        on_record: Told of each new record and its origin.
     """
 
     def __init__(self, store: StateStore, log_: Log) -> None:
@@ -70,6 +71,7 @@ class Folding:
         self.merges: Merges = {}
         self.opened: Opened | None = None
         self.watchers: set[Watcher] = set()
+        self.on_record: Callable[[str, LogRecord], None] | None = None
         self._log = log_
 
     def document(self, entity: Entity) -> dict[str, Any] | None:
@@ -176,6 +178,8 @@ class Folding:
             await self.letters.ask(outcome.wanted)
         if not holding.is_restored:
             return
+        if self.on_record is not None:
+            self.on_record(origin, record)
         count = len(outcome.stamps)
         self.changes_folded[origin] = self.changes_folded.get(origin, 0) + count
         if origin != self.region:

@@ -241,7 +241,10 @@ class StateTaker:
         if not lacking:
             return partition  # all of it is here, if not durable
         if replica.store.resident:
-            text = "residency.key_spaces is set: a peer may not hold all that we do"
+            text = (
+                "residency.key_spaces is set, or encryption.clear_text is withhold: "
+                "a peer may not hold all that we do"
+            )
             log.error("state.refused", partition=partition, peer=self.peer, text=text)
         elif self._all.may_begin(self, partition):
             log.info("state.wanted", partition=partition, peer=self.peer, buckets=len(lacking))

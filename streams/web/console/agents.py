@@ -13,6 +13,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from streams.web.console.federation import Federation
+from streams.web.faust_pages import assigned_partitions
 
 _RECENT: Final = 100
 
@@ -25,23 +26,8 @@ def monitor_json(app: Any) -> Json:
     Faust's own `/stats` shares its address with the console; this says the same in a few lines.
     """
     monitor = app.monitor
-    topics = {agent.name: sorted(agent.get_topic_names()) for agent in app.agents.values()}
-    received = dict(monitor.messages_received_by_topic)
-    ends, read = monitor.tp_end_offsets, monitor.tp_read_offsets
     return {
-        "agents": [
-            {
-                "agent": name.rpartition(".")[2],
-                "topics": names,
-                "received": sum(received.get(topic, 0) for topic in names),
-                "waiting": sum(
-                    max(0, end - read.get(place, end))
-                    for place, end in ends.items()
-                    if place.topic in names
-                ),
-            }
-            for name, names in topics.items()
-        ],
+        "agents": [_agent_json(app, agent) for agent in app.agents.values()],
         "events_total": monitor.events_total,
         "events_active": monitor.events_active,
         "events_s": monitor.events_s,
@@ -51,6 +37,28 @@ def monitor_json(app: Any) -> Json:
         "rebalances": monitor.rebalances or 0,
         "rebalance_s": monitor.rebalance_end_avg,
         "tables": {name: dict(state.asdict()) for name, state in monitor.tables.items()},
+    }
+
+
+def _agent_json(app: Any, agent: Any) -> Json:
+    """Count by the agent's streams: one that is fed through a channel has no topic."""
+    monitor, topics = app.monitor, sorted(agent.get_topic_names())
+    streams = [actor.stream for actor in agent._actors]  # noqa: SLF001 - Faust has no accessor
+    ends, read = monitor.tp_end_offsets, monitor.tp_read_offsets
+    unread = sum(
+        max(0, ends.get(tp, 0) - read[tp] - 1)
+        for tp in assigned_partitions(app)
+        if tp.topic in topics and tp in read
+    )
+    return {
+        "agent": agent.name.rpartition(".")[2],
+        "topics": topics,
+        "received": sum(
+            monitor.events_by_task[monitor.task_lookup.get(stream.task_owner)]
+            for stream in streams
+            if stream.task_owner
+        ),
+        "waiting": unread if topics else sum(stream.channel.queue.qsize() for stream in streams),
     }
 
 

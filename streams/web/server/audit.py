@@ -25,7 +25,7 @@ from streams.web.server.body import is_dry_run, read_json
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-_DATA: Final = re.compile(r"/state|/login|/federation/grant|/(kv|sessions|demo)/.+")
+_DATA: Final = re.compile(r"/state|/login|/federation/(grant|release)|/(kv|logs|sessions|demo)/.+")
 _CHECKS: Final = (  # routes that change nothing with `?dry_run=true`; all others ignore it
     "/links/shape",
     "/placements",

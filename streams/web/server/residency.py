@@ -17,10 +17,12 @@ def add_residency(app: web.Application, residency: Residency) -> None:
     @web.middleware
     async def check(request: web.Request, handler: Any) -> web.StreamResponse:
         region, entity_id = request.headers.get(REGION), request.match_info.get("entity")
-        if region is not None and residency.kept_from(region):
+        if region is not None and (residency.kept_from(region) or residency.clear_text):
             is_free = entity_id is not None and residency.may_have(region, entity_id)
             if not is_free and request.path not in _WITHOUT_ENTITIES:
-                text = f"residency.key_spaces: the answer may hold what must not be in {region}"
+                is_kept = residency.kept_from(region)
+                setting = "residency.key_spaces" if is_kept else "encryption.clear_text"
+                text = f"{setting}: the answer may hold what must not be in {region}"
                 return json_error(403, "Residency", text)
         response: web.StreamResponse = await handler(request)
         return response

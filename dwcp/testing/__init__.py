@@ -1,0 +1,46 @@
+"""Linked regions for the tests of your own services: a pytest plugin, see docs/testing.md."""
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from dwcp.testing.regions import Region, Regions
+
+__all__ = ["Region", "Regions", "dwcp_cluster", "dwcp_options", "dwcp_regions"]
+
+_SUMMARY = pytest.StashKey[str]()
+
+
+@pytest.fixture(scope="session")
+def dwcp_options() -> dict[str, Any]:
+    """Arguments for `Regions`; override this fixture in conftest.py."""
+    return {}
+
+
+@pytest.fixture(scope="session")
+def dwcp_cluster(
+    dwcp_options: dict[str, Any],
+    tmp_path_factory: pytest.TempPathFactory,
+    pytestconfig: pytest.Config,
+) -> Iterator[Regions]:
+    """The running regions, shared by all tests of the session."""
+    with Regions(tmp_path_factory.mktemp("dwcp"), **dwcp_options) as regions:
+        pytestconfig.stash[_SUMMARY] = (
+            f"dwcp: Kafka back end: {regions.backend} ({regions.backend_reason}); "
+            f"logs in {regions.folder}"
+        )
+        yield regions
+
+
+@pytest.fixture
+def dwcp_regions(dwcp_cluster: Regions) -> Iterator[Regions]:
+    """Linked regions with `cut()` and `heal()`. Links are healed after the test; data stays."""
+    yield dwcp_cluster
+    dwcp_cluster.heal()
+
+
+def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    """Say which back end ran."""
+    if _SUMMARY in config.stash:
+        terminalreporter.line(config.stash[_SUMMARY])

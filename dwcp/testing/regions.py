@@ -1,0 +1,157 @@
+"""Regions on this machine, driven from synchronous or asynchronous tests.
+
+pytest loads this module in every run, so the rest of DWCP is imported only when regions start.
+"""
+# ruff: noqa: PLC0415
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Coroutine, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, NamedTuple, Self
+
+LINKED_S: Final = 120.0
+_POLL_S: Final = 0.1
+
+
+class Region(NamedTuple):
+    """A running region: its Kafka's bootstrap servers, and its first node's URL and settings."""
+
+    name: str
+    bootstrap: str
+    url: str
+    config: Path
+
+
+class Regions(Mapping[str, Region]):
+    """A Kafka and real nodes for each region, linked over TLS; a context manager.
+
+    Args:
+        folder: For data and logs.
+        names: Of the regions.
+        config: Settings of every node, by section.
+        backend: `containers`, `embedded` or `auto`; default: DWCP_TEST_BACKEND, else `auto`.
+        delay_ms: One-way delay of each link.
+        node_count: Nodes in each region.
+
+    Attributes:
+        backend: The one that runs; `backend_reason` says why.
+    """
+
+    def __init__(
+        self,
+        folder: Path | str,
+        names: Sequence[str] = ("east", "west"),
+        *,
+        config: Mapping[str, Mapping[str, Any]] | None = None,
+        backend: str | None = None,
+        delay_ms: float = 5.0,
+        node_count: int = 1,
+    ) -> None:
+        from dwcp.demo.cluster import ClusterSettings
+        from dwcp.testing.containers import choose_backend
+        from schemas.ids import check_region
+
+        if isinstance(names, str) or not names or len(set(names)) != len(names):
+            raise ValueError(f"names = {names!r}: give a list of different names")
+        self.folder = Path(folder).resolve()
+        self.backend, self.backend_reason = choose_backend(backend)
+        self._settings = ClusterSettings(
+            [check_region("names", name) for name in names],
+            self.folder,
+            delay_ms,
+            rate_bytes_per_s=None,
+            node_count=node_count,
+            node_config=config or {},
+        )
+        self._regions: dict[str, Region] = {}
+
+    def __enter__(self) -> Self:
+        # The links are proxies. In a thread of their own they keep running while a test blocks.
+        self._loop = asyncio.new_event_loop()
+        thread = threading.Thread(target=self._loop.run_forever, name="dwcp-regions", daemon=True)
+        thread.start()
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._loop.close)
+            stack.callback(thread.join)
+            stack.callback(self._loop.call_soon_threadsafe, self._loop.stop)
+            self._run(self._build())
+            stack.callback(lambda: self._run(self._cluster.stop()))
+            self._run(self._cluster.start())
+            self._run(self._wait_for_links())
+            self._cleanup = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._cleanup.close()
+
+    def __getitem__(self, name: str) -> Region:
+        if name not in self._regions:
+            raise KeyError(f"no region {name!r}; running are {', '.join(self._regions)}")
+        return self._regions[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._regions)
+
+    def __len__(self) -> int:
+        return len(self._regions)
+
+    def cut(self, region: str | None = None, other: str | None = None) -> None:
+        """Silence all links, those of a region, or those between two. Clients reach all nodes."""
+        self._run(self._switch(region, other, is_cut=True))
+
+    def heal(self, region: str | None = None, other: str | None = None) -> None:
+        """Undo `cut`, and wait until the nodes report these links as up."""
+        self._run(self._switch(region, other, is_cut=False))
+        self._run(self._wait_for_links())
+
+    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        try:
+            future.result()
+        finally:
+            future.cancel()  # after Ctrl-C or a test's time-out
+
+    async def _build(self) -> None:
+        from dwcp.demo.cluster import DemoCluster
+        from dwcp.testing.containers import CONTAINERS, ContainerBroker
+
+        self._cluster = DemoCluster(self._settings)
+        for name, region in self._cluster.regions.items():
+            if self.backend == CONTAINERS:
+                region.broker = ContainerBroker()  # type: ignore[assignment] # as far as we use it
+            config = region.nodes[0].config_path
+            self._regions[name] = Region(name, region.broker.bootstrap, region.url, config)
+
+    async def _switch(self, region: str | None, other: str | None, *, is_cut: bool) -> None:
+        named = {self[name].name for name in (region, other) if name is not None}
+        for ends, links in self._cluster.links.items():
+            for link in links if named.issubset(ends) else ():
+                if is_cut:
+                    link.cut()
+                else:
+                    link.heal()
+
+    async def _wait_for_links(self) -> None:
+        deadline_s = self._loop.time() + LINKED_S
+        for (source, target), links in self._cluster.links.items():
+            while not links[0].is_cut and not await self._is_settled(source, target):
+                if self._loop.time() > deadline_s:
+                    raise TimeoutError(f"no link from {source} to {target}; logs: {self.folder}")
+                await asyncio.sleep(_POLL_S)
+
+    async def _is_settled(self, source: str, target: str) -> bool:
+        """Tell whether a link is up, or one end was told to leave the other."""
+        ours, theirs = await self._peer(source, target), await self._peer(target, source)
+        is_wanted = ours["links"] and theirs["links"]
+        return not is_wanted or any(link["state"] == "up" for link in ours["links"])
+
+    async def _peer(self, region: str, peer: str) -> Any:
+        from dwcp.client.http import NodeAccess, get_json
+        from dwcp.config.access import SecretConfig
+
+        secret = self._settings.node_config.get("web", {}).get("read_token")
+        token = SecretConfig.model_validate(secret).read("web.read_token") if secret else None
+        answer = await get_json(self[region].url, "/federation", NodeAccess(token=token))
+        return next(row for row in answer["peers"] if row["region"] == peer)

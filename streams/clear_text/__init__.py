@@ -1,0 +1,1 @@
+"""Finds data that is readable although it should be encrypted or erased."""

@@ -1,0 +1,16 @@
+"""Tells whether an entity holds clear text. Pure."""
+
+from connectors.clear_text import is_ciphertext, is_clear_document
+from streams.state.entity import Entity
+from streams.state.field_types import Field, Register
+
+
+def holds_clear_text(entity: Entity) -> bool:
+    """Look at the document and all fields, also those that a deletion only hides."""
+    return is_clear_document(entity.document) or any(map(_is_clear, entity.fields.values()))
+
+
+def _is_clear(field: Field) -> bool:
+    if isinstance(field, Register):
+        return field.value is not None and not is_ciphertext(field.value)
+    return field.show() not in (0, [], [None])

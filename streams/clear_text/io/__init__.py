@@ -1,0 +1,1 @@
+"""Adapters that look for clear text in entities and topics."""

@@ -1,0 +1,64 @@
+"""Tells whether a record holds readable data of a subject, for each kind of topic. Pure."""
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from connectors.clear_text import is_ciphertext, is_clear_change, is_clear_document, may_name
+from connectors.encryption import subject_of
+from schemas.errors import EventError
+from schemas.registry import decode_event
+from schemas.state_records import changes_of
+from streams import topics
+from streams.clear_text.entities import holds_clear_text
+from streams.state.entity_records import load_entity
+from streams.state.partition import PartitionState
+
+
+def is_readable(subject: str, topic: str, key: bytes, value: bytes) -> bool:
+    """Judge one record. One that names the subject but cannot be decoded counts as readable."""
+    check = OWN_TOPICS.get(topic)
+    if check is None:
+        return _is_keyed(subject, key, value)
+    try:
+        return check(subject, key, value)
+    except EventError:
+        return subject.encode() in value or _is_keyed(subject, key, value)
+
+
+def _is_keyed(subject: str, key: bytes, value: bytes) -> bool:
+    if not value or subject_of(key.decode(errors="replace")) != subject:
+        return False
+    text = value.decode(errors="replace")
+    return not is_ciphertext(text) and is_clear_document(text)
+
+
+def _in_changes(subject: str, key: bytes, value: bytes) -> bool:
+    return may_name(value + key, [subject]) and any(
+        subject_of(change["entity_id"]) == subject and is_clear_change(change)
+        for change in changes_of(value, "")[1]
+    )
+
+
+def _in_dead_letter(subject: str, _key: bytes, value: bytes) -> bool:
+    _, letter = decode_event(value)
+    return is_readable(subject, topics.STATE, letter.get("key") or b"", letter.get("value") or b"")
+
+
+def _in_snapshot(subject: str, _key: bytes, value: bytes) -> bool:
+    if subject.encode() not in value:
+        return False
+    state = PartitionState(0, 1)
+    for record in decode_event(value)[1].get("entities", ()):
+        if subject_of(record["entity_id"]) == subject:
+            if any(is_clear_document(base["document"]) for base in record["bases"]):
+                return True
+            load_entity(state, record)
+    return any(map(holds_clear_text, state.entities.values()))
+
+
+OWN_TOPICS: Final[Mapping[str, Callable[[str, bytes, bytes], bool]]] = {
+    topics.STATE: _in_changes,
+    topics.REPLICA: _in_changes,
+    topics.DEADLETTER: _in_dead_letter,
+    topics.SNAPSHOTS: _in_snapshot,
+}

@@ -1,0 +1,1 @@
+"""Resources that regions lend to each other."""

@@ -1,0 +1,69 @@
+"""What a region has lent of one kind of resource. Pure."""
+
+from collections.abc import Mapping
+from typing import Any, Final, TypedDict
+
+from schemas.errors import DwcpError
+
+GRANTS_MAX: Final = 500  # an account is one consensus value
+
+
+class Grant(TypedDict):
+    """An amount lent to a region until a Unix time."""
+
+    to: str
+    amount: int
+    expires_ms: int
+
+
+Grants = dict[str, Grant]
+"""By the id of the request."""
+
+
+class GrantRefusedError(DwcpError):
+    """The offering region does not grant a request."""
+
+    def __init__(self, reason: str, message: str) -> None:
+        super().__init__(message)
+        self._reason = reason
+
+    @property
+    def reason(self) -> str:
+        """See `DwcpError`."""
+        return self._reason
+
+
+def offered_amount(offer: Mapping[str, Any] | None) -> int:
+    """Return the amount in an offer's document; anything but a whole number offers nothing."""
+    amount = (offer or {}).get("amount")
+    return max(0, amount) if type(amount) is int else 0
+
+
+def unexpired(grants: Grants, now_ms: int) -> Grants:
+    """Return the grants that still hold."""
+    return {name: grant for name, grant in grants.items() if grant["expires_ms"] > now_ms}
+
+
+def balance(grants: Grants, offered: int) -> dict[str, int]:
+    """Return the amounts offered, granted and free. An offer may be lowered below its grants."""
+    granted = sum(grant["amount"] for grant in grants.values())
+    return {"offered": offered, "granted": granted, "free": max(0, offered - granted)}
+
+
+def with_grant(grants: Grants, offered: int, name: str, grant: Grant, *, is_new: bool) -> Grants:
+    """Add a grant or extend it; raises GrantRefusedError."""
+    others = {other: grants[other] for other in grants if other != name}
+    held = grants.get(name)
+    if held is None and not is_new:
+        raise GrantRefusedError("GrantEnded", "it expired or was released: make a new request")
+    if held is not None and (held["to"], held["amount"]) != (grant["to"], grant["amount"]):
+        raise GrantRefusedError("Conflict", "the request changed after its grant: make a new one")
+    if not offered:
+        raise GrantRefusedError("NoOffer", "it offers none")
+    if grant["amount"] > (free := balance(others, offered)["free"]):
+        raise GrantRefusedError("NotEnoughFree", f"{free} of {offered} are free")
+    if len(others) >= GRANTS_MAX:
+        raise GrantRefusedError("TooManyGrants", f"the offer has {GRANTS_MAX} grants: release some")
+    # A late retry must not shorten a lease that the borrower already relies on.
+    is_longer = held is None or grant["expires_ms"] > held["expires_ms"]
+    return others | {name: grant} if is_longer else grants

@@ -1,0 +1,1 @@
+"""Adapters of resource sharing: consensus keys, state and other regions."""

@@ -1,0 +1,1 @@
+"""Adapters of service logs: Kafka and other regions."""

@@ -1,0 +1,51 @@
+"""`GET /keys/remains?subject=&search_s=`: where data of a subject can still be read.
+
+The search may take long, so empty lines keep the connection alive until its one line of JSON.
+"""
+
+import asyncio
+import json
+from collections.abc import Callable
+from typing import Final
+
+from aiohttp import web
+
+from schemas.errors import LogError
+from streams.clear_text.io.search import RemainsSearch
+from streams.web.keys import check_subject
+from streams.web.server.paging import whole_number
+from streams.web.state.watching import begin_lines, error_line
+
+SEARCH_S: Final = 300
+SEARCH_S_MAX: Final = 86_400
+ALIVE_S: Final = 5.0
+
+
+def add_routes(
+    app: web.Application, remains: RemainsSearch, others: Callable[[], list[str]]
+) -> None:
+    """Add the route; `others` returns the other regions that may hold data."""
+    searching = asyncio.Lock()  # a search reads whole topics
+
+    async def search(subject: str, search_s: int) -> bytes:
+        try:
+            async with searching:
+                result = await remains.search(subject, others(), search_s)
+        except LogError as error:
+            return error_line(error.reason, str(error))
+        return json.dumps(result).encode() + b"\n"
+
+    async def show(request: web.Request) -> web.StreamResponse:
+        subject = check_subject(request.query.get("subject"))
+        search_s = whole_number(request, "search_s", SEARCH_S, SEARCH_S_MAX)
+        response = await begin_lines(request)
+        task = asyncio.create_task(search(subject, search_s))
+        try:
+            while not (await asyncio.wait([task], timeout=ALIVE_S))[0]:
+                await response.write(b"\n")
+        finally:
+            task.cancel()
+        await response.write_eof(task.result())
+        return response
+
+    app.router.add_get("/keys/remains", show)

@@ -1,0 +1,20 @@
+"""Runs the example of `dwcp.testing` as a project of its own."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+from tests.support.repository import ROOT
+
+
+def run_example(folder, **variables):
+    """Return pytest's output; fails unless the example passes."""
+    shutil.copy(ROOT / "examples" / "test_two_regions.py", folder)
+    variables |= {"PYTHONPATH": str(ROOT / "clients" / "python"), "DWCP_TEST_BACKEND": "auto"}
+    command = [sys.executable, "-m", "pytest", "-p", "dwcp.testing", "--basetemp", "regions"]
+    done = subprocess.run(
+        command, cwd=folder, env=os.environ | variables, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
