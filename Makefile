@@ -48,6 +48,9 @@ test: warm-up ## Everything but the slow tests, on real Kafka too.
 test-slow: warm-up ## Kills of nodes and brokers under load, upgrades, the quick start from a wheel; minutes.
 	$(BIN)/python -m pytest $(PARALLEL) -m slow $(ARGS)
 
+test-go: warm-up ## The Go client and its Raft example against real regions; part of test-slow.
+	$(BIN)/python -m pytest -m slow tests/slow/test_service_calls.py -k test_go $(ARGS)
+
 test-install: $(VENV)/.dev ## The README's quick start from a wheel, an sdist, a git URL and a clone.
 	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest -m slow tests/slow/test_first_hour.py $(ARGS)
 

@@ -1,0 +1,122 @@
+package dwcp
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+)
+
+// Federation is what a region knows of its peers.
+type Federation struct {
+	Region string
+	Peers  []Peer
+}
+
+// Peer is another region. Its State is linked, left or evicted.
+type Peer struct {
+	Region, State string
+	Addresses     []string
+	Links         []struct{ Address, State, Error string }
+}
+
+// Metrics are one node's counts since it started. A nil figure is unknown.
+type Metrics struct {
+	Region, Node string
+	Counters     struct {
+		BytesSent         uint64   `json:"total_bytes_sent"`
+		BytesReceived     uint64   `json:"total_bytes_received"`
+		CompressionRatio  *float64 `json:"compression_ratio"`
+		SyncOperations    uint64   `json:"sync_operations"`
+		SyncFailures      uint64   `json:"sync_failures"`
+		BaselineRefreshes uint64   `json:"baseline_refreshes"`
+		DeltaApplications uint64   `json:"delta_applications"`
+		Errors            uint64   `json:"error_count"`
+	}
+	Clusters map[string]struct {
+		Utilisation      *float64 `json:"utilisation"`
+		CompressionRatio *float64 `json:"compression_ratio"`
+		SyncSuccess      float64  `json:"sync_success"`
+		BaselinesPerHour float64  `json:"baselines_per_hour"`
+		PartitionEvents  uint64   `json:"partition_events"`
+	}
+}
+
+// Federation returns the node's region and its peers.
+func (c *Client) Federation(ctx context.Context) (Federation, error) {
+	return call[Federation](ctx, c, "/federation", nil)
+}
+
+// Connect links with a region whose nodes listen at host:port; that region must connect too.
+// Without addresses, the previous ones are used.
+func (c *Client) Connect(ctx context.Context, region string, addresses ...string) error {
+	body := object{"region": region, "addresses": append([]string{}, addresses...)}
+	_, err := call[object](ctx, c, "/federation/join", body)
+	return err
+}
+
+// Sync waits until the regions, or all if none is named, have the newest write of an entity.
+// After wait, at most 50 seconds, it fails with NotYet.
+func (c *Client) Sync(ctx context.Context, id string, wait time.Duration, regions ...string) error {
+	query := url.Values{"regions": {strings.Join(regions, ",")}, "wait_s": {fmt.Sprint(wait.Seconds())}}
+	_, err := call[object](ctx, c, "/federation/sync/"+url.PathEscape(id)+"?"+query.Encode(), nil)
+	return err
+}
+
+// PropagateBaseline ships typical bytes that new link sessions compress against, and returns the
+// name under which nodes list them.
+func (c *Client) PropagateBaseline(ctx context.Context, id string, data []byte) (string, error) {
+	answer, err := call[struct{ Baseline string }](ctx, c, "/baselines", object{"id": id, "data_base64": data})
+	return answer.Baseline, err
+}
+
+// HandlePartition takes regions out until [Client.RecoverFromPartition], so that fresh reads stop
+// waiting for them. Their backlog stays in Kafka. Links recover without either call, too.
+func (c *Client) HandlePartition(ctx context.Context, regions ...string) error {
+	for _, region := range regions {
+		if _, err := call[object](ctx, c, "/federation/leave", object{"region": region}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RecoverFromPartition takes regions back in, and waits until a link to each is up.
+func (c *Client) RecoverFromPartition(ctx context.Context, regions ...string) error {
+	for _, region := range regions {
+		if err := c.Connect(ctx, region); err != nil {
+			return err
+		}
+	}
+	for _, region := range regions {
+		if err := c.waitForLink(ctx, region); err != nil {
+			return fmt.Errorf("waiting for a link to %s: %w", region, err)
+		}
+	}
+	return nil
+}
+
+func (c *Client) waitForLink(ctx context.Context, region string) error {
+	for {
+		federation, err := c.Federation(ctx)
+		if err != nil {
+			return err
+		}
+		for _, peer := range federation.Peers {
+			for _, link := range peer.Links {
+				if peer.Region == region && link.State == "up" {
+					return nil
+				}
+			}
+		}
+		if err := sleep(ctx, busyPause); err != nil {
+			return err
+		}
+	}
+}
+
+// Metrics returns the node's counters and the figures of each link.
+func (c *Client) Metrics(ctx context.Context) (Metrics, error) {
+	return call[Metrics](ctx, c, "/federation/metrics", nil)
+}

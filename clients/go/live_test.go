@@ -1,0 +1,132 @@
+//go:build live
+
+// These tests need running regions; `make test-go` starts them.
+
+package dwcp
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+	"os"
+	"testing"
+	"time"
+)
+
+var (
+	east = &Client{URL: os.Getenv("EAST_URL"), ReadToken: os.Getenv("DWCP_TOKEN"), WriteToken: os.Getenv("DWCP_TOKEN")}
+	west = &Client{URL: os.Getenv("WEST_URL"), ReadToken: east.ReadToken, WriteToken: east.WriteToken}
+)
+
+func newProducer(t *testing.T, brokers string) *Producer {
+	p := must(NewProducer(t.Context(), ProducerConfig{
+		Brokers: []string{os.Getenv(brokers)}, Name: "go",
+		EncryptedKeySpaces: []string{"patients"}, MasterKeyFile: "testdata/master-keys.json",
+	}))
+	t.Cleanup(p.Close)
+	return p
+}
+
+func eventually(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(100 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("timed out waiting for", what)
+		}
+	}
+}
+
+func sorted(document json.RawMessage) string {
+	var value any
+	json.Unmarshal(document, &value)
+	return string(must(marshal(value)))
+}
+
+func TestWritesAreWatchedAndReadInAnotherRegion(t *testing.T) {
+	ctx, id := t.Context(), "go/vm 1?ü"
+	watch := must(west.Watch(ctx, "go/"))
+	defer watch.Close()
+	token := must(newProducer(t, "EAST_KAFKA").Send(ctx,
+		Change{Entity: id, Type: "vm", Document: object{"power": "on", "old": 1}},
+		Change{Entity: id, Add: map[string]float64{"/n": 2}, Insert: map[string][]any{"/tags": {"a"}}, Remove: []string{"/old"}},
+	))
+	equal(t, must(watch.Next()).ID, id)
+	equal(t, sorted(must(west.Get(ctx, id, ReadOptions{Token: token})).Document), `{"n":2,"power":"on","tags":["a"]}`)
+
+	list := must(west.Entities(ctx, "go/"))
+	defer list.Close()
+	equal(t, must(list.Next()).Type, "vm")
+	_, err := list.Next()
+	equal(t, err, io.EOF)
+
+	must(west.Write(ctx, Change{Entity: id, Delete: true}, token))
+	eventually(t, "the deletion", func() bool { return must(watch.Next()).Deleted() })
+	_, err = (&Client{URL: west.URL}).Get(ctx, id, ReadOptions{})
+	equal(t, Reason(err), "Unauthorized")
+}
+
+func TestEncryptionFollowsAnErasure(t *testing.T) {
+	ctx, p, id := t.Context(), newProducer(t, "EAST_KAFKA"), "patients/go"
+	shows := func(want string) func() bool {
+		return func() bool {
+			entity, _ := west.Get(ctx, id, ReadOptions{})
+			return sorted(entity.Document) == want
+		}
+	}
+	must(p.Send(ctx, Change{Entity: id, Document: object{"name": "Ann"}}, Change{Entity: id, Patch: object{"/age": 41}}))
+	eventually(t, "the decrypted entity", shows(`{"age":41,"name":"Ann"}`))
+	text := must(p.Encrypt(ctx, id, []byte("x-ray")))
+	equal(t, string(must(newProducer(t, "WEST_KAFKA").Decrypt(ctx, id, text))), "x-ray")
+
+	must(call[object](ctx, west, "/keys/destroy", object{"subject": id}))
+	eventually(t, "the erasure", func() bool {
+		_, err := p.Decrypt(ctx, id, text)
+		return errors.Is(err, ErrNoKey)
+	})
+	must(p.Send(ctx, Change{Entity: id, Document: object{"name": "Bo"}}))
+	eventually(t, "a write under a new key", shows(`{"name":"Bo"}`))
+}
+
+func TestResources(t *testing.T) {
+	ctx := t.Context()
+	check(t, west.Offer(ctx, "disk", 4))
+	id := must(east.Request(ctx, "disk", 3))
+	equal(t, must(east.Grant(ctx, id, "west", time.Hour)).GrantedBy, "west")
+	_, err := east.Grant(ctx, must(east.Request(ctx, "disk", 1000)), "west", time.Hour)
+	equal(t, Reason(err), "NotEnoughFree")
+	equal(t, must(west.Account(ctx, "west", "disk")), Account{4, 3, 1})
+	equal(t, must(east.Release(ctx, id)), true)
+}
+
+func TestRefusedEntriesTellWhereTheLogEnds(t *testing.T) {
+	local := LogOptions{Regions: []string{}}
+	must(east.ReplicateLog(t.Context(), "gaps", []LogEntry{{1, 1, nil}}, local))
+	result, err := east.ReplicateLog(t.Context(), "gaps", []LogEntry{{1, 5, nil}}, local)
+	equal(t, Reason(err), "IndexGap")
+	equal(t, result.LastIndex, 1)
+}
+
+func TestPartitionRecoversWithThePostedBaseline(t *testing.T) {
+	ctx := t.Context()
+	name := must(east.PropagateBaseline(ctx, "vms", []byte(`{"power":"on","host":"rack-7"}`)))
+	hasHits := func(least float64) func() bool {
+		return func() bool {
+			for _, held := range must(call[struct{ Held []object }](ctx, west, "/baselines", nil)).Held {
+				if held["name"] == name && held["id"] == "vms" && held["hits"].(float64) >= least {
+					return true
+				}
+			}
+			return false
+		}
+	}
+	eventually(t, "the baseline", hasHits(0))
+	must(east.Write(ctx, Change{Entity: "vm-2", Document: object{"power": "off"}}, ""))
+	check(t, east.Sync(ctx, "vm-2", 50*time.Second))
+
+	check(t, east.HandlePartition(ctx, "west"))
+	must(east.Write(ctx, Change{Entity: "vm-2", Document: object{"power": "on"}}, ""))
+	check(t, east.RecoverFromPartition(ctx, "west"))
+	check(t, east.Sync(ctx, "vm-2", 50*time.Second, "west"))
+	eventually(t, "a session that uses it", hasHits(1))
+	equal(t, must(east.Metrics(ctx)).Counters.BytesSent > 0, true)
+}

@@ -1,0 +1,217 @@
+package dwcp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+	"unicode/utf8"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+const (
+	stateTopic   = "dwcp.state"
+	regionTopic  = "dwcp.region"
+	startTimeout = 30 * time.Second
+)
+
+var errNoMasterKey = errors.New("dwcp: encryption needs ProducerConfig.MasterKeyFile")
+
+// ProducerConfig needs Brokers and Name.
+type ProducerConfig struct {
+	Brokers []string  // bootstrap servers of the region's Kafka
+	Name    string    // shown as the writer of its changes
+	Kafka   []kgo.Opt // TLS, SASL and other franz-go options
+
+	EncryptedKeySpaces []string      // as the nodes' encryption.key_spaces
+	MasterKeyFile      string        // as their encryption.keys; read again for each new key
+	RotateAfter        time.Duration // of a subject's key; default 24 hours
+}
+
+// Producer writes state changes to a region's Kafka as Avro events.
+type Producer struct {
+	config   ProducerConfig
+	region   string
+	kafka    *kgo.Client
+	keys     *keyring // nil without a master key
+	sequence atomic.Uint64
+}
+
+// NewProducer connects, and learns the region from Kafka. A node must have run there before.
+func NewProducer(ctx context.Context, config ProducerConfig) (*Producer, error) {
+	if err := config.check(); err != nil {
+		return nil, err
+	}
+	region, err := config.readRegion(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("dwcp: reading %s at %v; has a node run there? %w", regionTopic, config.Brokers, err)
+	}
+	p := &Producer{config: config, region: region}
+	if p.kafka, err = config.connect(); err != nil {
+		return nil, err
+	}
+	if config.MasterKeyFile == "" {
+		return p, nil
+	}
+	keysClient, err := config.connect(kgo.ConsumeRegex(), kgo.ConsumeTopics(`^([a-z0-9-]+\.)?dwcp\.keys$`), kgo.ProducerLinger(0))
+	if err != nil {
+		p.Close()
+		return nil, err
+	}
+	p.keys = &keyring{
+		kafka:      keysClient,
+		masterFile: config.MasterKeyFile,
+		rotate:     cmp.Or(config.RotateAfter, 24*time.Hour),
+		active:     map[string]activeKey{},
+		wrapped:    map[string]string{},
+		changed:    make(chan struct{}),
+	}
+	go p.keys.follow()
+	return p, nil
+}
+
+func (c ProducerConfig) check() error {
+	if len(c.Brokers) == 0 || c.Name == "" || !utf8.ValidString(c.Name) {
+		return errors.New("dwcp: set ProducerConfig.Brokers and Name")
+	}
+	for _, space := range c.EncryptedKeySpaces {
+		if space == "" || strings.ContainsAny(space, "/*") {
+			return fmt.Errorf("dwcp: EncryptedKeySpaces has %q: give what ids have before their first /", space)
+		}
+	}
+	if c.MasterKeyFile != "" {
+		_, err := readMasterKeys(c.MasterKeyFile)
+		return err
+	}
+	if len(c.EncryptedKeySpaces) > 0 {
+		return errNoMasterKey
+	}
+	return nil
+}
+
+func (c ProducerConfig) connect(more ...kgo.Opt) (*kgo.Client, error) {
+	defaults := []kgo.Opt{kgo.SeedBrokers(c.Brokers...), kgo.ProducerBatchCompression(kgo.ZstdCompression())}
+	required := []kgo.Opt{
+		kgo.RecordPartitioner(kgo.StickyKeyPartitioner(nil)), // murmur2, as nodes expect
+		kgo.RequiredAcks(kgo.AllISRAcks()),
+		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
+	}
+	return kgo.NewClient(slices.Concat(defaults, c.Kafka, required, more)...)
+}
+
+func (c ProducerConfig) readRegion(ctx context.Context) (string, error) {
+	client, err := c.connect(kgo.ConsumeTopics(regionTopic), kgo.FetchMaxWait(100*time.Millisecond))
+	if err != nil {
+		return "", err
+	}
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	if err := client.Ping(ctx); err != nil {
+		return "", err
+	}
+	for {
+		fetches := client.PollRecords(ctx, 1)
+		if records := fetches.Records(); len(records) > 0 {
+			return string(records[0].Key), nil
+		}
+		if err := fetches.Err(); err != nil {
+			return "", err
+		}
+	}
+}
+
+// Region returns the region that the Kafka cluster belongs to.
+func (p *Producer) Region() string { return p.region }
+
+// Send writes changes in order and waits until they are durable. If one is invalid, none is sent.
+// After an error from Kafka some may be stored, and repeating an Add would count it twice.
+func (p *Producer) Send(ctx context.Context, changes ...Change) (Token, error) {
+	records := make([]*kgo.Record, len(changes))
+	for i, change := range changes {
+		e, err := change.event()
+		if err == nil {
+			err = p.seal(ctx, &e)
+		}
+		if err != nil {
+			return "", err
+		}
+		id := fmt.Sprintf("%s/%d", p.config.Name, p.sequence.Add(1))
+		records[i] = &kgo.Record{Topic: stateTopic, Key: []byte(e.entity), Value: e.encode(id, p.region)}
+	}
+	if err := p.kafka.ProduceSync(ctx, records...).FirstErr(); err != nil {
+		return "", fmt.Errorf("dwcp: writing to %s: %w", stateTopic, err)
+	}
+	return tokenOf(p.region, records), nil
+}
+
+// seal encrypts an event's values if its key-space is encrypted.
+func (p *Producer) seal(ctx context.Context, e *event) error {
+	space, _, hasSpace := strings.Cut(e.entity, "/")
+	if !hasSpace || !slices.Contains(p.config.EncryptedKeySpaces, space) || e.operation == opDelete {
+		return nil
+	}
+	if slices.ContainsFunc(e.deltas, func(d delta) bool { return d.operation > fieldRemove }) {
+		return fmt.Errorf("dwcp: %s: regions cannot merge encrypted counters and sets: use Patch", e.entity)
+	}
+	k, err := p.keys.keyFor(ctx, e.entity)
+	if err != nil {
+		return err
+	}
+	if e.document != nil {
+		e.document = fmt.Appendf(nil, `{"jwe":%q}`, k.encrypt(e.document))
+	}
+	for i, d := range e.deltas {
+		if d.operation == fieldSet {
+			e.deltas[i].value = fmt.Appendf(nil, "%q", k.encrypt(d.value))
+		}
+	}
+	return nil
+}
+
+// Encrypt protects a value for a topic of your own, so that erasing the subject covers it too.
+func (p *Producer) Encrypt(ctx context.Context, subject string, data []byte) (string, error) {
+	if p.keys == nil {
+		return "", errNoMasterKey
+	}
+	k, err := p.keys.keyFor(ctx, subject)
+	if err != nil {
+		return "", err
+	}
+	return k.encrypt(data), nil
+}
+
+// Decrypt reverses Encrypt in any region. It waits for a key that is still on its way until ctx
+// ends, and returns [ErrNoKey] for an erased subject.
+func (p *Producer) Decrypt(ctx context.Context, subject, text string) ([]byte, error) {
+	if p.keys == nil {
+		return nil, errNoMasterKey
+	}
+	return decrypt(text, func(id string) (key, error) { return p.keys.find(ctx, subject, id) })
+}
+
+// Close releases all connections.
+func (p *Producer) Close() {
+	p.kafka.Close()
+	if p.keys != nil {
+		p.keys.kafka.Close()
+	}
+}
+
+func tokenOf(region string, records []*kgo.Record) Token {
+	next := map[int32]int64{}
+	for _, record := range records {
+		next[record.Partition] = max(next[record.Partition], record.Offset+1)
+	}
+	var parts []string
+	for _, partition := range slices.Sorted(maps.Keys(next)) {
+		parts = append(parts, fmt.Sprintf("%d.%s.%d", partition, region, next[partition]))
+	}
+	return Token(strings.Join(parts, "_"))
+}
