@@ -289,6 +289,8 @@ class KafkaBatchReader:
         if error := _fetch_error(tp, at, data):
             self._fail(tp, followed, error)
             return
+        if data.diverging:  # right at our offset: nothing had been written in our epoch
+            followed.leader_epoch = data.diverging.leader_epoch
         stable, high_watermark = data.last_stable_offset, data.high_watermark
         followed.status = ReadStatus(high_watermark, stable, asyncio.get_running_loop().time())
         if not data.records:
@@ -350,6 +352,6 @@ def _fetch_error(tp: TopicPartition, offset: int, data: PartitionData) -> LogErr
         return CorruptBatchError(offset, offset + 1, "the broker cannot read it (CORRUPT_MESSAGE)")
     if data.error_code:
         return leader_error(tp, broker_error(data.error_code, f"fetch from offset {offset}"))
-    if data.diverged_at is not None:
-        return LogDivergedError(*tp, offset, min(data.diverged_at, offset))
+    if data.diverging and data.diverging.offset != offset:
+        return LogDivergedError(*tp, offset, min(data.diverging.offset, offset))
     return None

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, Self
 from aiokafka.protocol.types import TaggedFields, UnsignedVarInt32
 
 from connectors.kafka.protocol import CONSUMER, READ_COMMITTED, FixedRequest
+from connectors.log import EpochOffset
 
 # A trailing `x` is an empty list of tagged fields.
 _REQUEST: Final = struct.Struct(">iiiibii")
@@ -40,7 +41,8 @@ class PartitionData(NamedTuple):
 
     Attributes:
         aborted: (producer id, first offset) of the aborted transactions in `records`.
-        diverged_at: Set if the leader's log is not the one that `last_epoch` was read from.
+        diverging: Set if the leader lacks `last_epoch`, or has less of it than was read: the end
+            of that epoch, or of the last one before it.
     """
 
     error_code: int
@@ -48,7 +50,7 @@ class PartitionData(NamedTuple):
     last_stable_offset: int
     aborted: list[tuple[int, int]]
     records: bytes
-    diverged_at: int | None
+    diverging: EpochOffset | None
 
 
 class FetchResponse(NamedTuple):
@@ -112,9 +114,9 @@ def _decode_partition(data: BytesIO) -> tuple[int, PartitionData]:
         TaggedFields.decode(data)
     data.read(4)  # the preferred replica: only leaders are read
     records = data.read(_length(data))
-    diverging = TaggedFields.decode(data).get(_DIVERGING_EPOCH_TAG)
-    diverged_at = _DIVERGING_EPOCH.unpack_from(diverging)[1] if diverging else None
-    return partition, PartitionData(code, high_watermark, stable, aborted, records, diverged_at)
+    tagged = TaggedFields.decode(data).get(_DIVERGING_EPOCH_TAG)
+    diverging = EpochOffset(*reversed(_DIVERGING_EPOCH.unpack_from(tagged))) if tagged else None
+    return partition, PartitionData(code, high_watermark, stable, aborted, records, diverging)
 
 
 def _length(data: BytesIO) -> int:

@@ -160,6 +160,8 @@ def _compare(tp: TopicPartition, position: EpochOffset, epoch_end: EpochOffset) 
     """Compare a position with the end of its epoch, or of the leader's last one before it."""
     if epoch_end.offset < 0:
         return outdated_leader(tp, position.leader_epoch)
+    if epoch_end.offset == position.offset:  # brokers forget an epoch in which nothing was written
+        return None
     if epoch_end.offset < position.offset or epoch_end.leader_epoch < position.leader_epoch:
         return LogDivergedError(*tp, position.offset, min(epoch_end.offset, position.offset))
     return None

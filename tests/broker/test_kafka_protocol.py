@@ -11,7 +11,7 @@ from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.settings import front
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.quotas import PRODUCE
-from connectors.log import PartitionOffsets, TopicSpec
+from connectors.log import EpochOffset, PartitionOffsets, TopicSpec
 from connectors.record_batch import ZSTD, rebuilt
 from schemas.errors import NoLeaderError
 from tests.contracts.test_copying import copy, in_batches, source_records, stored
@@ -133,8 +133,13 @@ async def test_all_clients_find_a_broker_that_returns_at_another_address(site, l
     assert await log.append(other, 0, values("after")) == [1]
     assert [(fetched.to_offset, fetched.error) for fetched in await reading] == [(2, None)]
     (after,) = await copy(writer, topic, batches[1:])
-    assert after.end.leader_epoch > before.end.leader_epoch
+    assert after.end.leader_epoch > before.end.leader_epoch + 1
     for written in (before, after):
         assert await log.check_positions({(topic, 0): written.end}) == {}
+    # The epoch in which the broker was away has no records, which is no sign of a loss.
+    empty_epoch = after.end.leader_epoch - 1
+    assert await log.check_positions({(other, 0): EpochOffset(1, empty_epoch)}) == {}
+    reader.follow(other, 0, 1, leader_epoch=empty_epoch)
+    assert [(fetched.to_offset, fetched.error) for fetched in await reader.read()] == [(2, None)]
     await reader.close()
     await writer.close()
