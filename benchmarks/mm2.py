@@ -21,6 +21,7 @@ import asyncio
 import contextlib
 import itertools
 import json
+import logging
 import os
 import statistics
 import subprocess
@@ -236,6 +237,7 @@ def main() -> None:
     missing = why_missing() if "live" in parts else None
     if missing is not None:
         sys.exit(missing)
+    logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # it polls brokers that are starting
     report = asyncio.run(_run(parts, options))
     sys.stderr.write("\n".join(table(report["rows"])) + "\n")
     if options.json:
