@@ -83,7 +83,7 @@ def _filled(name: str, where: str, secret: str) -> str:
 class TlsConfig(Section):
     """PEM files of a link's encryption; `dwcp certs` makes them."""
 
-    ca: Path | None = Field(None, description="authorities that we trust")
+    ca: Path | None = Field(None, description="CA certificate file")
     cert: Path | None = Field(None, description="our region's certificate; read anew on change")
     key: Path | None = Field(None, description="its key, unencrypted, readable by us only")
 
@@ -105,8 +105,8 @@ class KafkaClientConfig(Section):
     security_protocol: Literal["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"] = Field(
         "PLAINTEXT", description="as the listener's: PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"
     )
-    ca: Path | None = Field(None, description="authorities of the brokers; none: the system's")
-    cert: Path | None = Field(None, description="our certificate, if brokers want one")
+    ca: Path | None = Field(None, description="CA certificate file; none: the system's")
+    cert: Path | None = Field(None, description="client certificate, for mutual TLS")
     key: Path | None = Field(None, description="its key, unencrypted")
     check_hostname: bool = Field(
         default=True, description="whether a broker's certificate has to name its host"
@@ -114,7 +114,7 @@ class KafkaClientConfig(Section):
     sasl_mechanism: Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] = Field(
         "SCRAM-SHA-512", description="PLAIN, SCRAM-SHA-256, SCRAM-SHA-512"
     )
-    username: str | None = Field(None, description="our name, for SASL")
+    username: str | None = Field(None, description="SASL user name")
     password: SecretConfig = SecretConfig()
 
     @property

@@ -18,7 +18,7 @@ class GroupConfig(Section):
         0.5, ge=0.05, description="time between heartbeats; at most a third of the silence"
     )
     rebalance_timeout_s: float = Field(
-        10.0, ge=1, le=300, description="how long the group waits for a node in a move"
+        10.0, ge=1, le=300, description="how long a rebalance waits for a node"
     )
     transaction_timeout_s: float = Field(
         10.0,

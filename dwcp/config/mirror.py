@@ -47,8 +47,8 @@ class SchemaRegistryConfig(Section):
         description="Schema Registry of this region, up to what stands before `/subjects`; for "
         "topics with schema_ids: true, here or in other regions",
     )
-    ca: Path | None = Field(None, description="its authorities; none: the system's")
-    username: str | None = Field(None, description="our name there, if it asks")
+    ca: Path | None = Field(None, description="CA certificate file; none: the system's")
+    username: str | None = Field(None, description="user name for basic authentication")
     password: SecretConfig = SecretConfig()
 
     @field_validator("url")
@@ -105,7 +105,7 @@ class MirrorConfig(Section):
         "it, least CPU; auto: the least CPU that fits the link",
     )
     window_mib: int = Field(
-        16, ge=1, le=1_024, description="MiB under way to a node of a peer, by class of traffic"
+        16, ge=1, le=1_024, description="maximum in-flight MiB per peer node and priority"
     )
     flush_ms: int = Field(10, ge=0, le=10_000, description="least time between units of a link")
     commit_ms: int = Field(

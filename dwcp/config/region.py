@@ -91,13 +91,13 @@ class FallbackConfig(Section):
     """What happens while no link to a peer is open."""
 
     after_s: float = Field(
-        30.0, ge=1, allow_inf_nan=False, description="seconds without a link to a peer, until then"
+        30.0, ge=1, allow_inf_nan=False, description="link downtime before the fallback starts"
     )
     kafka: dict[str, KafkaConfig] = Field(
-        {}, description="Kafka of each peer that is then read directly, written as our own"
+        {}, description="each peer's Kafka, read directly in a fallback; same keys as `kafka`"
     )
     relays: tuple[str, ...] = Field(
-        (), description="regions trusted to pass on state of one that there is no link from"
+        (), description="peers trusted to forward the state of an unreachable region"
     )
 
     def problems(self) -> Iterator[ConfigError]:
@@ -117,7 +117,7 @@ class StateConfig(Section):
         None,
         ge=1,
         le=15,
-        description="copies of every topic; null: 3, or one on each broker where there are fewer",
+        description="replication factor of new topics; null: 3, or the broker count if lower",
     )
     retention_hours: int = Field(
         168, ge=1, description="how long a region may be away and still catch up from the log"
@@ -126,7 +126,7 @@ class StateConfig(Section):
         {}, description="module:function by entity type, which merges its concurrent fields"
     )
     snapshot_interval_s: float = Field(
-        30.0, ge=1, allow_inf_nan=False, description="seconds between snapshots"
+        30.0, ge=1, allow_inf_nan=False, description="minimum time between snapshots"
     )
     enabled: bool = Field(default=True, description="false: this node takes no state partitions")
     replicated: bool = Field(
@@ -141,9 +141,11 @@ class SharesConfig(Section):
     """Weights of the classes of traffic that share a link; control and log go before them."""
 
     state: int = Field(64, ge=1, le=SHARE_MAX, description="weight of state changes on a link")
-    catch_up: int = Field(32, ge=1, le=SHARE_MAX, description="of those older than the session")
+    catch_up: int = Field(
+        32, ge=1, le=SHARE_MAX, description="weight of the backlog from before a session"
+    )
     bulk: int = Field(
-        1, ge=1, le=SHARE_MAX, description="of images, baselines and topics of that priority"
+        1, ge=1, le=SHARE_MAX, description="weight of images, baselines and bulk topics"
     )
 
 
@@ -164,7 +166,7 @@ class LinkConfig(Section):
         5_000, ge=150, description="silence that ends a session; at least three heartbeats"
     )
     credit_mib: int = Field(
-        8, ge=1, le=1_024, description="raw MiB under way per incoming link; bounds memory"
+        8, ge=1, le=1_024, description="maximum in-flight raw MiB per incoming link; bounds memory"
     )
     flush_ms: int = Field(
         25,
@@ -190,7 +192,7 @@ class LinkConfig(Section):
     shares: SharesConfig = SharesConfig()
     connect_ms: int = Field(5_000, ge=100, description="from dialling to the peer's answer")
     drain_ms: int = Field(
-        2_000, ge=0, description="what is under way when a node stops is waited for so long"
+        2_000, ge=0, description="how long a stopping node waits for data in flight"
     )
     stall_ms: int = Field(
         60_000, ge=1_000, description="a data stream that does not move for so long is replaced"
@@ -225,9 +227,7 @@ class HdeConfig(Section):
         description="share of a link's capacity above which state uses a stronger encoding; "
         "0: always delta, 1: never",
     )
-    memory_mib: int = Field(
-        256, ge=1, le=65_536, description="what these may remember, all links of the node together"
-    )
+    memory_mib: int = Field(256, ge=1, le=65_536, description="delta cache size per node")
 
     @model_validator(mode="before")
     @classmethod
@@ -251,7 +251,9 @@ class RegionConfig(Section):
         description="true: a node without encryption, rights, residency, quotas and three copies "
         "does not start",
     )
-    cluster: str = Field("novacron", min_length=1, description="federation; equal everywhere")
+    cluster: str = Field(
+        "novacron", min_length=1, description="federation name; must match in all regions"
+    )
     node: str = Field("", description="this node's name; default <region>-1")
     data_dir: Path = Field(Path("dwcp-data"), description="folder of our files; made if missing")
     kafka: KafkaConfig = KafkaConfig()
