@@ -20,6 +20,7 @@ and does not look again for minutes.
 
 import asyncio
 import contextlib
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -79,6 +80,19 @@ class AppSettings:
     max_snapshot_delay_s: float = 0.0
 
 
+class AgentMonitor(faust.Monitor):  # type: ignore[misc] # faust is untyped
+    """Also counts by agent: Faust's counts by topic miss an agent that is fed through a channel."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.events_by_agent: Counter[str] = Counter()
+
+    def on_stream_event_in(self, tp: Any, offset: int, stream: Any, event: Any) -> Any:
+        """Count an event; an agent's streams have its name as their prefix."""
+        self.events_by_agent[stream.prefix] += 1
+        return super().on_stream_event_in(tp, offset, stream, event)
+
+
 def build_app(
     settings: AppSettings,
     replica: Replica,
@@ -91,6 +105,7 @@ def build_app(
         group_of(settings.region),
         broker=[f"kafka://{address}" for address in settings.bootstrap.split(",")],
         autodiscover=False,
+        monitor=AgentMonitor(),
         datadir=settings.data_dir,
         store="memory://",
         topic_disable_leader=True,

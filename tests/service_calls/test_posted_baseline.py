@@ -1,10 +1,13 @@
 """A baseline that a service posts is the one that links use."""
 
+from dataclasses import replace
+
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from streams.links.io.baselines import Baselines
+from streams.links.io.outbound_settings import PeerLinks
 from streams.web.baselines import add_routes
 from streams.web.routes import errors_as_json
 from tests.integration.test_baselines import LIMITS, Node
@@ -32,6 +35,9 @@ async def test_it_reaches_the_peer_and_outlives_the_timer_and_a_restart_until_wi
         name = (await post(east, {"id": "vms", "data": DATA}))["baseline"]
         await until(lambda: east.baselines.baseline(east.senders[0]) == DATA.encode(), 30, "use")
     assert [(row["name"], row["id"]) for row in west.baselines.to_json()["held"]] == [(name, "vms")]
+
+    rejoined = replace(east.senders[0], links=PeerLinks())
+    assert east.baselines.baseline(rejoined) == DATA.encode()
 
     east.baselines = Baselines("east", "east-2", east.region.log, [], LIMITS)
     await east.baselines.load()

@@ -18,7 +18,7 @@ from schemas.errors import BadUnitError, EventError, LogError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.links.baselines import POSTED, Chain, Directory, name_bytes, train
-from streams.links.io.outbound_settings import OutboundSettings
+from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 
 log = structlog.get_logger(__name__)
 
@@ -73,6 +73,7 @@ class Baselines:
         self._chain = Chain(region, node, settings.chain_max)
         self._ends: dict[int, int] = {}  # of our log, when the newest one was made
         self._posted: NewRecord | None = None  # used in place of trained ones
+        self._links: dict[str, PeerLinks] = {}  # by peer; kept while it has left
         self._making = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -137,6 +138,12 @@ class Baselines:
 
     def baseline(self, sender: OutboundSettings) -> bytes:
         """Return the newest one that the peer has; empty: none."""
+        links, before = sender.links, self._links.get(sender.status.peer)
+        if links is not before:  # the peer has joined, or come back
+            self._links[sender.status.peer] = links
+            links.taken = links.taken or (before.taken if before else 0)
+            if (posted := self._posted) is not None:
+                links.offer_baseline(int.from_bytes(posted.key or b""), posted.value or b"")
         return self.directory.find(sender.links.taken) or b""
 
     def on_baseline(self, region: str, value: bytes) -> None:

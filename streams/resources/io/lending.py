@@ -114,7 +114,8 @@ class Lending:
                     statement = await self._statement(self.region, kind, grants)
                     if statement != await self.document(entity):
                         await (await self._producer.put(entity, statement, entity_type="grant"))
-                except DwcpError as error:
+                # A malformed account, written by hand, must not end the node at every start.
+                except (DwcpError, AttributeError, KeyError, TypeError) as error:
                     log.warning("grants.not_published", kind=kind, error=str(error))
 
     async def _statement(self, lender: str, kind: str, stored: Any) -> Json:

@@ -41,7 +41,6 @@ def monitor_json(app: Any) -> Json:
 
 
 def _agent_json(app: Any, agent: Any) -> Json:
-    """Count by the agent's streams: one that is fed through a channel has no topic."""
     monitor, topics = app.monitor, sorted(agent.get_topic_names())
     streams = [actor.stream for actor in agent._actors]  # noqa: SLF001 - Faust has no accessor
     ends, read = monitor.tp_end_offsets, monitor.tp_read_offsets
@@ -53,11 +52,7 @@ def _agent_json(app: Any, agent: Any) -> Json:
     return {
         "agent": agent.name.rpartition(".")[2],
         "topics": topics,
-        "received": sum(
-            monitor.events_by_task[monitor.task_lookup.get(stream.task_owner)]
-            for stream in streams
-            if stream.task_owner
-        ),
+        "received": monitor.events_by_agent[agent.name],
         "waiting": unread if topics else sum(stream.channel.queue.qsize() for stream in streams),
     }
 
