@@ -81,10 +81,12 @@ const Tip = ({ kind }) => html`<marker id="tip-${kind}" viewBox="0 0 10 10" refX
 </marker>`;
 
 /** A region, as bad as the worst link that leads to it; links come with the worst first. */
-function Region({ name, into, missing, at, box, isSmall }) {
+function Region({ name, into, distant, at, box, isSmall }) {
+  const missing = distant.find((route) => route.state === "down");
   const [worst] = into;
   const kind = missing ? "bad" : worst ? tone(worst.state) : "calm";
-  const age = span(Math.max(...into.map(behind))).replace("< ", "<");
+  const ages = [...into.map(behind), ...distant.map((route) => route.staleness_s)];
+  const age = span(Math.max(...ages)).replace("< ", "<");
   const isTold = kind !== "calm" && !isSmall && age.length < 8; // else it leaves the box
   const lacks = isTold ? `: lacks ${worst.from}` : "";
   const note = missing ? `lacks ${missing.origin}` : `state ${age} old${lacks}`;
@@ -149,7 +151,7 @@ export function RegionMap({ overview }) {
       )}
       ${regions.map(
         ({ region }) => html`<${Region} key=${region} name=${region} into=${into(region)}
-          missing=${missingOrigins(overview).find((route) => route.to === region)}
+          distant=${(overview.routes ?? []).filter((route) => route.to === region && !route.is_peer)}
           at=${places.get(region)} box=${box} isSmall=${isSmall} />`,
       )}
     </svg>
