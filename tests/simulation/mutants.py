@@ -371,9 +371,9 @@ MUTANTS: Final = (
     Mutant(
         "manifest read after the buckets",
         f"{_HOLDING}._snapshot",
-        "[NewRecord(MANIFEST_KEY, manifest)]",
+        "[NewRecord(MANIFEST_KEY, manifest, headers)]",
         "[NewRecord(MANIFEST_KEY, encode_manifest("
-        "state.floor(), self._region, self.positions[topics.REPLICA]))]",
+        "state.floor(), self._region, self.positions[topics.REPLICA]), headers)]",
     ),
     Mutant(
         "snapshots leave fields out",
