@@ -47,7 +47,7 @@ class QueryClient:
         try:
             self._send(_encode({**arguments, "id": query_id, "kind": kind, "timeout_s": timeout_s}))
             async with asyncio.timeout(timeout_s):
-                reply = await future
+                reply: dict[str, Any] = await future
         except TimeoutError:
             raise QueryError(f"{self._region} did not answer in {timeout_s:g} s") from None
         finally:
