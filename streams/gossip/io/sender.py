@@ -214,8 +214,10 @@ class StateSender(Channel):
                         await outbox.room()
             except (LogDivergedError, TopicIdChangedError, CorruptBatchError) as error:
                 # Reading on from the same offset would pass off another log as this one.
-                offsets.pop(error.partition, None)
-                self._note_trouble(error.partition, error)
+                failed: int | None = getattr(error, "partition", None)  # see `for_partition`
+                for partition in list(offsets) if failed is None else [failed]:
+                    offsets.pop(partition, None)
+                    self._note_trouble(partition, error)
             except LogError as error:
                 for partition in offsets:
                     self._note_trouble(partition, error)
