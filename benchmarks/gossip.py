@@ -41,7 +41,7 @@ from streams import topics
 from streams.replication import decode_batch
 from tests.simulation.topology import Federation, simulate
 from tests.support.events import event, put
-from transport.frame import Frame, encode_frame
+from transport.frame import Frame, FrameType, encode_frame
 
 PARTITIONS = 4
 WARM_UP_S = 6
@@ -85,12 +85,13 @@ def main() -> None:
 
 @contextlib.contextmanager
 def counting() -> Iterator[Counter[str]]:
-    """Count the bytes of all control frames, and of all changes that arrive anywhere."""
+    """Count the bytes of control frames, also by type, and of all changes that arrive anywhere."""
     totals = Counter[str]()
 
     def encode(frame: Frame) -> bytes:
         encoded = encode_frame(frame)
         totals["control"] += len(encoded)
+        totals[frame.type.name] += len(encoded)
         return encoded
 
     def decode(raw: bytes) -> list[RecordRange]:
@@ -117,13 +118,18 @@ async def measure(topology: str, count: int, rate: int, seconds: int) -> dict[st
         written = await write(federation, rate, seconds)
         converge_s = await converge(federation)
     data = sum(link.wire_bytes for link in links) - wire_before
+    wire_bytes = totals["control"] + data
     row = {
         "topology": topology,
         "regions": count,
         "converge_s": converge_s,
         "copies": round(totals["received"] / written / (count - 1), 2),
         "bytes_per_change": round(data / (rate * seconds) / (count - 1)),
-        "control_pct_of_wire": round(100 * totals["control"] / (totals["control"] + data), 1),
+        "control_pct_of_wire": round(100 * totals["control"] / wire_bytes, 1),
+        **{
+            f"{kind.name.lower()}_pct": round(100 * totals[kind.name] / wire_bytes, 1)
+            for kind in (FrameType.HEARTBEAT, FrameType.ACK, FrameType.RECEIVED)
+        },
         "control_pct_of_raw": round(100 * totals["control"] / totals["received"], 1),
         "after_cut_s": None,
         "copies_after_cut": None,
