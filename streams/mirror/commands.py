@@ -116,6 +116,8 @@ def plan_resume(
         for stop in (*retried, *remaining)
     ]
     changed = {rule_of[topic] for topic in topics} | ({rule} if rule.paused else set())
+    if passed and not at:
+        at = "again"  # with an empty choice, nodes clear the warnings of topics without a stop
     return Plan(
         [
             replace(old, paused=False, resume_at=at, resumed_ms=max(now_ms, old.resumed_ms + 1))

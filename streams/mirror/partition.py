@@ -93,6 +93,7 @@ class Partition:
         target_start: Its start offset; `trimmed` warns if the source retains earlier records.
         accounted_to: The mirror partition holds no unnoticed foreign record before this offset...
         unexplained: ...except perhaps in these ranges between our transactions.
+        surplus: Hashes of the first records that it held beyond the stored position at the start.
         active_s: When it last had a reason to be `starting`.
     """
 
@@ -118,12 +119,14 @@ class Partition:
         self.trimmed: Problem | None = None
         self.accounted_to = 0
         self.unexplained: deque[range] = deque(maxlen=16)
+        self.surplus: frozenset[str] = frozenset()
         self.active_s = now_s
         self.records = self.bytes = 0
         self._transitions = transitions
         self.generation = transitions.note(self)
         self._next_offset: int | None = None
         self._failures = 0
+        self._accepts_any_end = False  # the decision was about what the mirror partition holds
         self._caught_up_ms = 0  # all that the source had at this time is copied
         self._goal: tuple[int, int] | None = None  # a high watermark, and when it was seen
 
@@ -140,9 +143,10 @@ class Partition:
 
     @property
     def target_end(self) -> EpochOffset | None:
-        """How far the mirror partition must reach; an operator's decision accepts any end."""
+        """How far the mirror partition must reach, unless an operator has accepted its end."""
         position = self.valid_position
-        return None if position is None or self.decision is not None else position.target_end
+        is_accepted = self.decision is not None and self._accepts_any_end
+        return None if position is None or is_accepted else position.target_end
 
     @property
     def has_writes(self) -> bool:
@@ -210,6 +214,10 @@ class Partition:
         """Carry out `dwcp mirror resume`; without a choice that applies, it only tries again."""
         problem = self.problem if self.phase is Phase.STOPPED else None
         decision = self.decision if problem is None else self._decide(problem, at)
+        self._accepts_any_end = (self.decision is not None and self._accepts_any_end) or (
+            problem is not None
+            and problem.cause in (Cause.TARGET_TRUNCATED, Cause.UNKNOWN_POSITION)
+        )
         self.restart(now_s)
         self.decision = decision
 
@@ -322,6 +330,7 @@ class Partition:
         self.queue.popleft()
         if written.end is not None and written.offsets:
             self._account_for(written, written.end)
+            self.surplus = frozenset()
             self.target_checked_s = now_s
         if (refused := written.refused) is not None:
             cause = Cause.RECORD_TOO_LARGE if refused.is_too_large else Cause.RECORD_REFUSED

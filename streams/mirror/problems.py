@@ -24,6 +24,7 @@ class Cause(StrEnum):
     TOPIC_MISMATCH = "TopicMismatch"
 
     NO_MATCHING_TOPIC = "NoMatchingTopic"
+    SOURCE_TOPIC_MISSING = "SourceTopicMissing"
     NO_LINK = "NoLink"
     NO_NODE = "NoNode"
     NOT_CHECKED = "NotChecked"

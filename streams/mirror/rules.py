@@ -95,7 +95,7 @@ class Rule:
         paused: Nothing is copied until it is resumed.
         resume_at: Where partitions go on that wait for an operator: at the `earliest` record that
             the source has and the copy lacks, behind the `latest`, or at the `next` behind one
-            that is too large; empty: where they ended.
+            that is too large; `again` or empty: where they ended.
         resumed_ms: When that was said.
         keep_retention: A mirror topic may keep records for a shorter time than its source.
     """

@@ -105,14 +105,25 @@ class MirroredTopic:
 
     @property
     def expires_with_source(self) -> bool:
-        """Whether Kafka removes a record from the mirror topic only once `retention_ms` is over."""
-        if self.target is None or _limit(self.target.settings, "retention.bytes") < math.inf:
+        """Whether the mirror topic's retention is at least that of the source."""
+        if self.target is None:
             return False
         return not any(text.startswith(Cause.SHORTER_RETENTION) for text in self.warnings)
 
+    @property
+    def has_size_limit(self) -> bool:
+        """Whether the mirror topic has `retention.bytes`."""
+        settings = {} if self.target is None else self.target.settings
+        return "delete" in _policies(settings) and _limit(settings, "retention.bytes") < math.inf
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether it is paused or refused, so that its mirror topic is watched but not changed."""
+        return self.rule.paused or self.refusal is not None
+
     def accepts(self, partition: int) -> bool:
         """Tell whether a partition may be copied now."""
-        if self.rule.paused or self.refusal or self.blocker or not self.is_provisioned:
+        if self.is_suspended or self.blocker or not self.is_provisioned:
             return False
         return self.target is not None and partition < self.target.partition_count
 

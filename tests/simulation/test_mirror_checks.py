@@ -271,7 +271,7 @@ async def test_a_position_that_kafka_rolled_back_repeats_nothing_in_silence(pair
     if restarts:
         await pair.stop(pair.target)
         pair.start_target()
-        assert (await pair.settled())["reason"].startswith("ForeignRecords")
+        assert (await pair.verdict(), pair.copied()) == (("stopped", "UnknownPosition"), "a b c")
     else:
         pair.target.hold(pair.target.slots)  # a new writer reads the positions again
         pair.write("d")

@@ -225,12 +225,16 @@ class Mirror:
         """Change a rule for all nodes of the region; None removes it.
 
         Raises:
-            InvalidChangeError: It needs a Schema Registry, and the region has none.
+            InvalidChangeError: It needs a Schema Registry, and the region has none; or the topic
+                to remove is always mirrored.
             LogError: Kafka did not take it.
         """
         if rule is not None and rule.schema_ids and self._settings.registry is None:
             remedy = "name this region's registry first: mirror.schema_registry.url"
             raise InvalidChangeError("schema_ids", True, remedy)  # noqa: FBT003 - the value
+        if rule is None and topic in self._settings.always and not self._rules.find(source, topic):
+            remedy = "it has no rule to remove: this region's configuration needs it"
+            raise InvalidChangeError("topic", topic, remedy)
         for key, value in stored_rule(f"{source}/{topic}", rule).items():
             await save_setting(self._log, key, value)
         log.info("mirror.changed", source=source, topic=topic, rule=rule and rule.to_json())
@@ -334,6 +338,7 @@ class Mirror:
         for source in sorted({*self._tasks, *(rule.source for rule in rules)}):
             task = self._task(source)
             result += rows.topic_rows(source, region, task.statuses(), "target")
+            result += rows.missing_rows(task, region, self._rules.of(source))
             result += rows.rule_rows(
                 task, region, [rule for rule in rules if rule.source == source]
             )

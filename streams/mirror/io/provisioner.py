@@ -47,7 +47,7 @@ class Provisioner:
     async def provision(self, topics: Sequence[MirroredTopic]) -> None:
         """Check all topics in one request, correct them, and create those that are missing."""
         missing = await self._check_all(await self._with_acls(topics))
-        missing = [topic for topic in missing if not topic.rule.paused]
+        missing = [topic for topic in missing if not topic.is_suspended]
         for first in range(0, len(missing), CREATED_TOGETHER):
             await self._check_all(await self._create(missing[first : first + CREATED_TOGETHER]))
 
@@ -82,7 +82,7 @@ class Provisioner:
         wanted = {
             topic.target_name: topic.source.acls
             for topic in topics
-            if topic.rule.follow_acls and topic.source.acls is not None
+            if topic.rule.follow_acls and topic.source.acls is not None and not topic.refusal
         }
         changed = {
             name: acls for name, acls in wanted.items() if self._followed_acls.get(name) != acls
@@ -125,10 +125,13 @@ class Provisioner:
 
     async def _check(self, topic: MirroredTopic, description: TopicDescription) -> None:
         source, name = topic.source.info, topic.target_name
-        if topic.target_id != description.info.topic_id or topic.rule.paused:
+        if topic.target_id != description.info.topic_id or topic.is_suspended:
             topic.target, topic.is_provisioned = description.info, False
             self._on_checked(topic, None)
-        if topic.rule.paused:
+        if topic.is_suspended:
+            # The timestamp type changes only records that are written.
+            settings = {**description.effective_settings, "message.timestamp.type": "CreateTime"}
+            self._on_checked(topic, await self._damage(topic, settings))
             return
         if description.info.partition_count < source.partition_count:
             await self._log.grow_topic(name, source.partition_count)

@@ -6,11 +6,12 @@ from fnmatch import fnmatchcase
 
 from streams.mirror import status
 from streams.mirror.evidence import OVERDUE_S, Verdict
+from streams.mirror.io.missing_topics import unlisted
 from streams.mirror.io.task import MirrorTask
 from streams.mirror.io.timing import now_s
 from streams.mirror.positions import Place
 from streams.mirror.problems import Cause, Problem
-from streams.mirror.rules import Rule, is_pattern, regex_hint, target_name
+from streams.mirror.rules import Rule, is_pattern, match_rules, regex_hint, target_name
 from streams.mirror.status import CopyStatus, Row, rule_row, topic_row
 
 
@@ -63,12 +64,32 @@ def rule_rows(task: MirrorTask, region: str, rules: Iterable[Rule]) -> list[Row]
     rows = []
     for rule in rules:
         has_topic = rule.topic in task.topics or (
-            is_pattern(rule.topic) and any(fnmatchcase(name, rule.topic) for name in task.topics)
+            is_pattern(rule.topic)
+            and any(
+                match_rules([rule], [name]) for name in task.topics if fnmatchcase(name, rule.topic)
+            )
         )
         if not has_topic or task.assignment_error:
             copy = CopyStatus(target_name(rule, rule.topic))
             copy.set_state(*_why_no_topic(task, rule))
             rows.append(rule_row(task.source, region, rule.topic, copy))
+    return rows
+
+
+def missing_rows(task: MirrorTask, region: str, rules: list[Rule]) -> list[Row]:
+    """Return a row for each mirrored topic that the source no longer lists under its pattern."""
+    rows = []
+    for name, rule in unlisted([*task.missing], rules, task.listing).items():
+        target = task.missing[name]
+        text = (
+            f"{name} was deleted in {task.source}, or its node may no longer read it; "
+            f"if that is intended, delete {target.name} or pause {name}"
+        )
+        copy = CopyStatus(target.name)
+        state = status.PAUSED if rule.paused else status.WAITING
+        copy.set_state(state, Problem(Cause.SOURCE_TOPIC_MISSING, text))
+        copies = dict.fromkeys(range(target.partition_count), copy)
+        rows.append(topic_row(task.source, region, name, copies))
     return rows
 
 

@@ -2,13 +2,15 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
 from connectors.errors import LogDivergedError, TopicIdChangedError
-from connectors.log import Log, PartitionOffsets, TopicPartition
+from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition
+from connectors.record_batch import read_records
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
+from streams.mirror.io.checksums import digest
 from streams.mirror.io.provisioner import Provisioner
 from streams.mirror.io.slots import Slots
 from streams.mirror.io.timing import now_s, wall_ms
@@ -17,6 +19,8 @@ from streams.mirror.problems import Cause, Problem
 
 SCAN_S: Final = 10.0  # for reading a range of a mirror partition up to its first record
 SCAN_ROUND_S: Final = 1.0  # after this, further scans wait for the next round
+SCANS_MAX: Final = 8  # at a time
+COMPARED_MAX: Final = 100  # records; more than one, because compaction may have removed some
 
 
 class TargetChecks:
@@ -39,6 +43,7 @@ class TargetChecks:
         self._slots = slots
         self._provisioner = provisioner
         self._last_bounds: WeakKeyDictionary[Partition, PartitionOffsets] = WeakKeyDictionary()
+        self._scans = asyncio.Semaphore(SCANS_MAX)
 
     async def start(self, partitions: Sequence[Partition]) -> list[Partition]:
         """Start the idle partitions whose mirror partitions are as their positions say.
@@ -54,6 +59,7 @@ class TargetChecks:
             self._log.partition_offsets([partition.target for partition in partitions]),
             self.check_ends(partitions),
         )
+        await asyncio.gather(*(self._read_surplus(partition, bounds) for partition in partitions))
         occupied = []
         for partition, generation in generations.items():
             if partition.generation != generation:
@@ -158,6 +164,21 @@ class TargetChecks:
                     )
                     partition.warn(Problem(Cause.FOREIGN_RECORDS, text))
 
+    def stop_repeats(self, partitions: Sequence[Partition]) -> bool:
+        """Stop the partitions whose next records are already mirrored; returns whether any are.
+
+        Equal content and timestamps tell our own records from those of other producers.
+        """
+        repeating = [partition for partition in partitions if _would_repeat(partition)]
+        for partition in repeating:
+            name, number = partition.target
+            text = (
+                f"{name}/{number} already holds the records after its stored position: dwcp.mirror "
+                "lost data, or another tool copies them too; delete the topic to refill it"
+            )
+            partition.fail(Problem(Cause.UNKNOWN_POSITION, text), now_s())
+        return bool(repeating)
+
     def fail(self, partition: Partition, error: LogError) -> None:
         """Have a partition retried after an error of this region's Kafka."""
         problem = Problem.of(error)
@@ -182,6 +203,31 @@ class TargetChecks:
             partition.start(bounds.last_stable_offset, now_s(), wall_ms())
         return True
 
+    async def _read_surplus(
+        self, partition: Partition, bounds: Mapping[TopicPartition, PartitionOffsets | LogError]
+    ) -> None:
+        """Note the records beyond the stored position, for `stop_repeats`."""
+        partition.surplus = frozenset()
+        position, offsets = partition.valid_position, bounds[partition.target]
+        if position is None or partition.decision or isinstance(offsets, LogError):
+            return
+        if position.target_end is not None:
+            start = position.target_end.offset
+        elif position.caught_up_ms:  # no record was written with it
+            slot = self._slots.of(partition.topic.rule.source, partition.number)
+            start = slot.map(partition.place).to_target(position.offset)
+        else:  # stored by release 0.1.0
+            return
+        if offsets.last_stable_offset <= start + 1:  # only our commit marker
+            return
+        # `find_foreign_records` reads these offsets again, and reports errors.
+        with contextlib.suppress(LogError):
+            async with self._scans:
+                records = await self._first_records(
+                    partition.target, max(start, offsets.start_offset), offsets.last_stable_offset
+                )
+            partition.surplus = _contents(records)
+
     def _open_transaction(self, partition: Partition, offsets: PartitionOffsets) -> Problem | None:
         """Name a transaction that was already open at the last check; ours end sooner."""
         last, stable = self._last_bounds.get(partition), offsets.last_stable_offset
@@ -193,8 +239,13 @@ class TargetChecks:
 
     async def _first_record(self, target: TopicPartition, start: int, end: int) -> int | None:
         """Return the offset of the first committed record in a range."""
+        records = await self._first_records(target, start, end)
+        return records[0].offset if records else None
+
+    async def _first_records(self, target: TopicPartition, start: int, end: int) -> list[LogRecord]:
+        """Return the first committed records in a range: as many as one fetch brings."""
         if start >= end:
-            return None
+            return []
         name, number = target
         try:
             async with (
@@ -204,8 +255,24 @@ class TargetChecks:
                 while start < end:
                     for part in await anext(tail):
                         if part.records and part.records[0].offset < end:
-                            return part.records[0].offset
+                            return [record for record in part.records if record.offset < end]
                         start = part.to_offset
         except TimeoutError:
             raise LogUnavailableError(f"{name}/{number} cannot be read") from None
-        return None
+        return []
+
+
+def _contents(records: Sequence[LogRecord]) -> frozenset[str]:
+    return frozenset(digest(record).content for record in records[:COMPARED_MAX])
+
+
+def _would_repeat(partition: Partition) -> bool:
+    if not partition.surplus or not partition.queue:
+        return False
+    records: list[LogRecord] = []
+    with contextlib.suppress(LogError):  # Kafka judges a batch that we cannot open
+        for batch in partition.queue[0].batches:
+            records += read_records(batch)
+            if len(records) >= COMPARED_MAX:
+                break
+    return not partition.surplus.isdisjoint(_contents(records))

@@ -9,10 +9,11 @@ from typing import Final
 
 import structlog
 
-from connectors.log import Log
+from connectors.log import Log, TopicInfo
 from schemas.errors import LogError
 from streams.mirror import status
 from streams.mirror.evidence import Surroundings, status_of
+from streams.mirror.io.missing_topics import find_missing_topics
 from streams.mirror.io.provisioner import Provisioner
 from streams.mirror.io.router import Router
 from streams.mirror.io.slots import Slots
@@ -62,6 +63,7 @@ class MirrorTask:
         topics: All mirrored topics of the source, including those that other nodes copy.
         partitions: Those that this node owns.
         listing: The source's last list of topics; kept while it is unreachable.
+        missing: Mirror topics whose source topics have left that list, by source topic.
         assignment_error: Why new topics cannot be shared out among the nodes.
         asked_s: When the source was last asked for other topics.
     """
@@ -71,6 +73,7 @@ class MirrorTask:
         self.topics: dict[str, MirroredTopic] = {}
         self.partitions: dict[Place, Partition] = {}
         self.listing: Listing | None = None
+        self.missing: dict[str, TopicInfo] = {}
         self.assignment_error: Problem | None = None
         self.asked_s = now_s()
         self.router = Router(source, self.partitions, context.slots.number)
@@ -105,6 +108,7 @@ class MirrorTask:
                 tasks.create_task(writer.run())
             tasks.create_task(self._keep_provisioning())
             tasks.create_task(self._keep_watching())
+            tasks.create_task(self._keep_finding_missing())
             while True:
                 await self._ticking.sleep(TICK_S)
                 self._tick()
@@ -274,11 +278,17 @@ class MirrorTask:
                 self.assignment_error = None
             except LogError as error:
                 self.assignment_error = Problem.of(error)
-            ours = dict.fromkeys(partition.topic for partition in self.partitions.values())
-            topics = [topic for topic in ours if topic.refusal is None]
+            ours = dict.fromkeys(
+                partition.topic
+                for partition in self.partitions.values()
+                # A refused topic is watched if it was mirrored and its settings are known.
+                if partition.topic.refusal is None
+                or (partition.position and partition.topic.source.info.topic_id)
+            )
+            topics = [*ours]
             await self._provisioner.provision(topics)
             is_settled = all(
-                topic.accepts(0) or topic.blocker or topic.rule.paused for topic in topics
+                topic.accepts(0) or topic.blocker or topic.is_suspended for topic in topics
             )
             await asyncio.sleep(GATHER_S if topics else 0)
             await self._provisioning.sleep(
@@ -316,6 +326,17 @@ class MirrorTask:
                 partition.warn(damage)
             if partition.is_due(now_s()):
                 self._writer(partition).starting.set()
+
+    async def _keep_finding_missing(self) -> None:
+        context = self._context
+        while True:
+            await asyncio.sleep(PROVISION_S)
+            try:
+                self.missing = await find_missing_topics(
+                    context.log, context.slots, context.rules, self.source, self.listing
+                )
+            except LogError as error:
+                log.warning("mirror.topics_unknown", error=str(error))
 
     async def _keep_watching(self) -> None:
         while True:

@@ -89,7 +89,8 @@ class TrimCheck:
         for (partition, offset), retained in zip(
             first_offsets.items(), reply["offsets"], strict=True
         ):
-            if retained >= offset:
+            # The logs differ in size, so once both drop records by size either may be ahead.
+            if retained >= offset or (topic.has_size_limit and retained > 0):
                 partition.trimmed, self._harmless[partition] = None, (topic.target_id, offset)
                 continue
             text = (

@@ -193,6 +193,10 @@ class SlotWriter:
         }
         if not writes:
             return
+        if self._checks.stop_repeats([*writes]):
+            await slot.close()  # perhaps another node wrote them after we read the positions
+            await self._open()
+            return
         began_s = now_s()
         try:
             outcomes = await slot.commit(
