@@ -341,7 +341,17 @@ def _assemble(
 
 
 def read_records(batch: bytes) -> list[LogRecord]:
-    """Return records with their offsets and the times a reader sees; null headers stay null."""
+    """Return records with their offsets and the times a reader sees; null headers stay null.
+
+    Raises:
+        CorruptBatchError: They cannot be decoded.
+    """
+    try:
+        records = [*DefaultRecordBatch(_without_codec(batch))]
+    except (CorruptRecordException, UnicodeDecodeError) as error:
+        header = read_header(batch)
+        cause = f"a record or header name cannot be decoded ({error})"
+        raise CorruptBatchError(header.base_offset, header.next_offset, cause) from None
     return [
         LogRecord(
             record.offset,
@@ -350,7 +360,7 @@ def read_records(batch: bytes) -> list[LogRecord]:
             record.value,
             tuple(record.headers),
         )
-        for record in DefaultRecordBatch(_without_codec(batch))
+        for record in records
     ]
 
 

@@ -58,11 +58,17 @@ async def follow_settings(
     """
     while True:
         try:
+            end = (await log_.end_offsets(topics.SETTINGS))[0]
+            records: list[LogRecord] = []
             tail = log_.tail(topics.SETTINGS, await log_.start_offsets(topics.SETTINGS))
             try:
                 async for ranges in tail:
-                    for record in (record for part in ranges for record in part.records):
+                    records += (record for part in ranges for record in part.records)
+                    if ranges[-1].to_offset < end:
+                        continue  # nobody may act on a value that has since been replaced
+                    for record in records:
                         _tell(record, prefix, on_setting)
+                    records.clear()
                     on_change()
             finally:
                 await tail.aclose()

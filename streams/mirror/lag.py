@@ -25,6 +25,7 @@ class Lag:
         end: The high watermark, as of `checked_ms`; likewise `last_stable_offset`.
         problem: Why the last attempt to learn them failed.
         target_state: The last `MirrorState` of the target, whose session was open at `linked_ms`.
+        is_requested: A session has used it; otherwise it was only read from `dwcp.mirror`.
     """
 
     def __init__(self, durable: int | None, target: str = "", since_ms: int | None = None) -> None:
@@ -35,6 +36,7 @@ class Lag:
         self.problem: Problem | None = None
         self.target_state: Record | None = None
         self.linked_ms: int | None = None
+        self.is_requested = False
         self._ends: deque[tuple[int, int]] = deque()  # (when, end), oldest first
         if since_ms is not None:
             self.note_end(self.end + 1, since_ms)

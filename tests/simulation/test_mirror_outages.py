@@ -2,13 +2,16 @@
 
 import pytest
 
-from connectors.log import NewRecord, TopicSpec
+from connectors.errors import CorruptBatchError
+from connectors.log import NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryLog
+from connectors.record_batch import build_batch, read_records, sealed
 from schemas.errors import InvalidChangeError
 from streams.mirror.commands import plan_resume
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.io.timing import wall_ms
 from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
+from tests.support.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}
 
@@ -145,3 +148,30 @@ async def test_a_topic_that_patterns_skip_does_not_count_as_their_match(pair):
     await pair.mirror("", "__x")
     await pair.mirror("", "*x")
     assert pair.row("*x")["cause"] == "NoMatchingTopic"
+
+
+@with_pair
+async def test_a_restart_does_not_act_on_rules_that_were_replaced(pair, monkeypatch):
+    whole_tail = MemoryLog.tail
+
+    async def one_record_at_a_time(log, topic, positions, **options):
+        async for ranges in whole_tail(log, topic, positions, **options):
+            if topic != "dwcp.settings":
+                yield ranges
+                continue
+            for record in ranges[0].records:
+                yield [RecordRange(0, record.offset, record.offset + 1, [record])]
+                await pause_s(1)
+
+    await pair.mirror("a")
+    await pair.mirror("", paused=True)
+    pair.write("b")
+    monkeypatch.setattr(MemoryLog, "tail", one_record_at_a_time)
+    await restart_target(pair)
+    assert ((await pair.settled())["state"], pair.copied()) == ("paused", "a")
+
+
+def test_a_header_name_that_is_not_text_is_an_error_that_the_checks_handle():
+    batch = build_batch([NewRecord(b"k", b"v", (("name", b""),), 1)])
+    with pytest.raises(CorruptBatchError):
+        read_records(sealed(batch.replace(b"name", b"nam\xe9")))

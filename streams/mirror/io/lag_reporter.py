@@ -49,6 +49,7 @@ class LagReporter:
         self._has_evidence = has_evidence
         self._states: dict[Place, Record] = {}
         self._topics: Mapping[str, TopicInfo] = {}
+        self._is_listed = False
         self._sent: dict[Place, Record] = {}
         self._unfetched: dict[Place, Lag] = {}
 
@@ -57,6 +58,7 @@ class LagReporter:
         if place not in self._lags:
             self._lags[place] = Lag(None)
         self._lags[place].target = target
+        self._lags[place].is_requested = True
         return self._lags[place]
 
     def note_request(self, place: Place, position: Record) -> None:
@@ -83,7 +85,7 @@ class LagReporter:
 
     def keep_only(self, topics: Mapping[str, TopicInfo]) -> None:
         """Forget the lags of partitions that are gone, or that the target wants no more."""
-        self._topics = topics
+        self._topics, self._is_listed = topics, True
         self._drop_unlisted([*self._lags])
 
     def _drop_unlisted(self, places: list[Place]) -> None:
@@ -98,6 +100,10 @@ class LagReporter:
         """Ask for the watermarks that no fetch brings, until cancelled."""
         while True:
             await asyncio.sleep(WATCH_S / 2)
+            if self._is_listed:  # saved lags may have been read after the list was made
+                self._drop_unlisted(
+                    [place for place, lag in self._lags.items() if not lag.is_requested]
+                )
             await refresh_watermarks(self._log, self._unfetched.items())
 
     def changes(self, shipper: Shipper | None) -> list[Record]:
