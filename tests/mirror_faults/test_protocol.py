@@ -200,6 +200,15 @@ def test_an_unclean_election_stops_a_partition_of_state(regions):
     eventually(lambda: "LogTruncated" in state_troubles(regions.source), "the trouble")
 
 
+@pytest.mark.usefixtures("elections")
+def test_topics_are_mirrored_while_a_partition_of_state_is_stopped(regions):
+    eventually(lambda: "LogTruncated" in state_troubles(regions.source), "the trouble")
+
+    oracle = mirrored(regions, "beside-state", numbered("n", 10))
+
+    assert regions.target.kafka.values(oracle.copy) == numbered("n", 10)
+
+
 def state_troubles(region):
     return json.dumps(region.ask("/status")["ownership"]["troubles"])
 
