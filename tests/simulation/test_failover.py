@@ -297,6 +297,16 @@ async def test_many_groups_move_at_once_on_a_slow_kafka(monkeypatch):
 
 
 @simulated
+async def test_a_compacted_batch_that_was_joined_with_the_next_translates_exactly():
+    world = await started("a-bcd", 3)
+    assert [r.offset for r in world.west.read(COPY, 0, 0, 4).records] == [0, 1, 2, 3]
+    spans = world.nodes["west"]._slots.of("east", 0).map(("orders", 0)).spans
+    spans[:] = [offsets.Span(0, 4, 0, 3), offsets.Span(4, 5, 3, 1)]  # as if `a-bc` were one batch
+    assert (await world.move())["exact"]
+    assert world.unread() == "cd"
+
+
+@simulated
 async def test_a_backlog_beyond_the_check_is_not_called_exact(monkeypatch):
     monkeypatch.setattr(move_check, "RECORDS_AHEAD", 2)
     report = await (await started("a-b-c-d-e-f-g", 1)).move()

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping
 from typing import Final, NamedTuple
 
 from connectors.log import Log, TopicDescription
-from connectors.record_batch import BatchHeader, read_header
+from connectors.record_batch import BatchHeader, read_header, read_records
 from connectors.records import records_until
 from schemas.errors import LogError
 from streams import topics
@@ -208,7 +208,7 @@ class Translator:
         range_ = await self.inspector.existing(range_)
         range_ = range_._replace(end=min(range_.end or 0, range_.start + 2 * HOLE_MAX))
         async with contextlib.aclosing(self.inspector.batches(range_)) as batches:
-            return [read_header(batch) async for batch in batches]
+            return [_header_until(batch, range_.end or 0) async for batch in batches]
 
     async def _stored(self, origin: Origin) -> tuple[Position | None, OffsetMap]:
         """Read what another node of this region has saved about a partition."""
@@ -218,6 +218,15 @@ class Translator:
         newest = {r.key: r async for _, r in records_until(self._log, topics.MIRROR, starts, ends)}
         positions, maps = read_positions(origin.region, newest.values())
         return positions.get(origin[1:]), maps.get(origin[1:]) or OffsetMap()
+
+
+def _header_until(batch: bytes, end: int) -> BatchHeader:
+    """Describe the part of a batch before `end`: the writer joins batches of several spans."""
+    header = read_header(batch)
+    if header.next_offset <= end:
+        return header
+    count = sum(record.offset < end for record in read_records(batch))
+    return header._replace(record_count=count, last_offset_delta=end - 1 - header.base_offset)
 
 
 def _translated(offset_map: OffsetMap, offset: int, *, in_copy: bool) -> int:
