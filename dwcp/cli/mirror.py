@@ -17,9 +17,8 @@ from dwcp.cli.literal import styled
 from dwcp.cli.mirror_groups import GROUP_COMMANDS
 from dwcp.cli.mirror_status import join_ends, show_rows
 from dwcp.cli.mirror_verify import verify
-from dwcp.cli.output import console, emit_json, json_option, progress_console, report_silent
+from dwcp.cli.output import console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_from_all, post_json
-from dwcp.config.rule_names import NOT_A_REGEX
 
 from_option = click.option("--from", "source", required=True, help="Region that the topic is of.")
 to_option = click.option("--to", "target", required=True, help="Region that the copy is in.")
@@ -91,8 +90,6 @@ def add(
         del options["keep_retention"]  # a node of release 0.1.0 refuses the field
     rule = {"topic": topic, "from": source, "to": target, **options}
     found = asyncio.run(post_json(region_url(target, url), "/mirror", rule, access))
-    if topic.startswith(".*"):  # MirrorMaker's "all topics"
-        progress_console.print(styled("warning:", "yellow"), f"{topic}: {NOT_A_REGEX}")
     if as_json:
         emit_json(found)
     else:

@@ -158,6 +158,10 @@ def _not_copied(plan: Json, ends: dict[tuple[str, int], Json]) -> Iterator[Json]
         if offsets != 0 or partition["state"] in _STALLED:
             status = {name: partition[name] for name in ("state", "reason")}
             yield {"topic": tp[0], "partition": tp[1], "offsets": offsets, **status}
+    listed = {topic for topic, _ in partitions}
+    for topic, row in {row["topic"]: row for row in plan.get("topics", ())}.items():
+        if topic not in listed and row["state"] in _STALLED:
+            yield {"partition": None, "offsets": None, **row}
 
 
 def _lines(result: Json) -> Iterator[str]:
@@ -168,7 +172,8 @@ def _lines(result: Json) -> Iterator[str]:
     for row in result["not_copied"]:
         count = "an unknown number of" if row["offsets"] is None else f"{row['offsets']:,}"
         status = ": ".join(filter(None, (row["state"], row["reason"])))
-        yield f"{row['topic']}/{row['partition']}: {count} offsets are not copied yet ({status})"
+        name = row["topic"] if row["partition"] is None else f"{row['topic']}/{row['partition']}"
+        yield f"{name}: {count} offsets are not copied yet ({status})"
     for node in result["silent"]:
         yield f"node {node} did not answer: its partitions were not compared"
     text = f"{result['records']:,} records are the same"

@@ -36,10 +36,16 @@ class _Stop(NamedTuple):
         return self.has_next if at == "next" else bool(at) or self.cause in BAD_RECORD
 
 
-def plan_add(rule: Rule) -> Plan:
+def plan_add(rule: Rule, rules: Sequence[Rule] = ()) -> Plan:
     """Add a rule. `payments.*` is a plausible wildcard, but `.*` and `orders-.*` are not."""
     is_regex = re.search(r"(^|[-_.])\.\*", rule.topic)
-    return Plan([rule], [regex_hint(rule.topic)] if is_regex else [])
+    warnings = [regex_hint(rule.topic)] if is_regex else []
+    existing = next((other for other in rules if other.topic == rule.topic), None)
+    if existing is not None and replace(existing, resume_at="", resumed_ms=0) == rule:
+        warnings.append(f"nothing changed: {rule.topic} already has this rule")
+    elif existing is not None and existing.paused and not rule.paused:
+        warnings.append(f"{rule.topic} was paused, and is now resumed")
+    return Plan([rule], warnings)  # stored in any case: an equal rule may come from a file only
 
 
 def removal_warnings(rule: Rule, rules: Sequence[Rule]) -> list[str]:

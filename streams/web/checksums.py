@@ -13,6 +13,7 @@ GET  /mirror/checksum         ?topic=TOPIC&partition=0&from_offset=0&to_offset=9
 ============================  ==========================================================
 """
 
+from fnmatch import fnmatchcase
 from typing import Any
 
 from aiohttp import web
@@ -36,12 +37,18 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
     async def ranges(request: web.Request) -> web.Response:
         source, topic = _text(request, "from"), _text(request, "topic")
         plan: dict[str, Any] = await mirror.verification_plan(source, topic)
+        plan["topics"] = [  # also those without a plan, which the source no longer lists
+            {name: row[name] for name in ("topic", "state", "reason")}
+            for row in mirror.to_json()
+            if row["from"] == source and fnmatchcase(row["topic"], topic)
+        ]
         if FORWARDED in request.headers:
             return web.json_response(plan)
         answers, plan["silent"] = await forwarder.ask_mirrors(str(request.rel_url))
         for answer in answers:
             plan["ranges"] += answer["ranges"]
             plan["partitions"] += answer.get("partitions", ())
+            plan["topics"] += answer.get("topics", ())
         topics = sorted({partition["topic"] for partition in plan["partitions"]})
         try:
             plan["source"] = await mirror.inspector.partitions(source, topics)

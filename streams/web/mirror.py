@@ -59,7 +59,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     async def add(request: web.Request) -> web.Response:
         rule = make_rule(region, await read_fields(request, region))
         _check_source(rule, region, mirror)
-        return await carry_out(rule, plan_add(rule))
+        return await carry_out(rule, plan_add(rule, mirror.rules_of(rule.source)))
 
     async def remove(request: web.Request) -> web.Response:
         source, topic = _place(await read_fields(request, region))

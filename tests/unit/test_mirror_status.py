@@ -63,3 +63,11 @@ def test_other_rules_that_undo_a_command_are_named():
 @pytest.mark.parametrize(("pattern", "hints"), [(".*", 1), ("orders-.*", 1), ("payments.*", 0)])
 def test_adding_a_regular_expression_gives_a_hint(pattern, hints):
     assert len(plan_add(Rule("east", pattern)).warnings) == hints
+
+
+def test_adding_a_rule_again_says_what_that_does():
+    rule = Rule("east", "orders")
+
+    assert "nothing changed" in plan_add(rule, [Rule("east", "orders", resumed_ms=5)]).warnings[0]
+    assert "was paused" in plan_add(rule, [Rule("east", "orders", paused=True)]).warnings[0]
+    assert not plan_add(rule, [Rule("east", "orders", priority="state")]).warnings

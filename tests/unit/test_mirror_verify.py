@@ -77,3 +77,16 @@ def test_nothing_to_compare_ends_with_exit_code_1(
     assert found.exit_code == 1
     assert "no records to compare" in found.stdout
     assert ("1 ranges skipped: deleted by retention" in found.stdout) == bool(gone)
+
+
+def test_a_topic_that_the_source_no_longer_lists_fails_the_comparison(monkeypatch):
+    missing = {"topic": "orders-2", "state": "waiting", "reason": "SourceTopicMissing"}
+
+    async def answer(_url, _path, _access):
+        return {"ranges": [RANGE], "topics": [missing], "sum": [4, "same"]}
+
+    monkeypatch.setattr(mirror_verify, "get_json", answer)
+    result = CliRunner().invoke(main, COMMAND + "http://127.0.0.1:1 --wait 0")
+
+    assert result.exit_code == 1
+    assert "orders-2: an unknown number of offsets" in result.stdout
