@@ -17,7 +17,8 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
     """Return the health of each module and, unless it is well, why.
 
     Args:
-        status: The node's status, with `groups` of consensus and `placement_troubles` by graph.
+        status: The node's status, with `groups` of consensus, `placement_troubles` by graph, and
+            `kafka_trouble`.
         enabled: The modules, and whether they are on.
     """
     causes = {
@@ -36,6 +37,7 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
             DEGRADED,
             [f"{g}: {t}" for g, t in status.get("placement_troubles", {}).items()],
         ),
+        "kafka": (DEGRADED, [trouble] if (trouble := status.get("kafka_trouble")) else []),
     }
     found = {}
     for module, (state, texts) in causes.items():
@@ -92,6 +94,8 @@ def _state(status: Json) -> tuple[str, list[str]]:
     ownership = status["ownership"]
     texts = [f"partition {p}: {one['message']}" for p, one in ownership["troubles"].items()]
     texts += [f"{peer} holds other state" for peer, n in status["contradictions"].items() if n]
+    if repaired := status.get("repaired"):  # digests of busy partitions are never comparable
+        texts.append(f"entities differed from a peer's (repaired: {repaired:,}): see the log")
     if not status["is_ready"] and not texts:
         texts.append("partitions are being loaded")
     for space, counts in status.get("clear_text", {}).items():

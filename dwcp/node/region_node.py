@@ -25,6 +25,7 @@ from dwcp.node.mirror import announce_mirror, join_mirror, make_mirror
 from dwcp.node.own_broker import own_broker
 from dwcp.node.preparation import make_data_dir, prepare_topics, record_start
 from dwcp.node.service_calls import ServiceCalls, add_task
+from dwcp.node.settings_probe import SettingsProbe
 from dwcp.node.status import modules_on, ownership_json, summed
 from schemas.errors import ConfigError
 from schemas.registry import Record
@@ -376,6 +377,11 @@ class RegionNode:
             add_task(app, work, self._fail)
         add_task(app, self._clear_text.run, self._fail)
 
+    def _add_probe(self, app: Any) -> None:
+        probe = SettingsProbe(self._log)
+        self._parts["kafka_trouble"] = lambda: probe.trouble
+        add_task(app, probe.run, self._fail)
+
     @contextlib.asynccontextmanager
     async def _app(self, producer: StateProducer, keys: KeyRoutes) -> AsyncIterator[None]:
         config = self._config
@@ -384,6 +390,7 @@ class RegionNode:
         baselines_s = config.baselines.interval_s if config.hde.enabled else 0.0
         join_app(app, self._baselines, self._log, baselines_s, self._fail)
         self._add_models(app)
+        self._add_probe(app)
         self._faust = app
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))

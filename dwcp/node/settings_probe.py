@@ -1,0 +1,38 @@
+"""Reads `dwcp.settings` from time to time, so that health can say why a node cannot.
+
+Its followers retry for ever, and meanwhile the node goes by outdated rules. Each read opens a new
+connection, so it also shows a refused login or an unreachable broker.
+"""
+
+import asyncio
+from typing import Final
+
+from connectors.log import Log
+from schemas.errors import LogError
+from streams import topics
+from streams.settings_topic import RETRY_S, load_settings
+
+INTERVAL_S: Final = 15.0
+TIMEOUT_S: Final = 30.0
+
+
+class SettingsProbe:
+    """`trouble` says why the last read failed; it is empty after a good one."""
+
+    def __init__(self, log: Log) -> None:
+        self.trouble = ""
+        self._log = log
+
+    async def run(self) -> None:
+        """Read until cancelled. It begins with a wait, because a node reads them as it starts."""
+        while True:
+            await asyncio.sleep(RETRY_S if self.trouble else INTERVAL_S)
+            try:
+                async with asyncio.timeout(TIMEOUT_S):
+                    await load_settings(self._log, "", lambda *_: None)
+            except LogError as error:
+                self.trouble = f"{error.reason}: {topics.SETTINGS} cannot be read: {error}"
+            except TimeoutError:
+                self.trouble = f"{topics.SETTINGS} could not be read within {TIMEOUT_S:g} s"
+            else:
+                self.trouble = ""

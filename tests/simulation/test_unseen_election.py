@@ -1,0 +1,32 @@
+"""An election that loses state while no node runs, in a log that then grows again."""
+
+import pytest
+
+from streams import topics
+from tests.simulation.topology import Federation, simulated
+from tests.unit.test_health import health
+
+
+@pytest.mark.parametrize(("origin", "is_busy"), [("a", True), ("b", False)])
+@simulated
+async def test_peers_restore_the_entities_and_health_says_so(origin, is_busy):
+    pair = Federation(["ab"], partition_count=1)
+    pair.start()
+    await pair.write_everywhere()
+    await pair.converge()
+    ((_, kept_to),) = pair[origin].cluster.offsets(topics.STATE)
+    await pair.write(origin, 3)
+    await pair.converge()
+    pair.kill(origin)
+    pair[origin].cluster.cut_end(topics.STATE, 0, kept_to)
+    await pair.write(origin, 10)
+    pair.start(origin)
+    written, regions = {*pair.written}, pair.regions.values()
+    for _ in range(400):  # while changes are in flight, digests cannot be compared
+        await pair.write(origin, int(is_busy))
+        await pair.sleep(0.05)
+        if all(written <= region.entities() for region in regions):
+            break
+    for region in regions:
+        assert written <= region.entities()
+        assert "repaired: 6" in health(repaired=region.node.verifier.repaired)["state"][1]
