@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import cramjam
 
+OPEN_BYTES: Final = 8 << 20  # a reader that holds this much decompressed opens no further batch
 _USUAL_RATIO: Final = 12  # at most; a batch with a higher one takes a second try
 _XERIAL_MAGIC: Final = b"\x82SNAPPY\0"
 _XERIAL_HEADER_BYTES: Final = 16

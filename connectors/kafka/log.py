@@ -18,6 +18,7 @@ from collections.abc import (
     Callable,
     Collection,
     Iterable,
+    Iterator,
     Mapping,
     Sequence,
 )
@@ -27,6 +28,7 @@ from aiokafka import AIOKafkaProducer, TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
 from aiokafka.protocol.metadata import MetadataRequest
 
+from connectors.decompression import OPEN_BYTES
 from connectors.kafka import offsets as leaders
 from connectors.kafka import topics as admin
 from connectors.kafka.access import Access, missing_access, named
@@ -62,7 +64,7 @@ from connectors.log import (
     plain_headers,
 )
 from connectors.memory import group_ranges
-from connectors.record_batch import read_records
+from connectors.record_batch import read_header, read_records
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
 
@@ -70,6 +72,7 @@ REQUEST_TIMEOUT_MS: Final = 10_000  # aiokafka's 40 s would make every fault las
 APPEND_TIMEOUT_S: Final = 60.0
 # A killed owner's open transaction holds readers back for this long if nobody takes its place.
 TRANSACTION_TIMEOUT_MS: Final = 10_000
+_RECORD_OVERHEAD_BYTES: Final = 150  # what even an empty record takes in memory
 
 
 class KafkaLog:
@@ -206,8 +209,9 @@ class KafkaLog:
                 reader.follow(topic, partition, offset)
             while True:
                 results = await reader.read()
-                for group in group_ranges(map(_opened, results), bytes_max):
-                    yield group
+                for ranges in _opened(results):
+                    for group in group_ranges(ranges, bytes_max):
+                        yield group
                 for result in results:
                     if result.error is not None:
                         raise result.error
@@ -425,11 +429,24 @@ def _check_places(places: Iterable[TopicPartition], partitions: Iterable[int]) -
             raise LogUnavailableError(f"there is no {place.topic}/{place.partition}")
 
 
-def _opened(fetched: FetchedBatches) -> RecordRange:
-    records = [
-        LogRecord(offset, time_ms, key, value, plain_headers(headers))
-        for batch in fetched.batches
-        for offset, time_ms, key, value, headers in read_records(batch)
-        if offset >= fetched.from_offset
-    ]
-    return RecordRange(fetched.partition, fetched.from_offset, fetched.to_offset, records)
+def _opened(results: Iterable[FetchedBatches]) -> Iterator[list[RecordRange]]:
+    """Decompress a fetch in portions of `OPEN_BYTES` and one more batch."""
+    ranges: list[RecordRange] = []
+    size = 0
+    for fetched in results:
+        start = end = fetched.from_offset
+        records: list[LogRecord] = []
+        for batch in fetched.batches:
+            if size >= OPEN_BYTES:
+                yield [*ranges, RecordRange(fetched.partition, start, end, records)]
+                ranges, records, start, size = [], [], end, 0
+            opened = [
+                LogRecord(offset, time_ms, key, value, plain_headers(headers))
+                for offset, time_ms, key, value, headers in read_records(batch)
+                if offset >= start
+            ]
+            records += opened
+            size += sum(_RECORD_OVERHEAD_BYTES + record.size_bytes for record in opened)
+            end = read_header(batch).next_offset
+        ranges.append(RecordRange(fetched.partition, start, fetched.to_offset, records))
+    yield ranges

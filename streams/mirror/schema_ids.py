@@ -31,6 +31,7 @@ class OpenedBatch:
     def __init__(self, batch: bytes) -> None:
         self._batch = batch
         self._plain = bytearray(expanded(batch))
+        self.size_bytes = len(self._plain)
         self._found = [
             (at, SchemaId(is_key, number))
             for at, size, is_key in payloads(self._plain)

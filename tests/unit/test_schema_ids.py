@@ -1,12 +1,13 @@
 """Ids of schemas in closed batches are replaced, and nothing else."""
 
 import struct
+import tracemalloc
 from collections.abc import Callable, Iterable
 
 import pytest
 
 from connectors.log import NewRecord
-from connectors.record_batch import build_batch, read_header, read_records
+from connectors.record_batch import ZSTD, build_batch, read_header, read_records
 from schemas.registry import Record
 from streams.mirror.io.registry import Registry
 from streams.mirror.io.schemas import SchemaTranslator
@@ -95,3 +96,17 @@ def test_a_registry_may_know_a_new_schema_a_moment_later(first: list[str] | None
     batch = build_batch([NewRecord(None, framed(7), (), 1)], 0)
     [found] = translated(batch, first, ["schema"])
     assert [one.value for one in read_records(found)] == [framed(1_000)]
+
+
+async def test_batches_that_expand_a_lot_are_not_all_open_at_once():
+    batches = [build_batch([NewRecord(None, framed(1, bytes(1 << 20)))], ZSTD)] * 60
+    known = {("east", "orders", SchemaId(is_key=False, number=1)): (2, float("inf"))}
+    translator = SchemaTranslator("east", None, known, lambda _: None)
+    tracemalloc.start()
+    try:
+        translated = await translator.translated(Rule("east", "orders"), "orders", batches)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert [read_records(batch)[0].value[:5] for batch in translated] == [framed(2, b"")] * 60
+    assert peak_bytes < 30 << 20

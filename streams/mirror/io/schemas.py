@@ -9,6 +9,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from connectors.decompression import OPEN_BYTES
 from connectors.errors import UnreadableBatchError
 from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
@@ -81,6 +82,15 @@ class SchemaTranslator:
             SchemaRegistryError: One of the registries does not do its part.
         """
         is_small = sum(map(len, batches)) <= INLINE_BYTES
+        translated: list[bytes] = []
+        while rest := batches[len(translated) :]:
+            translated += await self._translate_some(rule, topic, rest, is_small=is_small)
+            is_small = False  # if any are left, they expand a lot
+        return translated
+
+    async def _translate_some(
+        self, rule: Rule, topic: str, batches: Sequence[bytes], *, is_small: bool
+    ) -> list[bytes]:
         try:
             opened = _opened(batches) if is_small else await asyncio.to_thread(_opened, batches)
         except UnreadableBatchError as error:
@@ -145,7 +155,14 @@ class SchemaTranslator:
 
 
 def _opened(batches: Sequence[bytes]) -> list[OpenedBatch]:
-    return [OpenedBatch(batch) for batch in batches]
+    """Open the first batches, until they reach `OPEN_BYTES`."""
+    opened, size = [], 0
+    for batch in batches:
+        opened.append(OpenedBatch(batch))
+        size += opened[-1].size_bytes
+        if size >= OPEN_BYTES:
+            break
+    return opened
 
 
 def _closed(opened: Sequence[OpenedBatch], ids: dict[SchemaId, int]) -> list[bytes]:
