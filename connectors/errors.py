@@ -2,7 +2,7 @@
 
 from typing import TypeVar
 
-from schemas.errors import LogError, OffsetOutOfRangeError
+from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
 _E = TypeVar("_E", bound=LogError)
 
@@ -11,6 +11,19 @@ def for_partition(error: _E, tp: tuple[str, int]) -> _E:
     """Give an error the attributes `topic` and `partition`, so that other partitions can go on."""
     vars(error).update(topic=tp[0], partition=tp[1])
     return error
+
+
+class OpenTransactionError(LogUnavailableError):
+    """After an election, committed records lie beyond the last stable offset."""
+
+    def __init__(self, topic: str, partition: int, stable_offset: int) -> None:
+        super().__init__(
+            f"an open transaction hides {topic}/{partition} from offset {stable_offset} on; if "
+            "that lasts, an unclean leader election lost its commit marker: see "
+            "docs/kafka-client.md"
+        )
+        self.topic = topic
+        self.partition = partition
 
 
 class LogDivergedError(OffsetOutOfRangeError):

@@ -448,6 +448,10 @@ class ConsumerGroups(Protocol):
         """Return what a group has committed."""
         ...
 
+    async def has_pending_commit(self, group: str) -> bool:
+        """Tell whether an open transaction may still replace an offset of a group."""
+        ...
+
     async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
         """Return what a group has committed, with its metadata."""
         ...
@@ -593,6 +597,8 @@ class Log(Protocol):
         self, positions: Mapping[TopicPartition, EpochOffset]
     ) -> dict[TopicPartition, LogError]:
         """Check that no leader election has removed records before these positions.
+
+        Each position follows a committed record. Losing its commit marker counts as a removal.
 
         Returns:
             `LogDivergedError` where one has, another error where that is unknown, and no entry

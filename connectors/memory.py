@@ -286,6 +286,10 @@ class MemoryGroups:
         """See `ConsumerGroups`."""
         return dict(self._cluster.group_offsets.get(group, {}))
 
+    async def has_pending_commit(self, group: str) -> bool:
+        """See `ConsumerGroups`."""
+        return group in self._cluster.groups_with_pending_commit
+
     async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
         """See `ConsumerGroups`."""
         metadata = self._cluster.group_metadata

@@ -82,6 +82,7 @@ class MemoryCluster:
         self.group_offsets: dict[str, GroupOffsets] = {}
         self.group_metadata: dict[tuple[str, TopicPartition], str] = {}
         self.groups_with_members: set[str] = set()
+        self.groups_with_pending_commit: set[str] = set()
         self.acls: set[TopicAcl] = set()
         self.leaderless: set[TopicPartition] = set()
         self.denied_topics: set[str] = set()

@@ -16,11 +16,13 @@ from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import Lane, gather_or_cancel
 from connectors.kafka.error_codes import broker_error
 from connectors.kafka.errors import mapped
+from connectors.kafka.protocol import OffsetFetch
 from connectors.log import GroupCommit, GroupOffsets, TopicPartition
 
 _WITHOUT_MEMBERS: Final = frozenset({"Empty", "Dead"})
 # Illegal generation, unknown member, rebalance in progress, stale member epoch: somebody reads.
 _HAS_MEMBERS: Final = frozenset({22, 25, 27, 113})
+_UNSTABLE_OFFSET_COMMIT: Final = 88
 
 
 class _Groups4Response(Response):  # type: ignore[misc] # aiokafka is untyped
@@ -83,6 +85,17 @@ class KafkaGroups:
     async def offsets(self, group: str) -> GroupOffsets:
         """See `ConsumerGroups`."""
         return {tp: commit.offset for tp, commit in (await self.commits(group)).items()}
+
+    async def has_pending_commit(self, group: str) -> bool:
+        """See `ConsumerGroups`."""
+        doing = f"read offsets of {group}"
+        with mapped(doing):
+            coordinator = await self._cluster.coordinator(CoordinationType.GROUP, group)
+            request = OffsetFetch(group=group, topics=None, require_stable=True, tags={})
+            answer = await self._cluster.ask(coordinator, request)
+            codes = {code for _, partitions, _ in answer.topics for *_, code, _ in partitions}
+            _check([answer.error_code, *(codes - {_UNSTABLE_OFFSET_COMMIT})], doing)
+        return _UNSTABLE_OFFSET_COMMIT in codes
 
     async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
         """See `ConsumerGroups`."""

@@ -4,11 +4,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final, TypeVar
 
-from connectors.errors import LogDivergedError, for_partition
+from aiokafka import errors
+
+from connectors.errors import LogDivergedError, OpenTransactionError, for_partition
 from connectors.kafka.cluster import RETRY_S, Cluster, Leader
 from connectors.kafka.connections import FAILURES, Address, gather_or_cancel
-from connectors.kafka.error_codes import broker_error
+from connectors.kafka.error_codes import broker_error, raise_for
 from connectors.kafka.errors import leader_error, log_error
+from connectors.kafka.fetch import Fetch, PartitionData, PartitionFetch
 from connectors.kafka.protocol import (
     CONSUMER,
     READ_COMMITTED,
@@ -18,12 +21,14 @@ from connectors.kafka.protocol import (
     by_topic,
 )
 from connectors.log import EpochOffset, PartitionOffsets, TopicPartition
+from connectors.record_batch import split_batches
 from schemas.errors import LogError, LogUnavailableError, NoLeaderError
 
 LATEST: Final = -1
 EARLIEST: Final = -2
 ANSWER_S: Final = 4.0  # of a periodic check: a silent broker must not hold up the other results
 PATIENCE_S: Final = 0.3  # of such a check with a partition whose leader is changing
+COMMIT_CHECKS_MAX: Final = 16  # in flight; each brings one batch
 
 _T = TypeVar("_T")
 Leaders = Mapping[TopicPartition, Leader]
@@ -125,6 +130,8 @@ async def check_positions(
     cluster: Cluster, positions: Mapping[TopicPartition, EpochOffset], *, is_patient: bool = False
 ) -> dict[TopicPartition, LogError]:
     """See `Log`."""
+    elected: set[TopicPartition] = set()
+    in_flight = asyncio.Semaphore(COMMIT_CHECKS_MAX)
 
     async def ask(address: Address, leaders: Leaders) -> dict[TopicPartition, LogError | None]:
         rows = {
@@ -139,11 +146,28 @@ async def check_positions(
                     results[tp] = leader_error(tp, broker_error(code))
                 else:
                     results[tp] = _compare(tp, positions[tp], EpochOffset(end_offset, epoch))
+                    if results[tp] is None and leaders[tp].epoch > positions[tp].leader_epoch:
+                        elected.add(tp)
         return results
+
+    async def fetch_last(
+        address: Address, leaders: Leaders
+    ) -> dict[TopicPartition, LogError | None]:
+        ((tp, leader),) = leaders.items()  # only a fetch's first partition gets a batch of any size
+        end = positions[tp].offset
+        fetch = PartitionFetch(leader.topic_id, tp[1], leader.epoch, end - 1, None, 1)
+        response = await cluster.ask(address, Fetch([fetch], 0, 1))
+        raise_for(response.error_code)
+        return {tp: _commit_error(tp, end, response.partitions.get((leader.topic_id, tp[1])))}
+
+    async def check_commit(tp: TopicPartition) -> None:
+        async with in_flight:
+            results.update(await ask_leaders(cluster, [tp], fetch_last, is_patient=is_patient))
 
     results: dict[TopicPartition, LogError | None] = await ask_leaders(
         cluster, positions, ask, is_patient=is_patient
     )
+    await gather_or_cancel(map(check_commit, elected))
     return {tp: error for tp, error in results.items() if error is not None}
 
 
@@ -164,6 +188,23 @@ def _compare(tp: TopicPartition, position: EpochOffset, epoch_end: EpochOffset) 
         return None
     if epoch_end.offset < position.offset or epoch_end.leader_epoch < position.leader_epoch:
         return LogDivergedError(*tp, position.offset, min(epoch_end.offset, position.offset))
+    return None
+
+
+def _commit_error(tp: TopicPartition, end: int, data: PartitionData | None) -> LogError | None:
+    """Judge a committed read of the batch before `end`: an election may lose just its marker."""
+    if data is not None and data.error_code:
+        is_expired = data.error_code == errors.OffsetOutOfRangeError.errno
+        return None if is_expired else leader_error(tp, broker_error(data.error_code))
+    if data is None or data.high_watermark < end:  # throttled, or the leader is catching up
+        text = f"the leader of {tp[0]}/{tp[1]} does not return offset {end - 1}"
+        return for_partition(LogUnavailableError(text), tp)
+    if data.last_stable_offset < end:
+        return OpenTransactionError(*tp, data.last_stable_offset)
+    for producer_id, first_offset in data.aborted:
+        for header, _ in split_batches(data.records):
+            if header.producer_id == producer_id and first_offset <= header.base_offset < end:
+                return LogDivergedError(*tp, end, first_offset)
     return None
 
 

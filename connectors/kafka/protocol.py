@@ -9,6 +9,7 @@ from aiokafka.protocol.api import RequestStruct, Response
 from aiokafka.protocol.types import (
     Array,
     Boolean,
+    CompactArray,
     CompactString,
     Int8,
     Int16,
@@ -148,6 +149,37 @@ class InitProducerId(FixedRequest):
         error_code=Int16,
         producer_id=Int64,
         producer_epoch=Int16,
+        tags=TaggedFields,
+    )
+
+
+class OffsetFetch(FixedRequest):
+    """Version 7 can refuse offsets that an open transaction is about to replace (KIP-447)."""
+
+    API_KEY, API_VERSION = 9, 7
+    FLEXIBLE_VERSION = True
+    SCHEMA = _schema(
+        group=CompactString("utf-8"),
+        topics=CompactArray(Schema()),  # always null, for all topics
+        require_stable=Boolean,
+        tags=TaggedFields,
+    )
+    _PARTITION = _schema(
+        partition=Int32,
+        offset=Int64,
+        epoch=Int32,
+        metadata=CompactString("utf-8"),
+        error_code=Int16,
+        tags=TaggedFields,
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32,
+        topics=CompactArray(
+            _schema(
+                topic=CompactString("utf-8"), partitions=CompactArray(_PARTITION), tags=TaggedFields
+            )
+        ),
+        error_code=Int16,
         tags=TaggedFields,
     )
 

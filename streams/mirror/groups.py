@@ -173,7 +173,7 @@ def _problems(row: Mapping[str, Any], region: str) -> Iterator[str]:
         yield f"its offsets cannot be carried: {row['error']}"
         return
     for one in row["members_in"]:
-        yield f"it has members in {one}: stop them first"
+        yield f"it has members in {one}: stop them first, and let their transactions end"
     if not row["partitions"]:
         yield f"no offsets of it have come to {region}"
     for partition in row["partitions"]:

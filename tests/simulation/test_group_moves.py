@@ -153,3 +153,24 @@ def test_a_group_that_changes_region_reads_each_record_once(seed: int, has_gaps:
         world = run(simulate(seed, has_gaps=has_gaps))
     assert sorted(world.read) == [*range(next(world.numbers))]
     assert len(world.read) > 100
+
+
+def test_a_move_waits_for_offsets_in_an_open_transaction():
+    async def scenario():
+        world = World(0, has_gaps=False)
+        east = world.clusters["east"]
+        east.append("orders", 0, NewRecord(None, b"0"))
+        east.group_offsets[GROUP] = {("orders", 0): 0}
+        east.groups_with_pending_commit.add(GROUP)
+        linked = [asyncio.ensure_future(world.link(*ends)) for ends in (REGIONS, REGIONS[::-1])]
+        moving = asyncio.ensure_future(world.move(*REGIONS))
+        await pause_s(30)
+        assert not moving.done()
+        world.consume("east", is_all=True)
+        east.groups_with_pending_commit.clear()
+        await asyncio.wait_for(moving, 60)
+        world.consume("west", is_all=True)
+        assert world.read == [0]
+        await asyncio.wait([task for task in (*linked, *world.running.values()) if task.cancel()])
+
+    run(scenario())

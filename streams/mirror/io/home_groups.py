@@ -58,6 +58,9 @@ class HomeGroups:
 
         async def read_commits(name: str) -> None:
             try:
+                # Like a member, an open transaction means that the offsets are not final.
+                if not groups[name].has_members and await kafka.has_pending_commit(name):
+                    groups[name] = HomeGroup(has_members=True)
                 commits[name] = await kafka.commits(name)
             except LogError as error:
                 groups[name] = replace(groups[name], error=str(error))

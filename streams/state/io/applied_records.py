@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from connectors.errors import LogDivergedError
+from connectors.errors import LogDivergedError, OpenTransactionError
 from connectors.log import EpochOffset, Headers, Log, LogRecord, PartitionOffsets, TopicPartition
 from connectors.records import records_until
 
@@ -86,6 +86,8 @@ class AppliedRecords:
         if differing > first:
             return max(at for at in applied if at < differing) + 1
         failure = (await log.check_positions({tp: position})).get(tp)
+        if isinstance(failure, OpenTransactionError):
+            return first
         if failure is not None and not isinstance(failure, LogDivergedError):
             raise failure
         return min(first, failure.diverged_at) if failure else first
