@@ -12,6 +12,7 @@ from streams.gossip.io.replica_writer import GROUP_BYTES, ReplicaWriter, joined
 from streams.replication import encode_batch
 from streams.state.io.replica import Replica
 from tests.support.sessions import established, ship, tell
+from tests.support.waiting import until
 from transport.session.events import Acked, Rewound, Unit
 from transport.session.outbound import OutboundSession
 
@@ -98,6 +99,36 @@ async def test_while_one_group_is_appended_the_next_gathers() -> None:
 
     assert bench.replica.appends == [(0, 0, 1), (0, 1, 10)]
     assert [event.sequence for event in bench.heard] == [1, 10]
+
+
+@pytest.mark.parametrize(("value_bytes", "sequences"), [(1, [1]), (600_000, [1, 3, 5])])
+async def test_units_share_an_ack_until_they_hold_much_credit(
+    monkeypatch, value_bytes, sequences
+) -> None:
+    monkeypatch.setattr("streams.gossip.io.replica_writer.ACK_INTERVAL_S", 3_600)
+    bench = Bench()
+    for at in range(6):
+        bench.put(part(0, at, at + 1, bytes(value_bytes)))
+        await bench.appending.append_some()
+
+    assert bench.replica.cursors[0] == 6
+    assert [event.sequence for event in bench.heard] == sequences
+    await bench.run_to_the_end()
+    assert bench.heard[-1] == Acked(6, {0: 6})
+    assert spent(bench.out) == 0
+
+
+async def test_the_last_unit_is_acknowledged_when_no_other_follows() -> None:
+    bench = Bench()
+    for at in range(2):
+        bench.put(part(0, at, at + 1))
+        await bench.appending.append_some()
+    running = asyncio.ensure_future(bench.appending.run())
+
+    await until(lambda: Acked(2, {0: 2}) in bench.heard, 30, "the delayed ACK")
+
+    bench.appending.end()
+    await running
 
 
 async def test_a_group_is_bounded() -> None:

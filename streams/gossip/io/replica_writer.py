@@ -5,6 +5,7 @@ group is being appended the next gathers; so the busier the region, the larger t
 """
 
 import asyncio
+import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from typing import Final
 import structlog
 
 from connectors.log import RecordRange
-from schemas.errors import BadUnitError
+from schemas.errors import BadUnitError, LinkError
 from streams import topics
 from streams.gossip.io.timed_encoding import decode_timed
 from streams.links.status import ReceiverStatus
@@ -25,6 +26,9 @@ from transport.session.inbound import InboundSession
 log = structlog.get_logger(__name__)
 
 GROUP_BYTES: Final = 4 << 20  # raw
+# An ACK only returns credit and feeds the sender's status, so small units can share one.
+ACK_INTERVAL_S: Final = 0.25
+ACK_CREDIT_SHARE: Final = 1 / 64  # this much of the credit is returned without waiting
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +73,8 @@ class ReplicaWriter:
         self.waiting: deque[Unit] = deque()
         self._came = asyncio.Event()
         self._is_ending = False
+        self._unacknowledged: list[Unit] = []
+        self._ack_due_s = 0.0
 
     def put(self, unit: Unit) -> None:
         """Let a unit wait for its append, behind those before it."""
@@ -91,7 +97,20 @@ class ReplicaWriter:
                 await self.append_some()
             else:
                 self._came.clear()
+                await self._wait_for_units()
+        if self._unacknowledged:
+            self._send_ack()
+            with contextlib.suppress(LinkError):  # the next WELCOME carries the same offsets
+                self._flush()
+
+    async def _wait_for_units(self) -> None:
+        """Wait for a unit or the end, or until an ACK is due."""
+        try:
+            async with asyncio.timeout_at(self._ack_due_s if self._unacknowledged else None):
                 await self._came.wait()
+        except TimeoutError:
+            self._send_ack()
+            self._flush()
 
     async def append_some(self) -> None:
         """Append a group of what waits, and answer."""
@@ -139,12 +158,23 @@ class ReplicaWriter:
             if one.ranges:  # else nobody knows whether its header is true
                 self.status.flows[topics.STATE].note(one.unit.payload, one.cpu_ns)
         if group:  # also of what was dropped: else its credit would be gone for ever
-            self._session.acknowledge([one.unit for one in group], self.cursors)
+            self._unacknowledged += [decoded.unit for decoded in group]
+            held_bytes = sum(unit.raw_bytes for unit in self._unacknowledged)
+            is_due = asyncio.get_running_loop().time() >= self._ack_due_s
+            if is_due or held_bytes >= self._session.settings.credit_bytes * ACK_CREDIT_SHARE:
+                self._send_ack()
+
+    def _send_ack(self) -> None:
+        if self._unacknowledged:
+            self._session.acknowledge(self._unacknowledged, self.cursors)
+            self._unacknowledged = []
+            self._ack_due_s = asyncio.get_running_loop().time() + ACK_INTERVAL_S
 
     def _refuse(self, unit: Unit, error: BadUnitError) -> None:
         log.warning("unit.refused", peer=self._session.peer_region, error=str(error))
         self.status.refused_epochs += 1
         self.status.flows[topics.STATE].nacks += 1
+        self._send_ack()  # answers keep the order of the units
         self._session.refuse_epoch(unit, str(error), self.cursors)
         self.on_rewound()
 
