@@ -8,7 +8,7 @@ offset  bytes  meaning
 0       2      magic, 44 57 ("DW")
 2       1      protocol version of the frame layout, 1
 3       1      type, see `FrameType`
-4       2      flags, see `FLAG_LAST`
+4       2      flags, see `FLAG_LAST` and `FLAG_DEFLATED`
 6       2      header check: low 16 bits of xxh3-64 over the header with this field 0
 8       4      flow id
 12      4      payload length, at most 262,144; of a unit 4,194,304
@@ -35,6 +35,7 @@ HEADER_BYTES: Final = HEADER.size
 PAYLOAD_BYTES_MAX: Final = 262_144
 UNIT_FRAME_BYTES_MAX: Final = 4_194_304
 FLAG_LAST: Final = 1
+FLAG_DEFLATED: Final = 2  # of a heartbeat: the payload is compressed (RFC 1951)
 
 
 class FrameType(enum.IntEnum):

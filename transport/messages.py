@@ -1,11 +1,12 @@
 """Control messages and batches of the link: Avro records inside frames."""
 
+import zlib
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from schemas.errors import EventError, MalformedMessageError
 from schemas.registry import Record, decode_bare, encode_bare, field_capabilities
-from transport.frame import Frame, FrameType
+from transport.frame import FLAG_DEFLATED, FLAG_LAST, PAYLOAD_BYTES_MAX, Frame, FrameType
 
 PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
@@ -13,11 +14,14 @@ PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
 # Capabilities that add no field to a message; the others are named in the schemas.
 MIRROR_WINDOW_RESTART: Final = "mirror-window-restart"
 GOSSIP: Final = "gossip"
+DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
 BEHAVIOURS: Final[tuple[str, ...]] = (
+    DEFLATED_HEARTBEATS,
     GOSSIP,
     MIRROR_WINDOW_RESTART,
 )
 
+_RAW_DEFLATE: Final = -zlib.MAX_WBITS  # no header or checksum: the frame has both
 _NEGOTIATING: Final = frozenset({"capabilities"})
 _PROTOCOL_1: Final = b"\x02"  # the Avro int with which its WELCOME begins
 
@@ -56,7 +60,12 @@ def message_frame(
     """Wrap a control message for a session with these capabilities."""
     if kind is FrameType.WELCOME:  # it is read before the capabilities are known
         capabilities = frozenset() if record["protocol"] == 1 else _NEGOTIATING
-    return Frame(kind, encode_bare(_SCHEMA_OF[kind], record, capabilities))
+    payload = encode_bare(_SCHEMA_OF[kind], record, capabilities)
+    if _may_deflate(kind, capabilities):  # a digest repeats all region names in each partition
+        deflated = zlib.compress(payload, wbits=_RAW_DEFLATE)
+        if len(deflated) < len(payload) <= PAYLOAD_BYTES_MAX:
+            return Frame(kind, deflated, flags=FLAG_LAST | FLAG_DEFLATED)
+    return Frame(kind, payload)
 
 
 def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Record:
@@ -67,10 +76,24 @@ def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Re
     """
     if frame.type is FrameType.WELCOME:
         capabilities = frozenset() if frame.payload.startswith(_PROTOCOL_1) else _NEGOTIATING
+    is_deflated = frame.flags & FLAG_DEFLATED and _may_deflate(frame.type, capabilities)
     try:
-        return decode_bare(_SCHEMA_OF[frame.type], frame.payload, capabilities)
-    except EventError as error:
+        payload = _inflate(frame.payload) if is_deflated else frame.payload
+        return decode_bare(_SCHEMA_OF[frame.type], payload, capabilities)
+    except (EventError, zlib.error) as error:
         raise MalformedMessageError(f"{frame.type.name}: {error}") from error
+
+
+def _may_deflate(kind: FrameType, capabilities: frozenset[str]) -> bool:
+    return kind is FrameType.HEARTBEAT and DEFLATED_HEARTBEATS in capabilities
+
+
+def _inflate(deflated: bytes) -> bytes:
+    inflater = zlib.decompressobj(_RAW_DEFLATE)
+    payload = inflater.decompress(deflated, PAYLOAD_BYTES_MAX)
+    if not inflater.eof or inflater.unused_data:
+        raise zlib.error(f"not one deflate stream of at most {PAYLOAD_BYTES_MAX:,} bytes")
+    return payload
 
 
 def positions(cursors: Mapping[int, int]) -> list[Record]:

@@ -1,11 +1,14 @@
 """What both ends of a session share: heartbeats, silence, goodbye, and what is not allowed."""
 
+import zlib
+from dataclasses import replace
+
 import pytest
 
 from schemas.errors import MalformedMessageError, PeerSilentError, UnexpectedMessageError
 from schemas.registry import Record
-from tests.support.sessions import MS, established, inbound, outbound, tell
-from transport.frame import Frame, FrameType, encode_frame
+from tests.support.sessions import AMS, MS, established, inbound, outbound, tell
+from transport.frame import FLAG_DEFLATED, PAYLOAD_BYTES_MAX, Frame, FrameType, encode_frame
 from transport.session.events import HeartbeatDue, HeartbeatReceived, PeerLeft
 
 DIGEST: Record = {"partitions": []}
@@ -67,6 +70,42 @@ def test_a_heartbeat_brings_the_digest_and_no_times_before_the_first_echo() -> N
     out.send_heartbeat(DIGEST, 7, 0)
 
     assert tell(out, into) == [HeartbeatReceived(DIGEST, None, None)]
+
+
+@pytest.mark.parametrize("capabilities", [AMS.capabilities, frozenset()])
+def test_digests_are_compressed_only_if_both_ends_can(capabilities) -> None:
+    out, into = outbound(replace(AMS, capabilities=capabilities)), inbound()
+    tell(out, into)
+    into.welcome({})
+    tell(into, out)
+    vector = [{"region": "amsterdam", "offset": 7}]
+    state = {"vector": vector, "fingerprint": bytes(8), "entity_count": 1}
+    digest = {"partitions": [{"partition": number, **state} for number in range(8)]}
+
+    for source, target in ((out, into), (into, out)):
+        source.send_heartbeat(digest, 0, 0)
+        sent = source.control_to_send()
+
+        assert (sent.count(b"amsterdam") == 8) is not bool(capabilities)
+        assert target.receive_control(sent, 0, 0)[0].digest == digest
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        b"\xff",
+        zlib.compress(bytes(5), wbits=-15)[:-1],
+        zlib.compress(bytes(5), wbits=-15) + b"x",
+        zlib.compress(bytes(PAYLOAD_BYTES_MAX + 1), wbits=-15),
+    ],
+    ids=["damaged", "truncated", "trailing bytes", "too large"],
+)
+def test_a_heartbeat_that_does_not_decompress_is_refused(payload) -> None:
+    _, into = established()
+    frame = Frame(FrameType.HEARTBEAT, payload, flags=FLAG_DEFLATED)
+
+    with pytest.raises(MalformedMessageError, match=r"HEARTBEAT: .*(deflate|decompressing)"):
+        into.receive_control(encode_frame(frame), 0, 0)
 
 
 def test_round_trip_and_clock_difference_come_from_the_echo() -> None:
