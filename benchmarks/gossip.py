@@ -61,6 +61,7 @@ def main() -> None:
         "--rate", type=int, default=200, help="changes a second, all regions together"
     )
     parser.add_argument("--seconds", type=int, default=5, help="of load")
+    parser.add_argument("--no-cut", action="store_true", help="skip the run with a link cut")
     parser.add_argument("--real", action="store_true")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
@@ -71,7 +72,7 @@ def main() -> None:
             (t, int(n)) for n in options.regions.split(",") for t in options.topologies.split(",")
         ]
         rows = [
-            simulate(measure(*case, options.rate, options.seconds))
+            simulate(measure(*case, options.rate, options.seconds, with_cut=not options.no_cut))
             for case in track(cases, "simulating", console=console)
         ]
     if options.json:
@@ -106,7 +107,9 @@ def counting() -> Iterator[Counter[str]]:
         yield totals
 
 
-async def measure(topology: str, count: int, rate: int, seconds: int) -> dict[str, Any]:
+async def measure(
+    topology: str, count: int, rate: int, seconds: int, *, with_cut: bool = True
+) -> dict[str, Any]:
     """Write at a steady rate; then again with a link cut, where the topology can spare one."""
     names = [f"region-{number}" for number in range(count)]
     federation = Federation(linked_pairs(topology, names), PARTITIONS)
@@ -134,7 +137,7 @@ async def measure(topology: str, count: int, rate: int, seconds: int) -> dict[st
         "after_cut_s": None,
         "copies_after_cut": None,
     }
-    if len(federation.graph.edges) >= count:
+    if with_cut and len(federation.graph.edges) >= count:
         federation.cut(*names[:2])
         with counting() as totals:
             written = await write(federation, rate, 1)
