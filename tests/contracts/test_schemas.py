@@ -311,6 +311,12 @@ GOLDEN_RECORDS: dict[str, Record] = {
         "hybrid_timestamp": 7,
     },
     "RecordSkipped.1": {"offset": 1 << 40},
+    "ServiceLogBatch.1": {
+        "log": "raft",
+        "leader_term": 3,
+        "previous_term": 2,
+        "entries": [{"term": 3, "index": 7, "data": b"\x00\xff"}],
+    },
     "SnapshotManifest.1": {
         "bucket_count": 64,
         "state_offset": 5,
