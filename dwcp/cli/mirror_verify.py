@@ -179,6 +179,8 @@ def _lines(result: Json) -> Iterator[str]:
     text = f"{result['records']:,} records are the same"
     if not result["records"] and not result["different"]:
         text = "no records to compare: see `dwcp mirror status`"
+    elif result["different"]:
+        text += ", but others differ"
     elif result["not_copied"]:
         text += ", but the copy is incomplete"
     if result["gone"]:

@@ -78,7 +78,7 @@ def _held_up(partition: Partition, around: Surroundings) -> Verdict | None:
         return status.PAUSED, None
     if partition.phase is Phase.STOPPED and problem is not None:
         regions = ("--from", topic.rule.source, "--to", around.region)
-        command = shlex.join(("dwcp", "mirror", "resume", topic.rule.topic, *regions))
+        command = shlex.join(("dwcp", "mirror", "resume", topic.name, *regions))
         return status.STOPPED, problem._replace(text=f"{problem.text}; {remedy(problem, command)}")
     blocker = topic.refusal or topic.blocker
     if blocker is not None and blocker.cause in TOPIC_BLOCKED:

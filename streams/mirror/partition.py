@@ -218,6 +218,12 @@ class Partition:
             problem is not None
             and problem.cause in (Cause.TARGET_TRUNCATED, Cause.UNKNOWN_POSITION)
         )
+        if problem is not None and decision is not None and _skips_records(problem, at):
+            text = (
+                f"`resume --at {at}` passed over records of {self.topic.name}/{self.number} "
+                f"after {problem.cause}; `dwcp mirror resume` without --at clears this warning"
+            )
+            self.warn(Problem(Cause.RECORDS_SKIPPED, text))
         self.restart(now_s)
         self.decision = decision
 
@@ -381,6 +387,12 @@ class Partition:
                 f"delete {self.topic.target_name} to have it copied again"
             )
             self.warn(Problem(Cause.DELETES_MAY_BE_MISSING, text))
+
+
+def _skips_records(problem: Problem, at: str) -> bool:
+    # `latest` without a position takes over from another replicator, which has copied the rest.
+    is_takeover = problem.cause == Cause.UNKNOWN_POSITION
+    return problem.cause in BAD_RECORD or (at == "latest" and not is_takeover)
 
 
 def _is_rolled_back(before: Position, now: Position) -> bool:

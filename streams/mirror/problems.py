@@ -34,6 +34,7 @@ class Cause(StrEnum):
     DELETES_MAY_BE_MISSING = "DeletesMayBeMissing"
     FOREIGN_RECORDS = "ForeignRecords"
     PARTITION_COUNT_DIFFERS = "PartitionCountDiffers"
+    RECORDS_SKIPPED = "RecordsSkipped"
     SETTING_CORRECTED = "SettingCorrected"
     SETTING_REFUSED = "SettingRefused"
     SHORTER_RETENTION = "ShorterRetention"
@@ -60,6 +61,7 @@ TOPIC_BLOCKED: Final = frozenset({Cause.REFUSED, Cause.KAFKA_ACCESS, Cause.TOPIC
 STORED_WARNINGS: Final = (
     Cause.DELETES_MAY_BE_MISSING,
     Cause.FOREIGN_RECORDS,
+    Cause.RECORDS_SKIPPED,
     Cause.SETTING_CORRECTED,
 )
 

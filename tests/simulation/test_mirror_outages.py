@@ -10,6 +10,7 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.commands import plan_resume
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.io.timing import wall_ms
+from streams.mirror.rules import Rule
 from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
 from tests.support.waiting import pause_s
 
@@ -175,3 +176,31 @@ def test_a_header_name_that_is_not_text_is_an_error_that_the_checks_handle():
     batch = build_batch([NewRecord(b"k", b"v", (("name", b""),), 1)])
     with pytest.raises(CorruptBatchError):
         read_records(sealed(batch.replace(b"name", b"nam\xe9")))
+
+
+async def stop_at_a_refused_record(pair):
+    pair.east.append(*SOURCE, NewRecord(None, b"no key"))
+    pair.east.set_settings("t", COMPACT)
+    await pair.mirror("z")
+
+
+@pytest.mark.parametrize("at", ["next", "latest"])
+@with_pair
+async def test_skipped_records_are_named_until_an_operator_accepts_that(pair, at):
+    await stop_at_a_refused_record(pair)
+    await pair.resume(at)
+    await restart_target(pair)
+
+    row = await pair.settled()
+    assert (row["state"], warnings_of(row)) == ("up", ["RecordsSkipped"])
+    await pair.resume("")
+    assert warnings_of(await pair.settled()) == []
+
+
+@with_pair
+async def test_the_advice_for_a_stop_does_not_decide_for_a_whole_pattern(pair):
+    await stop_at_a_refused_record(pair)
+    await pair.target.change("east", "t*", Rule("east", "t*"))
+    await pair.target.change("east", "t", None)
+
+    assert "`dwcp mirror resume t --from" in (await pair.settled())["reason"]
