@@ -378,7 +378,8 @@ async def simulate(schedule: Schedule) -> MirrorReport:
 def run_mirror(seed: int) -> MirrorReport:
     """Run the schedule of a seed."""
     with capture_logs():  # each fault is logged, and stdout is for results
-        return run(simulate(Schedule(seed)))
+        # Frequent overruns make an operator's decision coincide with a rebalance.
+        return run(simulate(Schedule(seed, retention=0.15) if seed % 2 else Schedule(seed)))
 
 
 def _rebalance(dice, nodes):
