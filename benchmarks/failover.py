@@ -197,10 +197,9 @@ class Reader:
         await _until(lambda: bool(self.numbers()), "the first record")
         await asyncio.sleep(seconds)
 
-    async def read_all(self, more: int = 0) -> None:
-        """Let it read at least so many more, and then until nothing comes for `IDLE_S`."""
-        wanted = len(self.numbers()) + more
-        await _until(lambda: len(self.numbers()) >= wanted, f"{more:,} records")
+    async def read_all(self, total: int = 0) -> None:
+        """Let it read at least so many in all, and then until nothing comes for `IDLE_S`."""
+        await _until(lambda: len(self.numbers()) >= total, f"{total:,} records")
         count, since_s = -1, time.monotonic()
         while time.monotonic() - since_s < IDLE_S:
             if len(self.numbers()) != count:
@@ -373,9 +372,10 @@ async def run(replicator: str, folder: Path, rate: int = 500, seconds: float = 1
         _say(await site.do("A region is lost"))
         away = reader(AWAY)
         await away.read_all()
-        not_copied = len({*load.stored} - journal.seen.union(away.numbers()))
+        read_before = away.numbers()  # the mirror resumes before the node reports that it is ready
+        not_copied = len({*load.stored} - journal.seen.union(read_before))
         await site.start_home()
-        await away.read_all(not_copied)
+        await away.read_all(len(read_before) + not_copied)
         journal.note("home lost", away.end(), not_copied=not_copied)
         await site.do("Back again")
         back = reader(HOME)

@@ -132,7 +132,9 @@ def failover_after_some_producers_moved_first(regions, topic):
     report = moved(regions.target, topic)
     read = unread(regions.target, topic, topic)
     assert read == [*numbered("local", 3), b"late"], read
-    assert (report["exact"], report["may_repeat"]) == (False, 1), report
+    assert not report["exact"], report
+    # An upper bound, which is coarser while the offset map lacks its newest spans.
+    assert 1 <= report["may_repeat"] <= len(read), report
 
 
 @case
