@@ -175,7 +175,7 @@ async def test_a_restart_does_not_act_on_rules_that_were_replaced(pair, monkeypa
 def test_a_header_name_that_is_not_text_is_an_error_that_the_checks_handle():
     batch = build_batch([NewRecord(b"k", b"v", (("name", b""),), 1)])
     with pytest.raises(CorruptBatchError):
-        read_records(sealed(batch.replace(b"name", b"nam\xe9")))
+        read_records(sealed(batch.replace(b"name", b"\xe9ame")))
 
 
 async def stop_at_a_refused_record(pair):
