@@ -606,6 +606,14 @@ class Log(Protocol):
         """
         ...
 
+    async def restore_commit(self, tp: TopicPartition, end: int, id_prefix: str) -> bool:
+        """Write the lost marker of records before `end` that the caller knows were committed.
+
+        Fences their writer. Returns False, without a commit, if anything follows the records or
+        their transactional id does not begin with `id_prefix`.
+        """
+        ...
+
     async def set_topic_settings(self, topic: str, settings: Mapping[str, str]) -> None:
         """Let a topic have these settings; all others are the cluster's defaults again."""
         ...

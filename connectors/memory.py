@@ -243,6 +243,11 @@ class MemoryLog:
                 failures[tp] = error
         return failures
 
+    async def restore_commit(self, tp: TopicPartition, end: int, id_prefix: str) -> bool:
+        """See `Log`; this log has no markers to lose."""
+        del tp, end, id_prefix
+        return False
+
     async def set_topic_settings(self, topic: str, settings: Mapping[str, str]) -> None:
         """See `Log`."""
         self._cluster.set_settings(topic, settings)

@@ -39,6 +39,7 @@ from connectors.kafka.cluster import RETRY_S, Cluster
 from connectors.kafka.consumers import FETCH_WAIT_MS
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
+from connectors.kafka.lost_markers import restore_commit
 from connectors.kafka.producers import start_producer, stop_producer
 from connectors.kafka.quotas import quotas, set_quota
 from connectors.kafka.topic_settings import (
@@ -251,6 +252,16 @@ class KafkaLog:
         """See `Log`."""
         with mapped("ask for leader epochs"):
             return await leaders.check_positions(self._cluster, positions)
+
+    async def restore_commit(self, tp: tuple[str, int], end: int, id_prefix: str) -> bool:
+        """See `Log`."""
+        producer = Transactions(Cluster(self._client), self._transaction_timeout_ms)
+        with mapped(f"restore the commit marker of {tp[0]}/{tp[1]}"):
+            try:
+                async with asyncio.timeout(self._transaction_timeout_ms / 1_000):
+                    return await restore_commit(producer, tp, end, id_prefix)
+            finally:
+                await producer.close()
 
     async def topic_ids(self, topics: Sequence[str]) -> dict[str, str]:
         """See `Log`."""

@@ -218,3 +218,29 @@ class IncrementalAlterConfigs(FixedRequest):
         throttle_time_ms=Int32,
         resources=_array(error_code=Int16, message=_TEXT, kind=Int8, name=_TEXT),
     )
+
+
+class ListTransactions(FixedRequest):
+    """Finds the transactional ids of producer ids, among those that a broker coordinates."""
+
+    API_KEY, API_VERSION = 66, 0
+    FLEXIBLE_VERSION = True
+    SCHEMA = _schema(
+        states=CompactArray(CompactString("utf-8")),
+        producer_ids=CompactArray(Int64),
+        tags=TaggedFields,
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32,
+        error_code=Int16,
+        unknown_states=CompactArray(CompactString("utf-8")),
+        transactions=CompactArray(
+            _schema(
+                transactional_id=CompactString("utf-8"),
+                producer_id=Int64,
+                state=CompactString("utf-8"),
+                tags=TaggedFields,
+            )
+        ),
+        tags=TaggedFields,
+    )

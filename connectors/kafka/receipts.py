@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from aiokafka import errors
 
-from connectors.errors import TopicIdChangedError, for_partition
+from connectors.errors import OpenTransactionError, TopicIdChangedError, for_partition
 from connectors.kafka.cluster import Cluster, Leader
 from connectors.kafka.connections import Address
 from connectors.kafka.error_codes import broker_error, raise_for
@@ -75,7 +75,10 @@ class WrittenEnds:
         """Raise `LogDivergedError` if one of these partitions has lost records of this writer."""
         known = {tp: self._ends[tp] for tp in topic_ids if tp in self._ends}
         ends = {tp: end for tp, (topic_id, end) in known.items() if topic_id == topic_ids[tp]}
-        all_or_raise(await check_positions(self._cluster, ends, is_patient=True))
+        for error in (await check_positions(self._cluster, ends, is_patient=True)).values():
+            # Our next commit replaces a lost marker; an abort would take those records with it.
+            if not isinstance(error, OpenTransactionError):
+                raise error
 
     async def _stored_epoch(self, tp: TopicPartition, sent: BatchHeader) -> int:
         """Read a batch back, and return the epoch of the leader that stored it."""

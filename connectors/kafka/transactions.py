@@ -71,6 +71,11 @@ class Transactions:
         self._added: Collection[TopicPartition] = ()
         self._watched: Collection[TopicPartition] = ()
 
+    @property
+    def producer_id(self) -> int:
+        """Known once it is started."""
+        return self._identity[0]
+
     async def start(self, names: Sequence[str]) -> None:
         """Take the first transactional id whose last transaction ends; its last owner is fenced."""
         await self.cluster.refresh([])

@@ -109,16 +109,20 @@ def test_a_failover_waits_for_a_transactional_commit(regions):
 
 @pytest.fixture(scope="module")
 def returned(regions):
-    """Both brokers move. The target's also changes its password, and loses a commit marker."""
-    oracles = {name: mirrored(regions, name, numbered("a", 5)) for name in ("intact", "unmarked")}
+    """Both brokers move. The target's also changes its password, and loses commit markers."""
+    names = ("intact", "unmarked", "followed")
+    oracles = {name: mirrored(regions, name, numbered("a", 5)) for name in names}
     source, target = (region.broker for region in regions.cluster.regions.values())
     target.require_password("the second password")
     for broker in (source, target):
         regions.run(broker.stop())
     target.lose_last_batch(oracles["unmarked"].copy)
+    target.lose_last_batch(oracles["followed"].copy)
     for broker in (target, source):
         regions.run(broker.start())
     eventually(lambda: "SaslAuthenticationFailed" in kafka_health(regions.target), "the cause")
+    regions.target.kafka.write(oracles["followed"].copy, [b"foreign"])
+    oracles["followed"].optional.add(b"foreign")
     target.password.write_text("the second password")
     return oracles
 
@@ -134,8 +138,14 @@ def test_mirror_and_state_go_on(regions, returned):
     eventually(lambda: not any(map(kafka_health, both)), "good health")
 
 
-def test_a_lost_commit_marker_is_named_and_its_records_are_copied_again(regions, returned):
-    oracle = returned["unmarked"]
+def test_a_lost_commit_marker_is_written_again(regions, returned):
+    returned["unmarked"].until_equal()
+    regions.source.kafka.write("unmarked", numbered("b", 5))
+    returned["unmarked"].until_equal()
+
+
+def test_a_hanging_transaction_before_other_records_is_left_to_the_operator(regions, returned):
+    oracle = returned["followed"]
     until_status(regions, oracle.topic, lambda row: "marker" in named_cause(row, 0), "the cause")
     command = tool_command(find_java(), regions.run(fetched_jars()), "TransactionsCommand")
     command += ["--bootstrap-server", regions.cluster.bootstraps[TARGET], "abort"]

@@ -6,16 +6,21 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from connectors.errors import LogDivergedError, TopicIdChangedError
+import structlog
+
+from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdChangedError
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition
 from connectors.record_batch import read_records
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
+from streams.kafka_access import group_of
 from streams.mirror.io.checksums import digest
 from streams.mirror.io.provisioner import Provisioner
 from streams.mirror.io.slots import Slots
 from streams.mirror.io.timing import now_s, wall_ms
 from streams.mirror.partition import Partition
 from streams.mirror.problems import Cause, Problem
+
+log = structlog.get_logger(__name__)
 
 SCAN_S: Final = 10.0  # for reading a range of a mirror partition up to its first record
 SCAN_ROUND_S: Final = 1.0  # after this, further scans wait for the next round
@@ -30,16 +35,23 @@ class TargetChecks:
 
     Args:
         log_: The region's log.
+        region: Our region.
         slots: Hold the offset maps.
         provisioner: Knows which same-named topics are mirror topics.
         check_topics: Has the mirror topics inspected soon, because one seems to be gone.
     """
 
     def __init__(
-        self, log_: Log, slots: Slots, provisioner: Provisioner, check_topics: Callable[[], None]
+        self,
+        log_: Log,
+        region: str,
+        slots: Slots,
+        provisioner: Provisioner,
+        check_topics: Callable[[], None],
     ) -> None:
         self.check_topics = check_topics
         self._log = log_
+        self._id_prefix = f"{group_of(region)}-mirror-"
         self._slots = slots
         self._provisioner = provisioner
         self._last_bounds: WeakKeyDictionary[Partition, PartitionOffsets] = WeakKeyDictionary()
@@ -98,6 +110,20 @@ class TargetChecks:
                 )
                 first_lost = offset_map.to_source(error.diverged_at) or None
                 partition.fail(Problem(Cause.TARGET_TRUNCATED, str(error), first_lost), now_s())
+        for target, error in errors.items():
+            if isinstance(error, OpenTransactionError):
+                await self._restore_commit(target, ends[target].offset)
+
+    async def _restore_commit(self, target: TopicPartition, end: int) -> None:
+        """The stored position proves that the records before `end` were committed with it."""
+        name, number = target
+        try:
+            if await self._log.restore_commit(target, end, self._id_prefix):
+                log.warning("mirror.commit_restored", topic=name, partition=number, offset=end)
+        except LogError as error:
+            log.warning(
+                "mirror.commit_not_restored", topic=name, partition=number, error=str(error)
+            )
 
     async def watch(self, partitions: Sequence[Partition]) -> None:
         """Renew the evidence that the mirror partitions are intact; raises LogError."""

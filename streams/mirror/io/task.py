@@ -88,7 +88,7 @@ class MirrorTask:
             context.log, context.rules, context.replication_factor, self._on_checked
         )
         self._checks = TargetChecks(
-            context.log, context.slots, self._provisioner, self._provisioning.set
+            context.log, context.region, context.slots, self._provisioner, self._provisioning.set
         )
         self._writers = [
             SlotWriter(
