@@ -224,6 +224,7 @@ class TopicDescription(NamedTuple):
     info: TopicInfo
     effective_settings: Mapping[str, str]
     replication_factor: int
+    under_replicated: tuple[int, ...] = ()  # partitions
 
 
 RefusedSettings = dict[str, str]

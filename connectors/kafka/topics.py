@@ -58,7 +58,10 @@ async def inspect_topics(
             continue
         unusual = {k: v for k, v in settings.effective.items() if v != KEPT_AS_SHIPPED.get(k, v)}
         info = TopicInfo(name, topic.topic_id, len(topic.partitions), unusual | settings.own)
-        results[name] = TopicDescription(info, settings.effective, topic.replication_factor)
+        short = tuple(
+            sorted(n for n, p in topic.partitions.items() if p.in_sync_count < p.replica_count)
+        )
+        results[name] = TopicDescription(info, settings.effective, topic.replication_factor, short)
     return results
 
 

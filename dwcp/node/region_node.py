@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Final
@@ -228,8 +229,8 @@ class RegionNode:
         """Whether the group gave us partitions, if only none, and all of them are held."""
         return self._is_assigned and self._steward.is_settled
 
-    def status(self) -> dict[str, Any]:
-        """Return what the node knows of itself, as JSON values."""
+    def status(self, *, with_mirror: bool = True) -> dict[str, Any]:
+        """Return the node's status. The mirror's part takes time in proportion to partitions."""
         replica, now_ms = self._replica, time.time_ns() // 1_000_000
         found = {
             "region": self._config.region,
@@ -262,8 +263,8 @@ class RegionNode:
             "origins": origins_json(self._exchange),
             "fallbacks": self._fallbacks.to_json(),
             "links_in": [s.to_json() for _, s in sorted(self._receiver.status.items())],
-            "group_sync": self._mirror.group_sync.state_counts(),
-            "copies": self._mirror.to_json(),
+            "group_sync": self._mirror.group_sync.state_counts() if with_mirror else [],
+            "copies": self._mirror.to_json() if with_mirror else [],
         }
         parts = {name: tell() for name, tell in self._parts.items()}
         health = module_health({**found, **parts}, modules_on(self._config))
@@ -377,6 +378,11 @@ class RegionNode:
             add_task(app, work, self._fail)
         add_task(app, self._clear_text.run, self._fail)
 
+    def _console_sources(self, app: Any) -> Sources:
+        status = functools.partial(self.status, with_mirror=False)
+        mirror = self._mirror if self._config.mirror.enabled else None
+        return Sources(app, self._replica, self._log, self._gossip, self._steerings, status, mirror)
+
     def _add_probe(self, app: Any) -> None:
         probe = SettingsProbe(self._log)
         self._parts["kafka_trouble"] = lambda: probe.trouble
@@ -421,8 +427,9 @@ class RegionNode:
         announce_mirror(app, self._log, is_enabled=config.mirror.enabled)
         add_moves(app.web.web_app, self._mover)
         add_verify(app.web.web_app, self._replica, self._verifier, routes.forwarder, self._remote)
-        sources = Sources(app, self._replica, self._log, self._gossip, self._steerings, self.status)
-        Console(sources, neighbours, console_settings(config)).add_to(app.web.web_app)
+        Console(self._console_sources(app), neighbours, console_settings(config)).add_to(
+            app.web.web_app
+        )
         add_keys(app.web.web_app, self._encryption, self._log, config.state.retention_hours)
         add_audit(
             app.web.web_app,

@@ -31,6 +31,10 @@ class HomePosition(NamedTuple):
     is_owner: bool = False
     error: str = ""
 
+    def commit_json(self) -> dict[str, Any]:
+        """Return the commit as the home's Kafka has it."""
+        return {"home_topic": self.name, "home_committed": self.committed}
+
 
 @dataclass(frozen=True, slots=True)
 class HomeGroup:

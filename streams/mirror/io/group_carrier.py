@@ -61,6 +61,7 @@ class Carried:
         """Return its entry in `GET /mirror/groups`."""
         return self.origin._asdict() | {
             "offset": self.home.offset,
+            **self.home.commit_json(),
             "target": self.target,
             "target_offset": self.wanted,
             "committed": self.commit.offset if self.commit else None,

@@ -18,6 +18,7 @@ from streams.mirror.io.home_groups import HomeGroups
 from streams.mirror.io.move_check import check_move
 from streams.mirror.io.remote_groups import RemoteGroups
 from streams.mirror.io.rounds import Rounds, for_each
+from streams.mirror.io.timing import now_s
 from streams.mirror.io.translator import Translator
 from streams.settings_topic import load_settings, save_setting
 
@@ -25,6 +26,7 @@ log = structlog.get_logger(__name__)
 
 HOMES: Final = "group/"  # our keys in dwcp.settings begin so
 LOOK_S: Final = 1.5  # between rounds, at the home and here
+STALE_S: Final = 20.0  # an older round is no evidence
 
 Row = dict[str, Any]
 
@@ -61,6 +63,8 @@ class GroupSync:
         self._translator = translator
         self._carrier = GroupCarrier(region, log_, translator)
         self._states: dict[str, tuple[str, str]] = {}  # home and sync state, by group
+        self._last_results: list[_Result] = []
+        self._last_round_s: float | None = None
         self._syncing = asyncio.Lock()
         self._rounds = Rounds(self._sync_now)
 
@@ -80,6 +84,21 @@ class GroupSync:
             movable = [result for result in results if result.is_known and not result.members_in]
             partitions = [(r.home, carried) for r in movable for carried in r.partitions]
             await check_move(self._translator.inspector, partitions)
+        return self._rows(results, pattern)
+
+    def last_rows(self) -> list[Row]:
+        """Describe all groups as of the last round, without a request to Kafka or a peer."""
+        results = [r for r in self._last_results if self.homes.region_of(r.group) == r.home]
+        if not self.is_current:
+            results = [result._replace(error="the offset sync is stalled") for result in results]
+        return self._rows(results, "*")
+
+    @property
+    def is_current(self) -> bool:
+        """Whether a round has succeeded recently."""
+        return self._last_round_s is not None and now_s() - self._last_round_s <= STALE_S
+
+    def _rows(self, results: list[_Result], pattern: str) -> list[Row]:
         rows = [result.to_json() for result in results]
         for name, group in self.at_home.groups.items():
             if matches(name, pattern) and self.homes.region_of(name) == self._region:
@@ -133,6 +152,7 @@ class GroupSync:
         except LogError:
             self._states = {name: (home, "failed") for name, (home, _) in self._states.items()}
             raise
+        self._last_results, self._last_round_s = results, now_s()
         self._states = {
             result.group: (result.home, sync_state(result.to_json(), self._region)["state"])
             for result in results
@@ -191,7 +211,7 @@ class GroupSync:
             "members_in": [self._region] if group.has_members else [],
             "error": group.error,
             "partitions": [
-                origin._asdict() | {"offset": offset}
+                origin._asdict() | {"offset": offset} | group.positions[origin].commit_json()
                 for origin, offset in group.offsets.items()
                 if group.positions[origin].is_owner
             ],

@@ -1,6 +1,6 @@
 """Looks at the topics of any region: ours in Kafka, the others' through their nodes.
 
-Only offsets and hashes cross the link, and none of a topic that may not go to the asking region.
+Only metadata and hashes cross the link, and none of a topic that may not go to the asking region.
 """
 
 import asyncio
@@ -12,6 +12,7 @@ from connectors.log import Log, PartitionOffsets, TopicDescription
 from connectors.record_batch import read_header, read_records
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
 from streams.mirror.alignment import Digest, Window
+from streams.mirror.io.acls import readers
 from streams.mirror.io.checksums import checksum, digest
 from streams.mirror.io.queries import Json, Queries
 from streams.mirror.schema_ids import without_id
@@ -52,6 +53,8 @@ class Inspector:
             "window": self._answer_window,
             "checksum": self._answer_checksum,
             "partitions": self._answer_partitions,
+            "describe": self._answer_describe,
+            "readers": self._answer_readers,
         }
 
     async def window(self, region: str, range_: LogRange, limit: int = RECORDS_MAX) -> Window:
@@ -132,6 +135,33 @@ class Inspector:
             if isinstance(bounds, PartitionOffsets)
         ]
 
+    async def describe(self, region: str, topic: str) -> Json:
+        """Return a topic's effective settings, replicas and partitions."""
+        if region != self.region:
+            return {**(await self.queries.ask(region, "describe", {"topic": topic}))["topic"]}
+        description = (await self._log.inspect_topics([topic])).get(topic)
+        if not isinstance(description, TopicDescription):
+            raise description or LogUnavailableError(f"{region} has no topic {topic}")
+        return {
+            "settings": {**description.effective_settings},
+            "partition_count": description.info.partition_count,
+            "replication_factor": description.replication_factor,
+            "under_replicated": description.under_replicated,
+            "partitions": await self.partitions(region, [topic]),
+        }
+
+    async def readers(self, region: str, topic: str) -> list[Json]:
+        """Return the ACLs that allow or deny reading a topic."""
+        if region != self.region:
+            return [*(await self.queries.ask(region, "readers", {"topic": topic}))["acls"]]
+        return readers(await self._log.topic_acls(), topic)
+
+    async def _answer_describe(self, peer: str, query: Json) -> Json:
+        return {"topic": await self.describe(self.region, self._visible(peer, query["topic"]))}
+
+    async def _answer_readers(self, peer: str, query: Json) -> Json:
+        return {"acls": await self.readers(self.region, self._visible(peer, query["topic"]))}
+
     async def _answer_window(self, peer: str, query: Json) -> Json:
         limit = min(query["limit"], RECORDS_MAX)
         return (await self.window(self.region, self._permitted(peer, query), limit))._asdict()
@@ -146,6 +176,10 @@ class Inspector:
 
     def _permitted(self, peer: str, query: Json) -> LogRange:
         topic, partition, start, end = query["range"]
+        name = self._visible(peer, topic)
+        return LogRange(name, int(partition), int(start), None if end is None else int(end))
+
+    def _visible(self, peer: str, topic: object) -> str:
         if refusal := self.refusal(str(topic), peer):
             raise ResidencyError(refusal)
-        return LogRange(str(topic), int(partition), int(start), None if end is None else int(end))
+        return str(topic)

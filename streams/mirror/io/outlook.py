@@ -64,7 +64,7 @@ class MirrorOutlook:
         outlook, loss_s = backlog.outlook, backlog.loss_s
         if row["lag_records"] is None:
             outlook = Outlook(Trend.UNKNOWN)
-        elif row["state"] == UP:
+        elif row["state"] == UP or row["lag_records"] == 0:
             outlook, loss_s = Outlook(Trend.CAUGHT_UP, 0.0), math.inf
         elif row["state"] not in (UP, CATCHING_UP):
             outlook = Outlook(Trend.STALLED)

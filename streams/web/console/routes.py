@@ -24,6 +24,7 @@ from aiohttp import web
 
 from connectors.log import Log
 from schemas.errors import InvalidChangeError
+from streams.mirror.io.mirror import Mirror
 from streams.node import Gossip
 from streams.state.entity import Entity
 from streams.state.io.replica import Replica
@@ -68,7 +69,8 @@ class Sources:
         log: The region's log.
         gossip: What peers say they hold.
         steerings: Of the links; may grow.
-        status: Returns the node's status.
+        status: Returns the node's status, without the mirror's rows.
+        mirror: None if this node does not run it.
     """
 
     app: Any
@@ -77,6 +79,7 @@ class Sources:
     gossip: Gossip
     steerings: Sequence[Steering]
     status: Callable[[], Json]
+    mirror: Mirror | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,6 +227,7 @@ class Console:
         self._delays_ms = {}
         samples = {peer: one for each in sources.steerings for peer, one in each.newest().items()}
         status, peers = sources.status(), sources.gossip.peers
+        status["copies"] = sources.mirror.to_json() if sources.mirror else []
         self._recorder.observe(_now_ms(), status, peers, samples, delays_ms)
 
     def _note_delays(self, entities: list[Entity]) -> None:
