@@ -63,6 +63,7 @@ class AppSettings:
         heartbeat_s: Time between heartbeats; a move begins within it.
         rebalance_timeout_s: How long the group waits for a node in a move.
         roles: The work that the node takes from the group.
+        group_id: Of that consumer group, if it is not the region's.
     """
 
     node: str
@@ -78,6 +79,7 @@ class AppSettings:
     rebalance_timeout_s: float
     roles: frozenset[str] = ROLES
     max_snapshot_delay_s: float = 0.0
+    group_id: str = ""
 
 
 class AgentMonitor(faust.Monitor):  # type: ignore[misc] # faust is untyped
@@ -102,7 +104,7 @@ def build_app(
 ) -> faust.App:
     """Build the app; `fail` is told of errors that must end the node."""
     app = faust.App(
-        group_of(settings.region),
+        settings.group_id or group_of(settings.region),
         broker=[f"kafka://{address}" for address in settings.bootstrap.split(",")],
         autodiscover=False,
         monitor=AgentMonitor(),

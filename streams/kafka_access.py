@@ -27,7 +27,7 @@ _OWN_TOPICS: Final = (
 )
 
 
-def node_access(region: str) -> list[Access]:
+def node_access(region: str, group_id: str = "") -> list[Access]:
     """Return what a node needs.
 
     Its topics it creates itself; where they exist already, CREATE is not needed.
@@ -35,7 +35,7 @@ def node_access(region: str) -> list[Access]:
     return [
         *(Access("topic", name, ("READ", "WRITE", "DESCRIBE_CONFIGS")) for name in _OWN_TOPICS),
         Access("topic", "dwcp.", ("CREATE",), is_prefix=True),
-        Access("group", group_of(region), ("READ",)),
+        Access("group", group_id or group_of(region), ("READ",)),
         Access("transactional-id", f"{group_of(region)}-", ("WRITE",), is_prefix=True),
     ]
 

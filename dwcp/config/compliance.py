@@ -41,6 +41,9 @@ def check_settings(config: Any) -> None:
         "residency while a link is down: remove fallback.kafka, which reads everything": (
             not config.fallback.kafka
         ),
+        "residency at the source: remove mirror.sources, which bypasses its nodes": (
+            not config.mirror.sources
+        ),
     }
     _require([text for text, is_met in demands.items() if not is_met])
 

@@ -11,6 +11,10 @@ from schemas.errors import ConfigError
 class GroupConfig(Section):
     """How the nodes of a region share its partitions, by Kafka's consumer group."""
 
+    id: str = Field(
+        "",
+        description="consumer group of nodes that mirror only some sources; default dwcp-<region>",
+    )
     session_timeout_s: float = Field(
         6.0, ge=6, le=300, description="silence after which a node is expelled; Kafka: 6 to 1,800"
     )

@@ -10,6 +10,7 @@ from aiohttp import BasicAuth
 from pydantic import ConfigDict, Field, field_validator
 
 from dwcp.config.access import SecretConfig, Section, raised_by
+from dwcp.config.mirror_sources import SourceConfig
 from dwcp.config.rule_names import (
     NOT_A_REGEX,
 )
@@ -99,6 +100,11 @@ class MirrorConfig(Section):
         description="consumer groups whose offsets are carried to all other regions, each with its "
         "home: {billing: eu-west}; equal in all regions; * and ? stand for any characters",
     )
+    sources: dict[str, SourceConfig] = Field(
+        {},
+        description="clusters that are read directly, with no node there: "
+        "{eu-west: {bootstrap, client, replication_factor, reverse_prefix}}",
+    )
     encoding: Literal["window", "raw", "auto"] = Field(
         "window",
         description="window: compressed anew for the link, fewest bytes; raw: as producers wrote "
@@ -115,6 +121,11 @@ class MirrorConfig(Section):
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
+        for name, source in self.sources.items():
+            yield from raised_by(check_region, "mirror.sources", name)
+            for problem in source.client.problems():
+                field = f"mirror.sources.{name}.{problem.field.removeprefix('kafka.')}"
+                yield ConfigError(field, problem.value, problem.remedy)
         listed: dict[tuple[str, str], MirroredTopic] = {}
         for entry in self.topics:
             if listed.setdefault((entry.source, entry.topic), entry) != entry:
@@ -154,4 +165,5 @@ class MirrorConfig(Section):
             window_bytes=self.window_mib << 20,
             flush_s=self.flush_ms / 1_000,
             commit_s=self.commit_ms / 1_000,
+            replication_factors={name: s.replication_factor for name, s in self.sources.items()},
         )

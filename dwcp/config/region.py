@@ -12,7 +12,6 @@ from typing import Annotated, Any
 from pydantic import (
     AfterValidator,
     BaseModel,
-    BeforeValidator,
     Field,
     PlainValidator,
     model_validator,
@@ -26,6 +25,7 @@ from dwcp.config.consensus import ConsensusConfig
 from dwcp.config.encryption import EncryptionConfig
 from dwcp.config.group import GroupConfig
 from dwcp.config.mirror import MirrorConfig
+from dwcp.config.mirror_sources import Addresses
 from dwcp.config.modules import ForecastConfig, PlacementConfig
 from dwcp.config.move import MoveConfig
 from dwcp.config.presets import Preset, with_preset
@@ -37,14 +37,6 @@ from streams.links.shaping import SHARE_MAX
 from streams.mirror.rules import CONTROL_TOPICS, make_rule
 
 _PORT_MAX = 65_535
-
-
-def _check_addresses(value: object) -> object:
-    """Accept bootstrap servers as a list, or as text with commas or spaces between them."""
-    written = ",".join(map(str, value)) if isinstance(value, list) else value
-    if not isinstance(written, str):
-        return value
-    return ",".join(map(check_address, written.replace(",", " ").split() or [""]))
 
 
 def _check_peer(value: object) -> str | list[str]:
@@ -62,7 +54,6 @@ def _check_peer(value: object) -> str | list[str]:
 
 Port = Annotated[int, Field(ge=1, le=_PORT_MAX)]
 Address = Annotated[str, AfterValidator(check_address)]
-Addresses = Annotated[str, BeforeValidator(_check_addresses)]
 Peer = Annotated[str | list[str], PlainValidator(_check_peer)]
 
 # What should be equal in all regions.
@@ -295,14 +286,25 @@ class RegionConfig(Section):
                 "`dwcp certs issue`), or say `plain: true` where nobody else can reach them"
             )
             yield ConfigError("link.tls", None, remedy)
+        if self.region in self.mirror.sources:
+            yield ConfigError("mirror.sources", self.region, "that is this region itself")
+        if self.group.id and self.state.enabled:
+            remedy = "it needs state.enabled: false, since all state belongs to one group"
+            yield ConfigError("group.id", self.group.id, remedy)
+        yield from self._mirror_problems()
+        if self.compliance:
+            yield from raised_by(check_settings, self)
+
+    def _mirror_problems(self) -> Iterator[ConfigError]:
+        sources = {**self.peers, **self.mirror.sources}
         for topic in self.mirror.topics:
             try:
                 make_rule(self.region, topic.model_dump())
             except InvalidChangeError as error:
                 yield ConfigError("mirror.topics", topic.topic, str(error))
             is_forwarded = self.gossip.enabled and topic.topic in CONTROL_TOPICS
-            if topic.source not in self.peers and not is_forwarded:
-                remedy = f"name one of the peers: {', '.join(self.peers) or 'there are none'}"
+            if topic.source not in sources and not is_forwarded:
+                remedy = f"name one of the peers: {', '.join(sources) or 'there are none'}"
                 yield ConfigError("mirror.topics.from", topic.source, remedy)
             if topic.schema_ids and self.mirror.schema_registry.url is None:
                 remedy = "name this region's registry: its topics have schema_ids: true"
@@ -310,8 +312,6 @@ class RegionConfig(Section):
         if self.encryption.keys is not None and not self.mirror.enabled:
             remedy = "remove it: the mirror brings other regions' keys, and their destruction"
             yield ConfigError("mirror.enabled", False, remedy)  # noqa: FBT003 - the value
-        if self.compliance:
-            yield from raised_by(check_settings, self)
 
     @property
     def is_linked(self) -> bool:

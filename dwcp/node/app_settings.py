@@ -23,6 +23,7 @@ def app_settings(config: RegionConfig, bootstrap: str) -> AppSettings:
         session_timeout_s=config.group.session_timeout_s,
         heartbeat_s=config.group.heartbeat_s,
         rebalance_timeout_s=config.group.rebalance_timeout_s,
+        group_id=config.group.id,
         roles=frozenset(role for role, is_enabled in roles.items() if is_enabled),
     )
 

@@ -1,4 +1,4 @@
-"""A node's fallbacks: peers' Kafkas that are read while there is no link."""
+"""Other regions' clusters that a node reads itself: fallbacks, and sources without a node."""
 
 import asyncio
 import contextlib
@@ -7,10 +7,11 @@ from functools import partial
 from typing import Any
 
 from connectors.kafka.log import KafkaLog
-from dwcp.config.region import RegionConfig
+from dwcp.config.region import KafkaConfig, RegionConfig
 from dwcp.node.access import kafka_client
 from dwcp.node.links import mirror_through_tunnels
 from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.mirror.io.direct import DirectSource
 from streams.mirror.io.fallback import copy_from_kafka
 from streams.mirror.io.mirror import Mirror
 
@@ -33,6 +34,13 @@ class Fallbacks:
             if peer != config.region
         }
         self._fallbacks = {p: KafkaFallback(settings, p, log) for p, log in self._logs.items()}
+        self._source_logs: list[KafkaLog] = []
+        self._sources: list[DirectSource] = []
+        for name, source in config.mirror.sources.items():
+            kafka = KafkaConfig(bootstrap=source.bootstrap, client=source.client)
+            self._source_logs.append(log := KafkaLog(kafka_client(kafka)))
+            prefix = f"{config.region}." if source.reverse_prefix is None else source.reverse_prefix
+            self._sources.append(DirectSource(mirror, name, log, prefix))
 
     def to_json(self) -> dict[str, Any]:
         """Return the state of each, as JSON values."""
@@ -62,6 +70,7 @@ class Fallbacks:
         if self._mirror is not None:
             tunnelling = mirror_through_tunnels(self._mirror, self._settings.exchange)
             tasks.append(asyncio.create_task(tunnelling))
+            tasks += [asyncio.create_task(source.run()) for source in self._sources]
             for peer, log in self._logs.items():
                 when = (self._settings.after_s, partial(self._is_cut_off, peer))
                 tasks.append(asyncio.create_task(copy_from_kafka(self._mirror, peer, log, *when)))
@@ -73,5 +82,5 @@ class Fallbacks:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            for log in self._logs.values():
+            for log in (*self._logs.values(), *self._source_logs):
                 await log.close()

@@ -1,6 +1,7 @@
 """The mirror as a part of the node: made from the configuration, run beside the Faust app."""
 
-from collections.abc import Callable, Collection
+from collections import ChainMap
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -15,10 +16,11 @@ from streams.web.mirror import add_routes
 from streams.web.server.forwarding import Forwarder
 
 
-def make_mirror(config: RegionConfig, log_: Log, peers: Collection[str]) -> Mirror:
+def make_mirror(config: RegionConfig, log_: Log, peers: dict[str, Any]) -> Mirror:
     """Make a node's mirror; peers may come and go."""
+    regions = ChainMap(peers, dict.fromkeys(config.mirror.sources))
     settings = replace(
-        config.mirror.settings(config.region, peers, config.state.partition_count),
+        config.mirror.settings(config.region, regions, config.state.partition_count),
         residency=config.residency.rules(),
         always=(KEYS_TOPIC,) if config.encryption.keys else (),
         registry=config.mirror.schema_registry.registry(),

@@ -48,7 +48,7 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog) -> int:
         TopicMismatchError: A topic is there, but not as it has to be.
         ConfigError: This Kafka belongs to another region.
     """
-    access, state = node_access(config.region), config.state
+    access, state = node_access(config.region, config.group.id), config.state
     await log_.require_access(access)
     copies = state.replication_factor or await log_.usual_replication_factor(STATE)
     if copies == _PAIR:

@@ -22,6 +22,7 @@ class SourceNode(NamedTuple):
         capabilities: Of the session.
         is_fallback: It is no link: this node reads the region's Kafka, or a tunnel.
         is_tunnelled: It is reached through other regions, and serves only `CONTROL_TOPICS`.
+        is_direct: Reading the region's Kafka is the normal route, not a stopgap.
     """
 
     region: str
@@ -30,6 +31,7 @@ class SourceNode(NamedTuple):
     capabilities: frozenset[str]
     is_fallback: bool = False
     is_tunnelled: bool = False
+    is_direct: bool = False
 
 
 class Listing(NamedTuple):

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -70,6 +70,7 @@ class MirrorSettings:
         always: Topics of ours that are taken from every region, without a rule.
         registry: The region's Schema Registry, if it has one.
         adapts_encoding: Let each link choose its encoding, instead of `has_window`.
+        replication_factors: Of mirror topics, by source, where it is not the region's.
     """
 
     region: str
@@ -83,6 +84,7 @@ class MirrorSettings:
     always: tuple[str, ...] = ()
     registry: Registry | None = None
     adapts_encoding: bool = False
+    replication_factors: Mapping[str, int | None] = field(default_factory=dict)
 
 
 class Mirror:
@@ -97,6 +99,7 @@ class Mirror:
         homes: Which consumer groups are carried, and where they are at work.
         replication_factor: Of topics that we create.
         federation: Returns all other regions and their rules, also those that are not peers.
+        source_logs: The clusters of `mirror.sources`, by region.
     """
 
     def __init__(
@@ -109,6 +112,7 @@ class Mirror:
         self.homes = Homes(homes)
         self.replication_factor = 1
         self.federation: Callable[[], Federation] = dict
+        self.source_logs: dict[str, Log] = {}
         self._settings = settings
         self._log = log_
         self._rules = Rules(rules, settings.always)
@@ -182,17 +186,26 @@ class Mirror:
             await self._load_rules()  # they say which of our topics are mirror topics
             await source.run()
 
-    async def take_from_kafka(self, source: str, log_: Log) -> None:
-        """Offer another region's Kafka to its task: the source's end runs here, too."""
+    async def take_from_kafka(
+        self, source: str, log_: Log, direct: tuple[Rules, Collection[str]] | None = None
+    ) -> None:
+        """Offer another region's Kafka to its task: the source's end runs here, too.
+
+        A `DirectSource` gives the source's own rules and peers. A fallback does not know them; the
+        source's nodes refuse loops.
+        """
+        own_rules, regions = direct or (Rules(), sorted(self.regions - {source}))
         settings = replace(
             self._source_settings(),
             has_window=False,
-            regions=sorted(self.regions - {source}),
-            own_rules=Rules(),  # only the source's own nodes know them, and refuse loops
+            regions=regions,
+            own_rules=own_rules,
             groups=None,
             registry=None,
         )
-        node = SourceNode(source, "", (), frozenset({EVIDENCE}), is_fallback=True)
+        node = SourceNode(
+            source, "", (), frozenset({EVIDENCE}), is_fallback=True, is_direct=bool(direct)
+        )
         upstreams: list[Upstream] = []
 
         def send(answer: Record) -> None:
@@ -210,6 +223,13 @@ class Mirror:
                 tasks.create_task(local_source.run())
         except* DwcpError as group:
             raise _first(group) from None
+
+    def is_linked(self, source: str) -> bool:
+        """Tell whether a node of a region serves its topics to this one."""
+        return any(
+            upstream.is_alive and not (upstream.node.is_fallback or upstream.kafka_error)
+            for upstream in self._task(source).router.upstreams
+        )
 
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
@@ -401,7 +421,7 @@ class Mirror:
                 self._log,
                 self._slots,
                 self._rules,
-                lambda: self.replication_factor,
+                lambda: settings.replication_factors.get(source) or self.replication_factor,
                 settings.commit_s,
             )
             task = self._tasks[source] = MirrorTask(source, context)

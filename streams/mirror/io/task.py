@@ -198,7 +198,7 @@ class MirrorTask:
         # A fallback may not be allowed to see the source's ACLs; those that were set stay.
         upstream.ask(
             topics=sorted({rule.topic for rule in self._rules}),
-            acls=[] if upstream.node.is_fallback else sorted(acls),
+            acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
         )
 
     def _tick(self) -> None:

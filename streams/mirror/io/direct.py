@@ -1,0 +1,172 @@
+"""Mirrors from a cluster that has no node: the source's end runs in the target's process.
+
+It only reads the source cluster. If that cluster is a target too, its `dwcp.settings` and
+`dwcp.mirror` say which of its topics are copies of ours, and which groups have failed over to it.
+"""
+
+import asyncio
+import contextlib
+from typing import Any, Final
+
+import structlog
+
+from connectors.log import Log, TopicDescription
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import DwcpError, LogError
+from streams import topics
+from streams.mirror.groups import Home
+from streams.mirror.io.group_sync import HOMES, LOOK_S
+from streams.mirror.io.home_groups import HomeGroups
+from streams.mirror.io.inspector import Inspector
+from streams.mirror.io.mirror import Mirror
+from streams.mirror.io.queries import Json, Queries, QueryClient, QueryServer
+from streams.mirror.io.stored_slots import StoredSlots
+from streams.mirror.io.translator import Translator
+from streams.mirror.rules import SAME_NAMED, Rule, Rules, is_internal, match_rules
+from streams.settings_topic import follow_settings
+
+log = structlog.get_logger(__name__)
+
+WATCH_S: Final = 1.0
+RETRY_S: Final = 5.0
+DENIED_RETRY_S: Final = 600.0  # each attempt is a denial in the source's audit log
+
+
+class DirectSource:
+    """Serves one source cluster to a node's mirror whenever no link does.
+
+    Args:
+        mirror: Of the target region.
+        source: The source's region name.
+        source_log: Its cluster.
+        reverse_prefix: What the names of our topics' mirror topics there begin with.
+    """
+
+    def __init__(self, mirror: Mirror, source: str, source_log: Log, reverse_prefix: str) -> None:
+        self._mirror = mirror
+        self._source = source
+        self._target = mirror.inspector.region
+        self._log = source_log
+        self._reverse_prefix = reverse_prefix
+        self._source_rules = Rules()
+        self._source_peers: set[str] = set()
+        self._slots = StoredSlots(source_log, source)
+        self._queries = Queries()
+        inspector = Inspector(source, source_log, self._queries, self._refusal)
+        translator = Translator(source_log, self._slots, inspector, {}, self._origin_of)
+        self._groups = HomeGroups(source, source_log, mirror.homes, translator)
+        self._all_groups = self._queries.handlers["groups"]
+        self._queries.handlers["groups"] = self._answer_groups
+        self._moves: dict[str, Home] = {}
+        mirror.source_logs[source] = source_log
+
+    async def run(self) -> None:
+        """Run until cancelled. Errors of the source cluster end up in the mirror's status."""
+        while True:
+            try:
+                if not self._mirror.is_linked(self._source):
+                    await self._serve_until_linked()
+            except* DwcpError as errors:
+                log.warning("mirror.source_failed", source=self._source, error=repr(errors))
+            await asyncio.sleep(WATCH_S)
+
+    async def _serve_until_linked(self) -> None:
+        ours = self._mirror.inspector.queries
+        jobs = (
+            self._mirror.take_from_kafka(
+                self._source, self._log, (self._source_rules, self._source_peers)
+            ),
+            _connect(ours, self._target, self._queries, self._source),
+            _connect(self._queries, self._source, ours, self._target),
+            self._follow_source_settings(),
+            self._keep_reading_groups(),
+        )
+        async with asyncio.TaskGroup() as group:
+            tasks = [*map(group.create_task, jobs)]
+            while not self._mirror.is_linked(self._source):
+                await asyncio.wait(tasks, timeout=WATCH_S)
+            log.info("mirror.source_linked", source=self._source)
+            for task in tasks:
+                task.cancel()
+
+    async def _follow_source_settings(self) -> None:
+        description: TopicDescription | LogError | None = None
+        while True:
+            with contextlib.suppress(LogError):  # the catalog reports an unreachable source
+                description = (await self._log.inspect_topics([topics.MIRROR])).get(topics.MIRROR)
+            if isinstance(description, TopicDescription):
+                break
+            is_denied = isinstance(description, KafkaAccessError)
+            await asyncio.sleep(DENIED_RETRY_S if is_denied else RETRY_S)
+        self._slots.count = description.info.partition_count
+        # Its rules may be in a file, but it marks each same-named copy in Kafka.
+        any_copy = Rule(self._target, "*", same_name=True)
+        self._source_rules.change(any_copy.key, any_copy)
+        self._source_peers.add(self._target)
+        await follow_settings(self._log, "", self._on_setting, lambda: None)
+
+    def _on_setting(self, key: str, value: Any) -> None:
+        if key.startswith(SAME_NAMED):
+            self._source_rules.same_named.add(key.removeprefix(SAME_NAMED))
+        elif key.startswith(HOMES) and (home := Home(**value)).before:
+            self._moves[home.group] = home
+
+    async def _keep_reading_groups(self) -> None:
+        last_error = ""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            self._slots.expire()
+            try:
+                for home in [*filter(self._mirror.homes.is_news, self._moves.values())]:
+                    await self._mirror.move(home)
+                if self._mirror.homes.is_complete:
+                    await self._groups.look()
+                last_error = ""
+            except LogError as error:
+                if str(error) != last_error:
+                    log.warning("groups.unknown", source=self._source, error=str(error))
+                last_error = str(error)
+
+    async def _answer_groups(self, peer: str, query: Json) -> Json:
+        """Report the source's groups; a wide pattern covers only what this direction mirrors.
+
+        With flows both ways, both clusters claim every group. Offsets in copies of our own topics
+        may then be our sync's own commits, and carrying them back would undo an offset reset. They
+        come back only for a group that a command has named.
+        """
+        self._slots.expire()
+        reply = await self._all_groups(peer, query | {"versions": []})
+        names = {origin[1] for g in reply["groups"].values() for origin, _ in g["positions"]}
+        mirrored = match_rules(self._mirror.rules_of(self._source), names)
+        named = {*query["patterns"]} - {"*"}
+        groups = {}
+        for name, group in reply["groups"].items():
+            home = self._mirror.homes.of(name)
+            outgoing = [entry for entry in group["positions"] if entry[0].region == self._source]
+            if home is not None and (home.moves or home.group in (name, *named) or name in named):
+                groups[name] = group
+            elif group["error"] or any(origin.topic in mirrored for origin, _ in outgoing):
+                groups[name] = group | {"positions": outgoing}
+        return {"version": "direct", "groups": groups}
+
+    def _origin_of(self, topic: str) -> tuple[str, str]:
+        if self._source_peers and self._reverse_prefix and topic.startswith(self._reverse_prefix):
+            return self._target, topic.removeprefix(self._reverse_prefix)
+        return self._source_rules.source_of(topic) or self._source, topic
+
+    def _refusal(self, topic: str, peer: str) -> str:
+        if is_internal(topic):
+            return f"{topic} is Kafka's or DWCP's own topic"
+        return self._mirror.residency.refusal(topic, peer)
+
+
+async def _connect(asker: Queries, asker_region: str, answerer: Queries, region: str) -> None:
+    """Let one end query the other as if over a link, until cancelled."""
+
+    def send(query: bytes) -> None:
+        server.on_query(query)
+
+    client = QueryClient(region, send)
+    server = QueryServer(asker_region, answerer.handlers, client.on_reply)
+    with asker.connected(region, client):
+        await server.run()
