@@ -51,7 +51,7 @@ test-slow: warm-up ## Kills of nodes and brokers under load, upgrades, the quick
 test-go: warm-up ## The Go client and its Raft example against real regions; part of test-slow.
 	$(BIN)/python -m pytest -m slow tests/slow/test_service_calls.py -k test_go $(ARGS)
 
-test-install: $(VENV)/.dev ## The README's quick start from a wheel, an sdist, a git URL and a clone.
+test-install: $(VENV)/.dev ## The quick start and guides from a wheel, an sdist, a git URL and a clone.
 	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest -m slow tests/slow/test_first_hour.py $(ARGS)
 
 test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=3.6.2.
@@ -59,16 +59,16 @@ test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=
 		org.apache.kafka:kafka_2.13:$(KAFKA) org.apache.logging.log4j:log4j-slf4j-impl:2.24.3
 	KAFKA_JARS=$(VENV)/kafka-$(KAFKA).jars $(BIN)/python -m pytest tests/contracts tests/broker $(ARGS)
 
-test-containers: $(VENV)/.dev ## Kafka and nodes in containers, where an engine can be had.
+test-containers: $(VENV)/.dev ## Kafka and nodes in containers, if an engine is available.
 	$(BIN)/python -m pytest -m containers -rs $(ARGS)
 
 docker-images: $(VENV)/.dev ## Build the images dwcp-node and dwcp-kafka; ARGS=kafka for one.
 	@$(BIN)/python -m tests.containers.images $(ARGS)
 
-targets: $(VENV)/.dev ## Every target of the first DWCP: definition, measured, met or missed; 12 minutes.
+targets: $(VENV)/.dev ## NovaCron's targets: definition, measured, met or missed; 12 minutes.
 	@$(BIN)/python -m benchmarks.targets $(ARGS)
 
-docker-check: $(VENV)/.dev ## Check every file in docker/; with compose and an engine, by them too.
+docker-check: $(VENV)/.dev ## Check every file in docker/, also with compose if it is installed.
 	$(BIN)/python -m pytest tests/containers/test_files.py -rs $(ARGS)
 
 kills: $(VENV)/.dev ## Kill nodes and brokers under load: ARGS="--kills 100 --seed 1 --json".
@@ -80,10 +80,10 @@ mirror-faults: $(VENV)/.dev ## What operators do to mirrored topics, on real Kaf
 kills-counts: $(VENV)/.dev ## Counters and sets of three regions under faults: ARGS="--kills 20 --json".
 	@$(BIN)/python -m tests.kills.counts $(ARGS)
 
-kills-leaders: $(VENV)/.dev ## Copies on three brokers whose leaders die: ARGS="--kills 20 --seed 1 --json".
+kills-leaders: $(VENV)/.dev ## The mirror on three brokers whose leaders die: ARGS="--kills 20 --seed 1 --json".
 	@$(BIN)/python -m tests.kills.leaders $(ARGS)
 
-kills-replicas: $(VENV)/.dev ## How long others wait when one copy lacks its replicas: ARGS="--replicas 1 --json".
+kills-replicas: $(VENV)/.dev ## Stall of other partitions when one loses its replicas: ARGS="--replicas 1 --json".
 	@$(BIN)/python -m tests.kills.replicas $(ARGS)
 
 kills-guests: $(VENV)/.dev ## A running guest moves while nodes die and the link is cut: ARGS="--rounds 20 --json".
@@ -104,10 +104,10 @@ mutants: $(VENV)/.dev ## Break the cores in named ways; the simulation has to no
 fuzz: $(VENV)/.dev ## Damage encoded units: ARGS="--count 10000000 --jobs 2 --json".
 	@$(BIN)/python -m tests.fuzz $(ARGS)
 
-fuzz-frames: $(VENV)/.dev ## Hostile frames against all that reads a peer: ARGS="--count 10000000 --json".
+fuzz-frames: $(VENV)/.dev ## Hostile frames against the link parsers: ARGS="--count 10000000 --json".
 	@$(BIN)/python -m tests.fuzz.frames $(ARGS)
 
-bench: $(VENV)/.dev ## Where the time of one change goes; one module a question.
+bench: $(VENV)/.dev ## Profile the cost of one state change.
 	@$(BIN)/python -m benchmarks.change_cost $(ARGS)
 
 simulate-gossip: $(VENV)/.dev ## Random graphs of 3 to 30 regions with cut links: ARGS="--schedules 28".

@@ -1,4 +1,4 @@
-# One region: two nodes beside a Kafka of your own. docs/operations.md#kubernetes
+# One region: two nodes beside a Kafka of your own. docs/deployment.md#kubernetes
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: dwcp}

@@ -1,4 +1,4 @@
-# What to do at each: docs/operations.md#alarms
+# Runbook: docs/operations.md#alerts
 # increase() misses the event that creates a series, so `X unless X offset 10m` counts a new series in full.
 groups:
   - name: dwcp
@@ -26,22 +26,22 @@ groups:
       - alert: DwcpContradiction
         expr: ((dwcp_contradictions_total unless dwcp_contradictions_total offset 10m) or increase(dwcp_contradictions_total[10m])) > 0
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} and {{ $labels.peer }} saw the same writes and hold other state"}
+        annotations: {summary: "{{ $labels.instance }} and {{ $labels.peer }} applied the same writes but their state differs"}
       - alert: DwcpStale
         expr: dwcp_staleness_seconds > 15
         for: 1m
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} knows {{ $labels.origin }} as it was {{ $value | humanizeDuration }} ago"}
+        annotations: {summary: "State from {{ $labels.origin }} is {{ $value | humanizeDuration }} stale on {{ $labels.instance }}"}
       - alert: DwcpVeryStale
         expr: dwcp_staleness_seconds > 30
         for: 1m
         labels: {severity: critical}
-        annotations: {summary: "{{ $labels.instance }} knows {{ $labels.origin }} as it was {{ $value | humanizeDuration }} ago"}
+        annotations: {summary: "State from {{ $labels.origin }} is {{ $value | humanizeDuration }} stale on {{ $labels.instance }}"}
       - alert: DwcpMirrorLag
         expr: dwcp_mirror_lag_seconds > 60
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "The copy of {{ $labels.topic }} from {{ $labels.origin }} is {{ $value | humanizeDuration }} behind"}
+        annotations: {summary: "The mirror of {{ $labels.topic }} from {{ $labels.origin }} is {{ $value | humanizeDuration }} behind"}
       - alert: DwcpMirrorStopped
         expr: dwcp_mirror_state{state="stopped"} == 1
         labels: {severity: critical}
@@ -74,16 +74,16 @@ groups:
         expr: dwcp_link_repeated_ratio > 0.01
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: "{{ $value | humanizePercentage }} of the bytes to {{ $labels.peer }} are sent again"}
+        annotations: {summary: "{{ $value | humanizePercentage }} of the bytes to {{ $labels.peer }} are retransmitted"}
       - alert: DwcpHighPacketLoss
         expr: dwcp_link_repeated_ratio > 0.03
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: "{{ $value | humanizePercentage }} of the bytes to {{ $labels.peer }} are sent again"}
+        annotations: {summary: "{{ $value | humanizePercentage }} of the bytes to {{ $labels.peer }} are retransmitted"}
       - alert: DwcpDeadLetters
         expr: ((dwcp_deadletters_total unless dwcp_deadletters_total offset 10m) or increase(dwcp_deadletters_total[10m])) > 0
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} could not handle records: {{ $labels.reason }}"}
+        annotations: {summary: "{{ $labels.instance }} wrote dead letters: {{ $labels.reason }}"}
       - alert: DwcpRefused
         expr: |
           sum by (instance) (
@@ -93,8 +93,8 @@ groups:
             or (dwcp_refused_requests_total unless dwcp_refused_requests_total offset 10m) or increase(dwcp_refused_requests_total[10m])
           ) > 100
         labels: {severity: warning}
-        annotations: {summary: "{{ $labels.instance }} turns away connections or requests"}
+        annotations: {summary: "{{ $labels.instance }} is refusing connections or requests"}
       - alert: DwcpCertificateExpires
         expr: dwcp_certificate_expires_seconds < 14 * 86400
         labels: {severity: warning}
-        annotations: {summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"}
+        annotations: {summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"}

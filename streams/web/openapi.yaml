@@ -7,14 +7,14 @@ info:
 
     Lists come in pages: give `next` of one page as `page` of the following one. Changes take
     `dry_run=true`, which checks them and says what would happen. Every error is
-    `{"error": {"reason", "message"}}`. Keys stay; new ones may come.
+    `{"error": {"reason", "message"}}`. JSON keys are never removed; new ones may be added.
 security: [{bearer: []}, {read: []}, {write: []}, {}]
 paths:
   /state:
     get:
-      summary: All entities, one JSON object a line
+      summary: All entities, one JSON object per line
       parameters:
-        - {name: prefix, in: query, description: Of the entity's id, schema: {type: string}}
+        - {name: prefix, in: query, description: Prefix of the entity id, schema: {type: string}}
         - {name: type, in: query, schema: {type: string}}
         - {name: merged, in: query, description: "Instead, what a deletion only hides: counters, sets and concurrent values", schema: {type: boolean}}
       responses: {"200": {description: Lines, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/Entity"}}}}}
@@ -36,8 +36,8 @@ paths:
       summary: One entity and its version
       parameters:
         - {$ref: "#/components/parameters/entity"}
-        - {name: token, in: query, description: Of an answer before; this one shows at least that, schema: {type: string}}
-        - {name: max_staleness_s, in: query, description: How old the answer may be, schema: {type: number}}
+        - {name: token, in: query, description: Token of an earlier response; the result is at least as new, schema: {type: string}}
+        - {name: max_staleness_s, in: query, description: Maximum staleness in seconds, schema: {type: number}}
         - {name: on_stale, in: query, schema: {enum: [wait, forward, serve, fail], default: wait}}
         - {name: versions, in: query, description: How many of the last writes to show, schema: {type: integer, maximum: 5}}
       responses:
@@ -45,7 +45,7 @@ paths:
         "404": {$ref: "#/components/responses/Error"}
   /watch:
     get:
-      summary: Entities as they change, one JSON object a line, for as long as you read
+      summary: Entities as they change, one JSON object per line, for as long as you read
       parameters: [{name: prefix, in: query, schema: {type: string}}]
       responses: {"200": {description: Lines, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/Entity"}}}}}
   /entities:
@@ -77,17 +77,17 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /events:
     get:
-      summary: What happened in all regions, newest first
+      summary: Events of all regions, newest first
       parameters:
         - {name: level, in: query, schema: {enum: [alarm, warning, info]}}
-        - {name: from, in: query, description: Only of links that begin there, schema: {type: string}}
-        - {name: to, in: query, description: Only of links that end there, schema: {type: string}}
+        - {name: from, in: query, description: Only links from this region, schema: {type: string}}
+        - {name: to, in: query, description: Only links to this region, schema: {type: string}}
         - {$ref: "#/components/parameters/limit"}
         - {$ref: "#/components/parameters/page"}
       responses: {"200": {$ref: "#/components/responses/Page"}, "400": {$ref: "#/components/responses/Error"}}
   /deadletters:
     get:
-      summary: Records that could not be handled, newest first
+      summary: Dead letters, newest first
       parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/page"}]
       responses: {"200": {$ref: "#/components/responses/Page"}, "400": {$ref: "#/components/responses/Error"}}
   /deadletters/{number}:
@@ -97,7 +97,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
   /deadletters/{number}/replay:
     post:
-      summary: Write the content to its topic once more
+      summary: Replay a dead letter
       parameters: [{$ref: "#/components/parameters/number"}, {$ref: "#/components/parameters/dry_run"}]
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /stats:
@@ -115,15 +115,15 @@ paths:
       responses: {"200": {description: "PNG where Graphviz is installed, else DOT text"}}
   /status:
     get:
-      summary: What the node knows of itself and its links
+      summary: Health and counters of the node and its links
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /metrics:
     get:
-      summary: The same for Prometheus
+      summary: Prometheus metrics
       responses: {"200": {description: Metrics, content: {text/plain: {}}}}
   /audit:
     get:
-      summary: What administrators did, one JSON object a line
+      summary: The audit log, one JSON object per line
       responses: {"200": {description: Lines, content: {application/x-ndjson: {}}}}
   /keys/destroy:
     post:
@@ -138,29 +138,29 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /keys/rewrap:
     post:
-      summary: Encrypt this region's keys by the newest master key
+      summary: Re-encrypt this region's keys with the newest master key
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror:
     get:
-      summary: Every copied topic, with state, lag, records and bytes; the region's rules; and what must not leave it
+      summary: Mirrored topics with state and lag, mirror rules, and residency rules
       responses: {"200": {$ref: "#/components/responses/Object"}}
     post:
-      summary: Copy a topic to this region
+      summary: Mirror a topic into this region
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/remove:
     post:
-      summary: Copy it no more; what was copied stays
+      summary: Remove a mirror rule; the mirror topic stays
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/pause:
     post:
-      summary: Stop copying a topic for a while
+      summary: Pause a mirror
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/resume:
     post:
-      summary: Go on, with `at` also where records are gone (earliest, latest) or one is refused (next); 400 if `at` applies to no partition
+      summary: Resume a mirror, with `at` also where records are gone (earliest, latest) or one is refused (next); 400 if `at` applies to no partition
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /moves:
@@ -168,12 +168,12 @@ paths:
       summary: Images that this node moves to other regions, the oldest first
       responses: {"200": {$ref: "#/components/responses/Object"}}
     post:
-      summary: Move an image; the same again finds the move that is under way
+      summary: Move an image; repeating the request returns the running move
       requestBody: {content: {application/json: {schema: {type: object, required: [path, to]}, example: {path: vm/web.img, to: us-east}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /moves/cancel:
     post:
-      summary: End a move; what has arrived stays for the next try
+      summary: Cancel a move; partial data is kept for a retry
       requestBody: {content: {application/json: {schema: {type: object, required: [id]}, example: {id: 1f0c5a7e9b21}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /federation:
@@ -182,7 +182,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /federation/metrics:
     get:
-      summary: The node's counters, and five figures of each cluster
+      summary: The node's counters, and a summary of each region
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /federation/sync/{entity}:
     get:
@@ -204,7 +204,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /federation/evict:
     post:
-      summary: End the links with another region for ever; it never joins again under its name
+      summary: Remove a region permanently; its name cannot be reused
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: sa-east}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /federation/grant:
@@ -247,37 +247,37 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
   /mirror/groups:
     get:
-      summary: Consumer groups whose offsets are carried between regions, and how far they have come
+      summary: Synced consumer groups and their offsets
       parameters:
         - {name: group, in: query, description: A name or pattern, schema: {type: string}}
         - {name: check, in: query, description: Also compare the next records as a failover does, schema: {type: boolean}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Error"}}
     post:
-      summary: Carry the offsets of a group, or of a pattern of groups, from its home region
+      summary: Sync the offsets of a group, or of a pattern of groups, from its home region
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing, home: eu-west}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/groups/remove:
     post:
-      summary: Carry them no more
+      summary: Stop syncing a group's offsets
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/failover:
     post:
-      summary: Let a consumer group go on in this region, unless that would skip or repeat records
+      summary: Move a consumer group to this region, unless that would skip records
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing, force: false}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/failback:
     post:
-      summary: The same, for a group that a failover took from this region
+      summary: Move a consumer group back after a failover
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing, force: false}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/ranges:
     get:
-      summary: Offsets of a topic and of its copy here, between which the same records have to stand
+      summary: Corresponding offset ranges of a topic and its mirror topic
       parameters:
-        - {name: from, in: query, required: true, description: Region that the topic is of, schema: {type: string}}
+        - {name: from, in: query, required: true, description: Source region, schema: {type: string}}
         - {name: topic, in: query, required: true, schema: {type: string}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/checksum:
@@ -292,7 +292,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/moves:
     get:
-      summary: What the last failovers into this region found and did
+      summary: Reports of recent failovers into this region
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /forecasts:
     get:
@@ -312,8 +312,8 @@ paths:
       summary: A linearizable key
       parameters:
         - {$ref: "#/components/parameters/key"}
-        - {name: stale, in: query, description: What this node has read, schema: {type: boolean}}
-        - {name: changed_from, in: query, description: Answer as soon as the version is another one, schema: {type: integer}}
+        - {name: stale, in: query, description: Allow a stale read from this node, schema: {type: boolean}}
+        - {name: changed_from, in: query, description: Wait until the version differs from this one, schema: {type: integer}}
         - {name: wait_s, in: query, schema: {type: number}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Error"}}
     post:
@@ -336,7 +336,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /ready:
     get:
-      summary: Whether the node holds its partitions; for anybody
+      summary: Whether the node holds its partitions; needs no token
       responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Object"}}
   /links:
     get:
@@ -348,10 +348,10 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /links/shape:
     get:
-      summary: Rate and shares that this node keeps to, by peer
+      summary: This node's rate limits and traffic weights, by peer
       responses: {"200": {$ref: "#/components/responses/Object"}}
     post:
-      summary: Change them until the node ends; what is not named stays
+      summary: Change rate limits and weights until the node restarts; omitted values stay
       parameters: [{$ref: "#/components/parameters/dry_run"}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {peer: us-east, pacing_mbit_s: 50}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
@@ -372,7 +372,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /login:
     post:
-      summary: Give a browser cookies for the rights of a token
+      summary: Exchange a token for browser cookies
       requestBody: {content: {application/json: {schema: {type: object, required: [token], properties: {token: {type: string}}}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "403": {$ref: "#/components/responses/Error"}}
   /openapi.json:
@@ -387,7 +387,7 @@ components:
   parameters:
     entity: {name: entity, in: path, required: true, schema: {type: string}}
     key: {name: key, in: path, required: true, schema: {type: string}}
-    number: {name: number, in: path, required: true, description: Of the dead letter, schema: {type: integer}}
+    number: {name: number, in: path, required: true, description: Number of the dead letter, schema: {type: integer}}
     limit: {name: limit, in: query, schema: {type: integer, default: 50}}
     page: {name: page, in: query, description: "`next` of the page before", schema: {type: string}}
     dry_run: {name: dry_run, in: query, description: Only check and say what would happen, schema: {type: boolean, default: false}}
@@ -396,7 +396,7 @@ components:
   responses:
     Object: {description: Done, content: {application/json: {schema: {type: object}}}}
     Page: {description: A page, content: {application/json: {schema: {type: object, required: [next], properties: {next: {type: [string, "null"], description: Give it as `page`; null at the end}}}}}}
-    Error: {description: "No, and why", content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}}
+    Error: {description: "An error with its reason", content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}}
   schemas:
     Entity:
       type: object
