@@ -1,0 +1,39 @@
+"""The code in Markdown pages: blocks, inline spans, shell transcripts and `dwcp` calls."""
+
+import itertools
+import re
+import shlex
+
+_BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
+_INDENTED = re.compile(r"^    (.*)$", re.MULTILINE)
+_CALL = re.compile(r"(?:^|[|&;($]|bin/|^\s*\w+=\S+ )\s*dwcp (?=[a-z-])")
+
+
+def fenced(text, *languages):
+    return [body for language, body in _BLOCK.findall(text) if language in languages]
+
+
+def transcript(text):
+    """Return (command, expected output) for each prompt in the `console` blocks."""
+    session = "".join(fenced(text.replace("\\\n", ""), "console"))
+    steps = re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]
+    return [tuple(part.strip() for part in step.split("\n", 1)) for step in steps]
+
+
+def code_lines(text):
+    """Return the lines of shell and indented blocks, with continuation lines joined."""
+    text = text.replace("\\\n", "")
+    shell = "".join(fenced(text, "", "sh", "bash", "shell", "console"))
+    return shell.splitlines() + _INDENTED.findall(_BLOCK.sub("", text))
+
+
+def inline_code(text):
+    return [" ".join(span.split()) for span in re.findall(r"`([^`]+)`", _BLOCK.sub("", text))]
+
+
+def invocations(line):
+    """Yield the arguments of each `dwcp` call in a line of shell."""
+    for call in _CALL.finditer(line):
+        words = shlex.shlex(line[call.end() :], posix=True, punctuation_chars=True)
+        words.whitespace_split = True
+        yield list(itertools.takewhile(lambda word: not re.fullmatch(r"[|&;<>)]+", word), words))
