@@ -54,7 +54,9 @@ class Key:
                 return packed
             return zlib.decompressobj(-zlib.MAX_WBITS).decompress(packed, PLAIN_BYTES_MAX)
         except (ValueError, InvalidTag, zlib.error) as error:
-            raise DecryptionError(f"{self.kid}: this is not what was encrypted") from error
+            raise DecryptionError(
+                f"{self.kid}: decryption failed; the data is damaged or the key is wrong"
+            ) from error
 
 
 def key_id(text: str) -> str:

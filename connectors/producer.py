@@ -148,7 +148,7 @@ class StateProducer:
         """
         owner = await region_of(self._log)
         if not owner and not self._region:
-            remedy = "start a node here first, or name the region whose Kafka this is"
+            remedy = "start a node on this cluster first, or name its region"
             raise ConfigError("region", "", remedy)
         self._region = self._region or owner
         if owner:
@@ -182,8 +182,8 @@ class StateProducer:
         ahead_ms = stamp_wall_ms(stamp) - self._wall_ms()
         if ahead_ms > OBSERVED_MS_MAX:
             raise ClockTooFarError(
-                f"what you overwrite was written {ahead_ms:,} ms ahead of this clock: this change "
-                f"would be hidden by it; try again later, and set the clocks right"
+                f"the current value is stamped {ahead_ms:,} ms ahead of this clock and would hide "
+                "this change: synchronise the clocks and retry"
             )
         self._clock.observe(stamp)
 

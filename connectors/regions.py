@@ -35,5 +35,8 @@ async def claim_region(log_: Log, region: str) -> None:
 def check_owner(region: str, owner: str) -> None:
     """Raise ConfigError unless a region may write into the cluster of `owner`."""
     if region != owner:
-        remedy = f"this Kafka belongs to region {owner}: name that one, or use the region's own"
+        remedy = (
+            f"this Kafka cluster belongs to region {owner}: correct the region or the bootstrap "
+            "servers"
+        )
         raise ConfigError("region", region, remedy)

@@ -60,7 +60,7 @@ def local_bootstrap(region: str) -> str:
     known = {one["region"]: one["bootstrap"] for one in found["regions"]} if found else {}
     if region not in known:
         names = ", ".join(known) or "none: `dwcp up` first, or give --bootstrap-server"
-        raise ConfigError("--region", region, f"running on this machine are {names}")
+        raise ConfigError("--region", region, f"regions running on this machine: {names}")
     return str(known[region])
 
 

@@ -9,7 +9,9 @@ from schemas.ids import check_region
 
 MESH: Final = "mesh"
 TOPOLOGIES: Final = (MESH, "line", "ring", "star")
-HELP: Final = "Who links with whom, in the order of --regions; the first is the centre of a star."
+HELP: Final = (
+    "How the regions are linked, in the order of --regions; the first is the centre of a star."
+)
 
 
 def linked_pairs(topology: str, regions: Sequence[str]) -> list[tuple[str, str]]:

@@ -106,7 +106,7 @@ def dump_value(field: str, value: object) -> str:
         text = dump_text(value)
         text.encode()
     except (TypeError, ValueError, RecursionError) as error:
-        raise InvalidChangeError(field, value, f"give what JSON can hold ({error})") from error
+        raise InvalidChangeError(field, value, f"give a JSON value ({error})") from error
     if is_too_deep(text, value):
         raise InvalidChangeError(field, value, f"nest at most {DEPTH_MAX} objects and arrays")
     return text
@@ -203,12 +203,12 @@ def check_change(change: StateChange, record_time_ms: int) -> int:
     if ahead_ms > DRIFT_MS_MAX:
         raise ClockAheadError(
             f"hybrid_timestamp is {ahead_ms:,} ms ahead of the append time, {DRIFT_MS_MAX} ms are "
-            f"allowed: set the producer's clock right and send the change again"
+            "allowed: correct the producer's clock and send the change again"
         )
     if ahead_ms < -AGE_MS_MAX:
         raise StampTooOldError(
-            f"hybrid_timestamp is {-ahead_ms / 86_400_000:.1f} days older than the append time, "
-            f"{AGE_MS_MAX // 86_400_000} are allowed: write what it says anew"
+            f"hybrid_timestamp is {-ahead_ms / 86400000:.1f} days older than the append time, "
+            f"{AGE_MS_MAX // 86400000} are allowed: send it with a new timestamp"
         )
     return stamp
 

@@ -185,8 +185,8 @@ class NewerSchemaError(DwcpError):
     def __init__(self, region: str, partition: int, offset: int) -> None:
         super().__init__(
             f"partition {partition} waits: {region}'s log has a newer schema at offset {offset}. "
-            f"Upgrade this node; or let all regions lose that record, at {region}'s Kafka: "
-            f"dwcp state skip --partition {partition} --offset {offset}"
+            "Upgrade this node; or drop the record in all regions by running this against "
+            f"{region}'s Kafka: dwcp state skip --partition {partition} --offset {offset}"
         )
 
 

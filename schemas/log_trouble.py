@@ -24,7 +24,7 @@ class LogTruncatedError(LogTroubleError):
     """The log ends before what we have seen of it: its end was lost."""
 
     def __init__(self, topic: str, partition: int, seen: int, end: int) -> None:
-        text = f"it ends at {end}, and we have seen it up to {seen}"
+        text = f"its end offset is {end}, but it had reached {seen}"
         super().__init__(topic, partition, text)
 
 
@@ -32,7 +32,7 @@ class LogRewrittenError(LogTroubleError):
     """The log lost its end and has grown again, so offsets that we have seen hold other records."""
 
     def __init__(self, topic: str, partition: int, diverged_at: int) -> None:
-        text = f"a leader election lost the records that we have seen from offset {diverged_at} on"
+        text = f"a leader election lost already applied records from offset {diverged_at} on"
         super().__init__(topic, partition, text)
 
     @property
@@ -49,7 +49,10 @@ class RetentionOverrunError(LogTroubleError):
     """The log begins behind where we, or a peer, have to go on: records are gone unread."""
 
     def __init__(self, topic: str, partition: int, wanted: int, start: int) -> None:
-        text = f"it begins at {start}, and {wanted} is wanted: {start - wanted:,} offsets are gone"
+        text = (
+            f"it starts at offset {start}, but {wanted} is needed: {start - wanted:,} offsets are "
+            "gone"
+        )
         super().__init__(topic, partition, text)
 
 
@@ -57,7 +60,7 @@ class TopicRecreatedError(LogTroubleError):
     """The topic was deleted and made again: its offsets mean other records now."""
 
     def __init__(self, topic: str, partition: int, known: str, found: str) -> None:
-        super().__init__(topic, partition, f"it is topic {found} now, and was {known}")
+        super().__init__(topic, partition, f"its topic id is {found}, but was {known}")
 
 
 class LogStoppedError(LogTroubleError):
@@ -78,5 +81,10 @@ class PartitionCountChangedError(LogTroubleError):
     """A topic has other partitions than DWCP is configured for: this one is nobody's."""
 
     def __init__(self, topic: str, partition: int, configured: int, found: int) -> None:
-        text = f"{found} partitions, state.partition_count is {configured}: nobody folds this one"
-        super().__init__(topic, partition, f"{text}; make new topics and produce anew")
+        text = (
+            f"{found} partitions, state.partition_count is {configured}: this partition is not "
+            "consumed"
+        )
+        super().__init__(
+            topic, partition, f"{text}; recreate the topics and produce the data again"
+        )

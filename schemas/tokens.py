@@ -35,7 +35,9 @@ def read_token(text: str) -> Positions:
             pairs = zip(rest[::2], rest[1::2], strict=True)
             found[int(partition)] = {region: int(offset) for region, offset in pairs}
     except ValueError as error:
-        raise InvalidChangeError("token", text, "pass the token of an answer, unchanged") from error
+        raise InvalidChangeError(
+            "token", text, "pass the token of an earlier read or write, unchanged"
+        ) from error
     return found
 
 

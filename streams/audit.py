@@ -111,7 +111,7 @@ def verify(acts: Iterable[Act], head: str = "") -> str:
         previous = hash_of(act)
         is_found |= previous == head
     if not is_found:
-        raise AuditError(f"no record has the hash {head}: the end was cut off or written anew")
+        raise AuditError(f"no record has the hash {head}: the log was truncated or rewritten")
     return previous
 
 

@@ -71,7 +71,7 @@ def _links(
             texts.append(f"no link from {peer}: its Kafka is read directly")
             texts += [f"{peer}: {one['error']}"] if one["error"] else []
         elif one["state"] == "relayed":
-            texts.append(f"no link from {peer}: {one['relay']} passes on its state")
+            texts.append(f"no link from {peer}: {one['relay']} forwards its state")
         elif one["state"] == "failed":
             texts.append(f"no link from {peer}, and its Kafka cannot be read: {one['error']}")
     texts += [
@@ -93,7 +93,9 @@ def _encoding(links: Iterable[Json]) -> tuple[str, list[str]]:
 def _state(status: Json) -> tuple[str, list[str]]:
     ownership = status["ownership"]
     texts = [f"partition {p}: {one['message']}" for p, one in ownership["troubles"].items()]
-    texts += [f"{peer} holds other state" for peer, n in status["contradictions"].items() if n]
+    texts += [
+        (f"state differs from that of {peer}") for peer, n in status["contradictions"].items() if n
+    ]
     if repaired := status.get("repaired"):  # digests of busy partitions are never comparable
         texts.append(f"entities differed from a peer's (repaired: {repaired:,}): see the log")
     if not status["is_ready"] and not texts:

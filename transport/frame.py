@@ -98,8 +98,8 @@ def decode_header(data: bytes) -> Header:
     magic, version, kind, flags, _, flow, length, sequence, digest = HEADER.unpack(data)
     if magic != MAGIC or version != LAYOUT_VERSION:
         raise BadFrameError(
-            f"[{data[:4].hex(' ')}] is no frame of ours: does the peer speak DWCP, "
-            f"version {LAYOUT_VERSION}?"
+            f"[{data[:4].hex(' ')}] is not a DWCP frame: does the peer speak DWCP, version "
+            f"{LAYOUT_VERSION}?"
         )
     bare = b"".join((data[:_CHECK_AT], _NO_CHECK, data[_CHECK_END:]))
     found = _TYPES.get(kind)

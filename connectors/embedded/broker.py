@@ -124,8 +124,8 @@ class KafkaBroker:
             await asyncio.Event().wait()
         words = self._launch.folder.last_words(self._launch.log_start_bytes)
         return BrokerDiedError(
-            f"the broker on {self.bootstrap} ended by itself with exit code {code}"
-            f"{_signal_hint(code)}; its last words:\n{words}"
+            f"the broker on {self.bootstrap} exited with code {code}{_signal_hint(code)}; its log "
+            f"ends with:\n{words}"
         )
 
     async def _wait_until_ready(self, launch: Launch, process: GuardedProcess) -> None:
@@ -138,8 +138,8 @@ class KafkaBroker:
         except TimeoutError as error:
             words = launch.folder.last_words(launch.log_start_bytes)
             raise BrokerStartError(
-                f"the broker on {self.bootstrap} did not answer within "
-                f"{self._start_timeout_s:g} s; its last words:\n{words}"
+                f"the broker on {self.bootstrap} did not answer within {self._start_timeout_s:g} "
+                f"s; its log ends with:\n{words}"
             ) from error
         if not is_ready:
             seen = f"ended during its start with exit code {await process.wait()}"

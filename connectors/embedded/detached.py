@@ -80,8 +80,8 @@ async def start_detached(
     except TimeoutError as error:
         words = launch.folder.last_words(launch.log_start_bytes)
         raise BrokerStartError(
-            f"the broker on port {port} did not answer within {start_timeout_s:g} s; "
-            f"its last words:\n{words}"
+            f"the broker on port {port} did not answer within {start_timeout_s:g} s; its log ends "
+            f"with:\n{words}"
         ) from error
     finally:
         if not is_ready:
@@ -110,8 +110,7 @@ async def stop_detached(data_dir: Path, *, stop_timeout_s: float = 10.0) -> bool
     process = _find_process(folder.root)
     if process is None:
         raise KafkaServerError(
-            f"{folder.root} is in use, but by no broker that this user may stop: "
-            "is it another user's, or just being formatted?"
+            f"{folder.root} is locked, by another user's broker or by one that is being formatted"
         )
     for end in (process.terminate, process.kill):
         try:
@@ -119,7 +118,9 @@ async def stop_detached(data_dir: Path, *, stop_timeout_s: float = 10.0) -> bool
         except psutil.NoSuchProcess:
             return True
         except psutil.AccessDenied as error:
-            raise KafkaServerError(f"may not stop pid {process.pid}: another user's") from error
+            raise KafkaServerError(
+                f"may not stop pid {process.pid}: it belongs to another user"
+            ) from error
         if await _is_released(folder, stop_timeout_s):
             return True
     raise KafkaServerError(f"the broker with pid {process.pid} survived SIGKILL")

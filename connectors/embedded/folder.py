@@ -133,7 +133,7 @@ class BrokerFolder:
             return port_in_use(int(bound[1]))
         if "No space left on device" in words:
             return DiskSpaceError(f"the disk under {self.root} is full: make room and start again")
-        return BrokerStartError(f"the broker in {self.root} {what}; its last words:\n{words}")
+        return BrokerStartError(f"the broker in {self.root} {what}; its log ends with:\n{words}")
 
 
 def _tail(path: Path, start: int) -> list[str]:

@@ -30,9 +30,8 @@ _LOCK_TIMEOUT_S: Final = 600.0
 _HTTP_TIMEOUT_S: Final = 30
 _SPARE_BYTES: Final = 64 << 20
 _REMEDY: Final = (
-    "check the network (a proxy: HTTPS_PROXY; its own certificates: REQUESTS_CA_BUNDLE; a mirror: "
-    "[repositories] in jgo's settings file, see JGO_CONFIG_FILE) and start again: "
-    "what was fetched is kept"
+    "check the network (a proxy: HTTPS_PROXY; a custom CA: REQUESTS_CA_BUNDLE; a mirror: "
+    "[repositories] in jgo's settings file, see JGO_CONFIG_FILE) and retry; the download resumes"
 )
 
 
@@ -97,7 +96,7 @@ def ensure_jars(
         try:
             _complete(folder, pins, fetch or jgo_fetch(), report, should_stop)
         except TimeoutError as error:
-            raise JarDownloadError(f"another process did not end its download: {error}") from error
+            raise JarDownloadError(f"another process is still downloading: {error}") from error
         except OSError as error:
             raise JarDownloadError(
                 f"cannot write Kafka's jars to {folder}: {error}; choose another XDG_CACHE_HOME"
@@ -187,7 +186,10 @@ def _fetch_right(jar: Jar, staging: Path, fetch: Fetch, should_stop: Callable[[]
             continue
         if _is_right(path, jar):
             return path
-        cause = ValueError(f"its {path.stat().st_size} bytes are not the {jar.size_bytes} pinned")
+        cause = ValueError(
+            f"it has {path.stat().st_size} bytes and does not match the pinned jar of "
+            f"{jar.size_bytes} bytes"
+        )
         path.unlink()
     raise JarDownloadError(f"cannot fetch {jar.coordinates}: {cause}; {_REMEDY}") from cause
 

@@ -26,8 +26,8 @@ def check_size(topic: str, size: int, limit: int) -> None:
     """Raise `RecordTooLargeError` for a batch that is over its topic's limit."""
     if size > limit:
         raise RecordTooLargeError(
-            f"a batch of {size:,} bytes, {topic} takes {limit:,} (its max.message.bytes): "
-            "split the document, or raise the setting on this topic in every region"
+            f"a batch of {size:,} bytes exceeds max.message.bytes of {topic} ({limit:,}): split "
+            "the document, or raise the setting on this topic in every region"
         )
 
 

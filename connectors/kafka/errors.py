@@ -94,7 +94,7 @@ def our_error(doing: str, error: BaseException, *, is_definite: bool = True) -> 
     if kind is KafkaAccessError:
         text = f"{doing}: {type(error).__name__} {error}"
     if isinstance(error, errors.NodeNotReadyError):
-        text += "; can it be reached where it says, by its advertised.listeners?"
+        text += "; check that its advertised.listeners are reachable"
     return kind(text)
 
 

@@ -48,7 +48,7 @@ class Authority:
             ConfigError: There is one already, or the folder cannot be written.
         """
         if self.ca_path.exists() or self.key_path.exists():
-            remedy = "an authority is there: issue by it, or choose another folder"
+            remedy = "a CA already exists: use `dwcp certs issue`, or choose another directory"
             raise ConfigError("--dir", str(self.folder), remedy)
         return self._make_authority(cluster, days, trusted=b"")
 
@@ -151,10 +151,10 @@ class Authority:
             public = key.public_key()
             certificate = next(one for one in trusted if one.public_key() == public)
         except FileNotFoundError as error:
-            remedy = "there is no authority: make one by `dwcp certs init`"
+            remedy = "there is no CA: create one with `dwcp certs init`"
             raise ConfigError("--dir", str(self.folder), remedy) from error
         except (OSError, ValueError, TypeError, StopIteration) as error:
-            remedy = f"ca.pem and ca.key are not of one authority ({error!r})"
+            remedy = f"ca.pem and ca.key do not match ({error!r})"
             raise ConfigError("--dir", str(self.folder), remedy) from error
         assert isinstance(key, ec.EllipticCurvePrivateKey), "an authority of ours has such a key"
         return certificate, key

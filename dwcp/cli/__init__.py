@@ -36,7 +36,7 @@ _SECTIONS: Final = {
     },
     "Diagnose and recover": {
         "status": "Show the health of nodes and links.",
-        "deadletter": "List and show records that could not be applied.",
+        "deadletter": "List, show and replay records that could not be applied.",
         "topics": "Recover from truncated or recreated internal topics.",
         "support": "Write a diagnostics bundle without secrets.",
     },
@@ -147,8 +147,8 @@ def _suggestion(error: click.UsageError) -> str:
 
 @click.group(
     cls=_Lazy,
-    epilog="Begin with: dwcp up. An option may also come from the environment variable that the "
-    "command's help names.",
+    epilog="Start with `dwcp up`. Every option can also be set by the environment variable shown "
+    "in its help.",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(dwcp.__version__)

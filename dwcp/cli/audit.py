@@ -23,14 +23,14 @@ Examples:
 """
 )
 def audit() -> None:
-    """Show who changed what in a region, and find out whether the record of it was changed."""
+    """Show, export and verify a region's audit log."""
 
 
 @audit.command(name="list")
 @click.option("--limit", type=click.IntRange(min=1), default=50, show_default=True, help="Newest.")
 @asks_node
 def list_acts(url: str, access: NodeAccess, limit: int, *, as_json: bool) -> None:
-    """List the newest acts."""
+    """List the latest audit records."""
     acts = asyncio.run(_read(url, access))
     if as_json:
         emit_json({"count": len(acts), "acts": acts[-limit:]})
@@ -50,20 +50,20 @@ def list_acts(url: str, access: NodeAccess, limit: int, *, as_json: bool) -> Non
 @access_options
 @reports_errors
 def export(url: str, access: NodeAccess) -> None:
-    """Write all acts as JSON lines, for `dwcp audit verify` and for archives."""
+    """Print all audit records as JSON lines."""
     for act in asyncio.run(_read(url, access)):
         emit_json(act)
 
 
 @audit.command()
 @click.argument("file", type=click.File(), required=False)
-@click.option("--head", default="", help="Hash that an earlier `verify` printed: must be in it.")
+@click.option("--head", default="", help="Hash from an earlier `verify`; the log must contain it.")
 @asks_node
 def verify(file: IO[str] | None, head: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Check that nothing was changed, added or removed: in the region's log, or in an export.
+    """Check the region's audit log, or an export, for tampering.
 
-    Note the hash that it prints where the administrators of this Kafka cannot change it, and give
-    it as --head the next time: a log that was cut off or written anew is only found so.
+    Keep the printed hash out of reach of this cluster's administrators, and pass it as --head next
+    time. Only that detects a truncated or fully rewritten log.
     """
     from streams.audit import verify as verify_acts  # noqa: PLC0415 - `dwcp --help` stays fast
 
@@ -72,7 +72,7 @@ def verify(file: IO[str] | None, head: str, url: str, access: NodeAccess, *, as_
     if as_json:
         emit_json({"ok": True, "count": len(acts), "head": last})
     else:
-        console.print(f"{len(acts):,} acts, nothing was changed; --head {last}")
+        console.print(f"{len(acts):,} records, nothing was changed; --head {last}")
 
 
 async def _read(url: str, access: NodeAccess) -> list[dict[str, Any]]:
@@ -83,7 +83,13 @@ def _lines(file: IO[str]) -> list[dict[str, Any]]:
     try:
         found = [json.loads(line) for line in file]
     except ValueError as error:
-        raise ConfigError("FILE", file.name, f"give what `export` wrote ({error})") from error
+        raise ConfigError(
+            "FILE", file.name, f"expected the output of `dwcp audit export` ({error})"
+        ) from error
     if not all(isinstance(act, dict) for act in found):
-        raise ConfigError("FILE", file.name, "give what `export` wrote: an object on each line")
+        raise ConfigError(
+            "FILE",
+            file.name,
+            "expected the output of `dwcp audit export`: one JSON object per line",
+        )
     return found

@@ -23,14 +23,15 @@ Examples:
   dwcp balance --graph shop --yes --json
 """
 )
-@click.option("--graph", help="Only this one.  [default: all that are placed]")
+@click.option("--graph", help="Graph name. Default: all placed graphs.")
 @click.option("--yes", is_flag=True, help="Move without asking.")
 @json_option
 @kafka_options
 def balance(graph: str | None, client: dict[str, Any], *, yes: bool, as_json: bool) -> None:
-    """Compare the regions' load, propose moves, and carry them out when confirmed.
+    """Compare the regions' load, and propose task moves.
 
-    Whoever runs the tasks follows dwcp.placements. With --json nothing is moved without --yes.
+    Confirmed moves are written to dwcp.placements for your scheduler to carry out. With --json,
+    nothing moves without --yes.
     """
     asyncio.run(_balance(client, graph, is_sure=yes, as_json=as_json))
 

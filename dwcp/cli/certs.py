@@ -19,7 +19,7 @@ dir_option = click.option(
     type=click.Path(path_type=Path, file_okay=False),
     default=Path("certs"),
     show_default=True,
-    help="Folder of the authority.",
+    help="Directory of the CA.",
 )
 
 
@@ -30,7 +30,7 @@ def days_option(default: int) -> Callable[[Any], Any]:
         type=click.IntRange(1, DAYS_MAX),
         default=default,
         show_default=True,
-        help="How long it is good.",
+        help="Validity in days.",
     )
 
 
@@ -41,11 +41,11 @@ Examples:
   dwcp certs issue --region eu-west
   dwcp certs rotate
   dwcp certs show --json
-Each node gets ca.pem, its region's .pem and .key; ca.key stays with you.
+Each node gets ca.pem, its region's .pem and .key; keep ca.key private.
 """
 )
 def certs() -> None:
-    """Make, renew and show the certificates of links."""
+    """Issue, renew and show link certificates."""
 
 
 @certs.command(
@@ -55,11 +55,16 @@ Example:
 """
 )
 @dir_option
-@click.option("--cluster", default="novacron", show_default=True, help="As in the configuration.")
+@click.option(
+    "--cluster",
+    default="novacron",
+    show_default=True,
+    help="Federation name, as in the configuration.",
+)
 @days_option(3_650)
 @json_option
 def init(folder: Path, cluster: str, days: int, *, as_json: bool) -> None:
-    """Make an authority: ca.pem, which all nodes trust, and ca.key."""
+    """Create a certificate authority (CA): ca.pem and ca.key."""
     from dwcp.certs.authority import Authority  # noqa: PLC0415 - `dwcp --help` stays fast
 
     _tell([Authority(folder).init(cluster, days)], as_json=as_json)
@@ -75,16 +80,16 @@ Examples:
 """
 )
 @dir_option
-@click.option("--region", help="Whose certificate, for its links.")
-@click.option("--node", default="", help="For this node only; default: any of the region.")
-@click.option("--host", "hosts", multiple=True, help="Where its web server is asked, for HTTPS.")
-@click.option("--client", help="Or a client of the web server.")
+@click.option("--region", help="Issue a link certificate for this region.")
+@click.option("--node", default="", help="Restrict it to one node of the region.")
+@click.option("--host", "hosts", multiple=True, help="Host name or IP address, for HTTPS.")
+@click.option("--client", help="Issue a certificate for this HTTP client.")
 @click.option(
     "--right",
     "rights",
     multiple=True,
     type=click.Choice(["read", "write"]),
-    help="What that client may do.",
+    help="Permission of the client; may be repeated.",
 )
 @days_option(90)
 @json_option
@@ -109,17 +114,17 @@ def issue(folder: Path, days: int, *, as_json: bool, **who: Any) -> None:
 Examples:
   dwcp certs rotate                     # all certificates, new keys
   dwcp certs rotate --region eu-west
-  dwcp certs rotate --authority         # 1. trust a new authority beside the old one
+  dwcp certs rotate --authority         # 1. trust a new CA beside the old one
   dwcp certs rotate                     # 2. when all nodes have the new ca.pem
   dwcp certs rotate --drop-old          # 3. when all nodes have their new certificates
-Running nodes notice changed files by themselves; sessions that stand go on.
+Running nodes reload changed files; open sessions continue.
 """
 )
 @dir_option
-@click.option("--region", help="Only this region's.")
-@click.option("--authority", is_flag=True, help="Make a new authority; ca.pem trusts both.")
-@click.option("--drop-old", is_flag=True, help="Trust only the authority that issues.")
-@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="How long they are good.")
+@click.option("--region", help="Renew only this region's certificates.")
+@click.option("--authority", is_flag=True, help="Create a new CA; ca.pem then holds both.")
+@click.option("--drop-old", is_flag=True, help="Remove old CAs from ca.pem.")
+@click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Validity in days.")
 @json_option
 def rotate(
     folder: Path,
@@ -130,7 +135,7 @@ def rotate(
     drop_old: bool,
     as_json: bool,
 ) -> None:
-    """Renew certificates, or the authority."""
+    """Renew certificates, or replace the CA."""
     from dwcp.certs.authority import CA_DAYS, DAYS, Authority  # noqa: PLC0415
 
     if authority + drop_old + (region is not None) > 1:
@@ -158,9 +163,11 @@ Examples:
     "paths",
     type=click.Path(path_type=Path, dir_okay=False),
     multiple=True,
-    help="These files instead of a folder's.",
+    help="Show this file instead of the directory; may be repeated.",
 )
-@click.option("--warn-days", default=0, show_default=True, help="Exit 1 when one has less left.")
+@click.option(
+    "--warn-days", default=0, show_default=True, help="Exit 1 if one expires within this many days."
+)
 @json_option
 def show(folder: Path, paths: Sequence[Path], warn_days: int, *, as_json: bool) -> None:
     """Show certificates, and exit 1 when one has expired."""

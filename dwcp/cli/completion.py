@@ -14,7 +14,7 @@ Examples:
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print what your SHELL needs to complete `dwcp` commands."""
+    """Print the completion script for SHELL."""
     kind = get_completion_class(shell)
     assert kind is not None, "click knows these shells"
     click.echo(kind(ctx.find_root().command, {}, "dwcp", "_DWCP_COMPLETE").source())

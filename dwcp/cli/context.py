@@ -19,20 +19,20 @@ Examples:
 """
 )
 def context() -> None:
-    """Save nodes by name; commands then ask the one in use.
+    """Save nodes' URLs and credentials under names.
 
-    `dwcp mirror --to REGION` asks the one that is called as the region. A saved token is shown to
-    no other node.
+    Commands use the current context. A mirror command with --to REGION uses the context of that
+    name. A saved token is sent only to its own node.
     """
 
 
 @context.command()
 @click.argument("name")
-@click.option("--url", required=True, help="The node's web address.")
+@click.option("--url", required=True, help="HTTP address of a node.")
 @click.option("--token", help="Bearer token.")
 @click.option("--ca", type=_FILE, help="CA certificate file.")
-@click.option("--cert", type=_FILE, help="Our certificate, instead of a token.")
-@click.option("--key", type=_FILE, help="Its key.")
+@click.option("--cert", type=_FILE, help="Client certificate file, instead of a token.")
+@click.option("--key", type=_FILE, help="Private key file for --cert.")
 @json_option
 def add(name: str, url: str, token: str | None, *, as_json: bool, **files: Path | None) -> None:
     """Save a node as NAME and use it."""
@@ -46,7 +46,7 @@ def add(name: str, url: str, token: str | None, *, as_json: bool, **files: Path 
 @click.argument("name")
 @json_option
 def use(name: str, *, as_json: bool) -> None:
-    """Let commands ask the node NAME from now on."""
+    """Make NAME the current context."""
     contexts = Contexts()
     contexts.get(name)
     _use(contexts, name, as_json=as_json)
@@ -56,7 +56,7 @@ def use(name: str, *, as_json: bool) -> None:
 @click.argument("name")
 @json_option
 def remove(name: str, *, as_json: bool) -> None:
-    """Forget the node NAME."""
+    """Delete the context NAME."""
     contexts = Contexts()
     contexts.get(name)
     del contexts.saved[name]

@@ -22,11 +22,11 @@ Examples:
 """
 )
 def deadletter() -> None:
-    """List, show and replay what could not be handled."""
+    """List, show and replay records that could not be applied."""
 
 
 @deadletter.command(name="list")
-@click.option("--limit", default=100, show_default=True, help="Newest letters to list.")
+@click.option("--limit", default=100, show_default=True, help="Maximum number to list.")
 @json_option
 @kafka_options
 def list_letters(client: dict[str, Any], limit: int, *, as_json: bool) -> None:
@@ -54,7 +54,7 @@ def list_letters(client: dict[str, Any], limit: int, *, as_json: bool) -> None:
 @json_option
 @kafka_options
 def show(letter_id: str, client: dict[str, Any], *, as_json: bool) -> None:
-    """Show one dead letter whole; its id is topic/partition/offset/change index."""
+    """Show a dead letter, by its id: TOPIC/PARTITION/OFFSET/INDEX."""
     letters = asyncio.run(_read(client))
     if letter_id not in letters:
         raise click.UsageError(f"there is no dead letter {letter_id}: see `dwcp deadletter list`")
@@ -68,20 +68,20 @@ def show(letter_id: str, client: dict[str, Any], *, as_json: bool) -> None:
 
 @deadletter.command()
 @click.argument("letter_id", metavar="[ID]", required=False)
-@click.option("--reason", help="Replay all of this reason instead.")
+@click.option("--reason", help="Replay all dead letters with this reason.")
 @json_option
 @kafka_options
 def replay(
     letter_id: str | None, reason: str | None, client: dict[str, Any], *, as_json: bool
 ) -> None:
-    """Write changes again when their cause is mended; they keep the time they were written at."""
+    """Produce dead letters again, with their original timestamps."""
     if (letter_id is None) == (reason is None):
         raise click.UsageError("give the id of a dead letter, or --reason")
     result = asyncio.run(_replay(client, letter_id, reason))
     if as_json:
         emit_json(result)
     else:
-        console.print(f"{result['replayed']:,} changes written again")
+        console.print(f"{result['replayed']:,} changes replayed")
         for name, text in result["refused"].items():
             console.print(styled(f"{name}:", "red"), visible(text))
     if result["refused"]:

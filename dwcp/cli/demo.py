@@ -43,54 +43,65 @@ Examples:
 """
 )
 @click.option("--input", "path", help="JSONL of entity documents; - is stdin. Default: generated.")
-@click.option("--events", type=click.IntRange(min=1), help="Changes. Default: 3,000, or all.")
+@click.option(
+    "--events",
+    type=click.IntRange(min=1),
+    help="Number of changes. Default: 3,000, or all of --input.",
+)
 @click.option(
     "--kind",
     type=click.Choice(["documents", "patches"]),
     default="documents",
     show_default=True,
-    help="What is generated: whole documents, or patches of 2 to 5 fields.",
+    help="Generate whole documents, or patches of 2 to 5 fields.",
 )
-@click.option("--seed", default=1, show_default=True, help="Of the generator.")
+@click.option("--seed", default=1, show_default=True, help="Random seed.")
 @click.option(
     "--rate",
     type=click.FloatRange(min=0),
-    help="Changes a second, all regions together; 0: as fast as it goes. Default: 100, or more so "
-    "that --events are written within 30 s.",
+    help="Changes per second in total; 0: unlimited. Default: 100, or enough to write --events "
+    "in 30 s.",
 )
 @click.option(
     "--cut",
     default=0.0,
     show_default=True,
     metavar="SECONDS",
-    help="Cut one region off for so long, in the middle of the writing.",
+    help="Disconnect one region for this many seconds.",
 )
 @click.option(
-    "--regions", default=",".join(REGIONS), show_default=True, help="Two or more, comma-separated."
+    "--regions",
+    default=",".join(REGIONS),
+    show_default=True,
+    help="Region names, comma-separated; at least two.",
 )
 @click.option(
     "--topology", type=click.Choice(TOPOLOGIES), default=MESH, show_default=True, help=HELP
 )
 @click.option("--delay-ms", default=25.0, show_default=True, help="One-way delay of the links.")
-@click.option("--link-mbit", default=100.0, show_default=True, help="Rate of each link; 0: none.")
-@click.option("--diff", is_flag=True, help="Writers send what changed of a document.")
-@click.option("--plain", is_flag=True, help="Links without TLS, to compare.")
+@click.option(
+    "--link-mbit", default=100.0, show_default=True, help="Rate limit of each link; 0: none."
+)
+@click.option("--diff", is_flag=True, help="Producers send only the fields that changed.")
+@click.option("--plain", is_flag=True, help="Turn TLS off on links.")
 @click.option(
     "--set",
     "settings",
     multiple=True,
     metavar="SECTION.NAME=VALUE",
-    help="A setting of every node, as docs/configuration.md has it; may be repeated.",
+    help="Override a setting on every node (docs/configuration.md); may be repeated.",
 )
 @click.option(
     "--keep",
     is_flag=True,
-    help="Keep the regions up and written to, with a console, until Ctrl-C.",
+    help="Keep running under load, with a console, until Ctrl-C.",
 )
-@click.option("--data-dir", type=click.Path(path_type=Path), help="Keep all data and logs there.")
+@click.option(
+    "--data-dir", type=click.Path(path_type=Path), help="Keep data and logs in this directory."
+)
 @json_option
 def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) -> None:
-    """Three regions on this machine: write, cut, converge, compare."""
+    """Run local regions under load, and check that they converge."""
     from dwcp.demo.view import render_result  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.node.logs import configure_logs  # noqa: PLC0415
 
@@ -148,7 +159,7 @@ async def _keep(folder: Path, options: dict[str, Any]) -> None:
     async with _cluster(folder, options) as cluster:
         for region, url in cluster.urls.items():
             console.print(f"{region}: console {url}  Kafka {cluster.bootstraps[region]}")
-        console.print("Open one of the consoles, and cut a link there. Ctrl-C ends it all.")
+        console.print("Open a console and try cutting a link. Press Ctrl-C to stop.")
         rate_per_s = options["rate"] or RATE_PER_S
         async with steady_load(cluster.bootstraps, rate_per_s) as writing:
             stopping = asyncio.ensure_future(stop.wait())
@@ -179,7 +190,7 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
     cluster = DemoCluster(settings)
     try:
         count = len(cluster.regions)
-        with progress_console.status(f"starting {count} Kafkas and {count} nodes"):
+        with progress_console.status(f"starting {count} brokers and {count} nodes"):
             await cluster.start()
             await cluster.wait_for_routes()
         yield cluster
@@ -229,7 +240,7 @@ def _plan(options: dict[str, Any]) -> Any:
         if path != "-":
             lines = sum(1 for _ in itertools.islice(read_jsonl(path), count))  # and checks them
             if not lines:
-                raise ConfigError("--input", path, "it holds no changes: give a file that does")
+                raise ConfigError("--input", path, "the file holds no changes")
             total = lines
     rate_per_s = max(RATE_PER_S, (total or 0) / WRITING_S)
     return DemoPlan(

@@ -30,24 +30,25 @@ Examples:
     type=click.FloatRange(min=0),
     default=30.0,
     show_default=True,
-    help="For other regions to hear it.",
+    help="Seconds to wait for other regions to confirm.",
 )
 @click.option(
     "--search-s",
     type=click.IntRange(1, 86_400),
     default=300,
     show_default=True,
-    help="For each region to search its topics for readable data.",
+    help="Seconds that each region may search for readable data.",
 )
 @asks_node
 def erase(
     subject: str, wait_s: float, search_s: int, url: str, access: NodeAccess, *, as_json: bool
 ) -> None:
-    """Delete the entities of SUBJECT, as patients/17, and destroy its keys in all regions.
+    """Delete SUBJECT's entities and destroy its keys in all regions.
 
-    What was encrypted cannot be read from then on. All regions then search their state topics and
-    mirrored topics for what was not. Exit code 1: readable data remains, a search did not finish,
-    or a region has not heard of the erasure yet.
+    SUBJECT is an id such as patients/17. Its encrypted data becomes unreadable. Each region then
+    searches its state and mirror topics for unencrypted data.
+
+    Exit code 1: readable data remains, a search did not finish, or a region has not confirmed.
     """
     found = asyncio.run(_erase(subject, wait_s, url, access))
     with console.status("searching all regions for readable data"):
@@ -65,14 +66,17 @@ def erase(
             console.print(
                 f"{found['unread']:,} keys need a master key that this node lacks:", style="red"
             )
-            console.print("some may be of this subject; erase it at a node that has them all")
+            console.print(
+                "some may belong to this subject; repeat on a node that has all master keys"
+            )
         for one in found["left"]:
             text = f"{one['entity']} keeps {', '.join(one['merged'])}:"
             console.print(text, style="red")
             console.print("a deletion only hides counters, sets and concurrent values: empty them")
         for region in found["waiting"]:
             console.print(
-                f"{region} has not heard it yet: it will when its link is up", style="red"
+                f"{region} has not confirmed yet: it receives the erasure when its link is up",
+                style="red",
             )
     if any(found[key] for key in ("left", "waiting", "unread", "readable", "unsearched")):
         raise SystemExit(FAILED)
@@ -90,8 +94,8 @@ def _print_remains(report: dict[str, Any]) -> None:
         console.print(f"not searched: {place}: {row['reason']}", style="red")
     if report["readable"] or report["unsearched"]:
         gone = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report["gone_by_s"]))
-        console.print(f"what was not encrypted leaves the state topics by {gone},")
-        console.print("and mirrored topics when their own retention ends")
+        console.print(f"unencrypted records expire from the state topics by {gone},")
+        console.print("and from mirrored topics when their own retention ends")
     else:
         console.print("nothing readable in state topics, or under its key in mirrored topics")
 

@@ -27,9 +27,10 @@ Examples:
 """
 )
 def federation() -> None:
-    """Link this region with others, and end that, while nodes run.
+    """Add and remove regions at run time, and share resources.
 
-    Each region decides for itself: say it to one node of every region.
+    Each region keeps its own list of peers, so run join, leave and evict in every neighbouring
+    region.
     """
 
 
@@ -40,9 +41,9 @@ def federation() -> None:
 def join(
     region: str, addresses: tuple[str, ...], url: str, access: NodeAccess, *, as_json: bool
 ) -> None:
-    """Link with REGION, whose nodes listen at HOST:PORT; without it, where they did before.
+    """Link with REGION at HOST:PORT, or at its previous addresses.
 
-    It gets what this region holds, also what logs do not have any more.
+    It receives this region's state, including changes that have expired from the topics.
     """
     body = {"region": region, "addresses": list(addresses)}
     _report(asyncio.run(post_json(url, "/federation/join", body, access)), as_json=as_json)
@@ -52,7 +53,7 @@ def join(
 @click.argument("region")
 @asks_node
 def leave(region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """End all links with REGION. What came from it stays, and it may join again."""
+    """Close all links with REGION. Its data stays; it may rejoin."""
     found = asyncio.run(post_json(url, "/federation/leave", {"region": region}, access))
     _report(found, as_json=as_json)
 
@@ -61,9 +62,10 @@ def leave(region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
 @click.argument("region")
 @asks_node
 def evict(region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """End all links with REGION for ever: it is gone for good.
+    """Remove REGION permanently.
 
-    Deletions wait for it no longer. It may come back with an empty Kafka, under another name.
+    Tombstones are no longer kept for it. It can return only under a new name, with an empty Kafka
+    cluster.
     """
     found = asyncio.run(post_json(url, "/federation/evict", {"region": region}, access))
     _report(found, as_json=as_json)
@@ -90,8 +92,9 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
     console.print(table)
     for one in found["taking_state"]:
         console.print(
-            f"partition {one['partition']} takes its state from {one['peer']}: "
-            f"{one['buckets_left']} of {one['buckets']} buckets left, {one['bytes']:,} bytes came"
+            f"partition {one['partition']} is loading state from {one['peer']}: "
+            f"{one['buckets_left']} of {one['buckets']} buckets left, {one['bytes']:,} bytes "
+            "received"
         )
 
 
@@ -103,7 +106,7 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
     type=click.FloatRange(0, 50),
     default=10.0,
     show_default=True,
-    help="How long at most.",
+    help="Timeout in seconds.",
 )
 @asks_node
 def sync(
@@ -124,7 +127,7 @@ def sync(
 @federation.command()
 @asks_node
 def metrics(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Show the node's counters, and five figures of each cluster."""
+    """Show the node's counters and a summary of each region."""
     found = asyncio.run(get_json(url, "/federation/metrics", access))
     lines = [f"{name}: {value}" for name, value in found["counters"].items()]
     for cluster, each in found["clusters"].items():
@@ -137,7 +140,7 @@ def metrics(url: str, access: NodeAccess, *, as_json: bool) -> None:
 @click.argument("amount", type=click.IntRange(min=0))
 @asks_node
 def offer(kind: str, amount: int, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Offer AMOUNT of KIND to other regions; 0 takes the offer back."""
+    """Offer AMOUNT of KIND to other regions; 0 withdraws the offer."""
     found = asyncio.run(resources.offer(url, access, kind, amount))
     _show(found, f"{found['region']} offers {amount} {kind}", as_json=as_json)
 
@@ -154,8 +157,8 @@ def request(kind: str, amount: int, url: str, access: NodeAccess, *, as_json: bo
 
 @federation.command()
 @click.argument("id_", metavar="ID")
-@click.option("--region", required=True, help="Who grants.")
-@click.option("--ttl-s", type=float, help="Until the grant expires. Default: an hour.")
+@click.option("--region", required=True, help="The lending region.")
+@click.option("--ttl-s", type=float, help="Lifetime of the grant in seconds. Default: 3600.")
 @node_options(default_url_option, region_flag="--node-region")
 @access_options
 @json_option

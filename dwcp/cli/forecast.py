@@ -32,10 +32,10 @@ forecast.add_command(train)
 
 @forecast.command(
     epilog="""\b
-A         1 - mean error / mean throughput: the accuracy that we promise 70 % of
+A         1 - mean error / mean throughput; the target is 70 %
 B         1 - mean of error / throughput of the same moment
 within    share of forecasts at most 30 % off
-coverage  share of outcomes inside the interval, which promises 80 %
+coverage  share of outcomes inside the interval; the target is 80 %
 
 \b
 Example:
@@ -53,7 +53,7 @@ Example:
 @click.option(
     "--plot",
     type=click.Path(path_type=Path),
-    help="SVG to write: what came in each 30 s, its forecast and interval; of the longest link.",
+    help="Plot the longest link's throughput and 30 s forecast to this SVG file.",
 )
 @click.option(
     "--model",

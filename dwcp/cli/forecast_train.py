@@ -50,9 +50,7 @@ Examples:
     show_default=True,
     help="Passes over the data. More than a few overfit.",
 )
-@click.option(
-    "--seed", type=click.IntRange(0), default=1, show_default=True, help="Of the first weights."
-)
+@click.option("--seed", type=click.IntRange(0), default=1, show_default=True, help="Random seed.")
 @kafka_options
 @json_option
 def train(

@@ -22,14 +22,14 @@ Examples:
 """,
 )
 def hde() -> None:
-    """Make baselines for links and list them."""
+    """Create and list compression baselines."""
 
 
 @hde.command()
-@click.option("--list", "is_list", is_flag=True, help="Only show what the node holds.")
+@click.option("--list", "is_list", is_flag=True, help="Only list the node's baselines.")
 @asks_node
 def baseline(url: str, access: Any, *, is_list: bool, as_json: bool) -> None:
-    """Let a node make a baseline now, and ship it to its peers."""
+    """Train a baseline now, and send it to the node's peers."""
     made = {} if is_list else asyncio.run(post_json(url, "/baselines", {}, access))
     found = made | asyncio.run(get_json(url, "/baselines", access))
     table = Table(box=None)

@@ -42,22 +42,22 @@ Examples:
 """
 )
 def kafka() -> None:
-    """Start, stop and look at a broker of our own, and run Kafka's command-line tools.
+    """Run the embedded broker and Kafka's tools; print ACLs.
 
-    Apache Kafka, one node, on 127.0.0.1 only, without authentication: for trying and developing.
-    The first start fetches Kafka's jars (45 MB) into your cache folder; Java comes along.
+    The embedded broker is for development: one Apache Kafka node on 127.0.0.1, without
+    authentication. Its first start downloads 45 MB of jars. Java is included.
     """
 
 
 def _with_place(command: Callable[..., None]) -> Callable[..., None]:
     """Give a command the options that say which broker is meant."""
     name = click.option(
-        "--name", default="default", show_default=True, help="Which broker, if you have several."
+        "--name", default="default", show_default=True, help="Broker name, if you run several."
     )
     folder = click.option(
         "--data-dir",
         type=click.Path(file_okay=False, path_type=Path),
-        help="Its folder; kafka/NAME in DWCP's folder of your data if not given.",
+        help="Data directory. Default: kafka/NAME in DWCP's user data directory.",
     )
     return name(folder(command))
 
@@ -70,12 +70,12 @@ Examples:
 """
 )
 @_with_place
-@click.option("--port", type=click.IntRange(1, 65_535), help=f"Where clients come in; {PORT}.")
+@click.option("--port", type=click.IntRange(1, 65_535), help=f"Client port. Default: {PORT}.")
 @json_option
 def up(name: str, data_dir: Path | None, port: int | None, *, as_json: bool) -> None:
-    """Start a broker that goes on when this command has ended; no harm if it runs.
+    """Start the embedded broker in the background, unless it is running.
 
-    What was written in earlier runs is there again.
+    Data from earlier runs is kept.
     """
     from connectors.embedded.detached import find_detached, start_detached  # noqa: PLC0415
     from connectors.embedded.host import require_free_port  # noqa: PLC0415
@@ -90,7 +90,10 @@ def up(name: str, data_dir: Path | None, port: int | None, *, as_json: bool) -> 
         with progress_console.status("starting Kafka"):
             found = asyncio.run(start_detached(place.data_dir, port=port or PORT))
     elif port is not None and found.port not in {None, port}:
-        remedy = f"the broker {name!r} runs already on port {found.port}; take it down first"
+        remedy = (
+            f"broker {name!r} is already running on port {found.port}; stop it with `dwcp kafka "
+            "down`"
+        )
         raise ConfigError("--port", port, remedy)
     _report(place, found, as_json=as_json, more={"started": is_started})
 
@@ -99,7 +102,7 @@ def up(name: str, data_dir: Path | None, port: int | None, *, as_json: bool) -> 
 @_with_place
 @json_option
 def down(name: str, data_dir: Path | None, *, as_json: bool) -> None:
-    """Stop the broker and keep its data; no harm if it does not run."""
+    """Stop the embedded broker and keep its data."""
     from connectors.embedded.detached import stop_detached  # noqa: PLC0415
 
     place = _Place.of(name, data_dir)
@@ -107,7 +110,7 @@ def down(name: str, data_dir: Path | None, *, as_json: bool) -> None:
     if as_json:
         emit_json({"name": name, "stopped": is_stopped, "data_dir": str(place.data_dir)})
     else:
-        said = "stopped" if is_stopped else "does not run"
+        said = "stopped" if is_stopped else "is not running"
         console.print(f"broker {name} {said}; data in {place.data_dir}")
 
 
@@ -115,7 +118,7 @@ def down(name: str, data_dir: Path | None, *, as_json: bool) -> None:
 @_with_place
 @json_option
 def status(name: str, data_dir: Path | None, *, as_json: bool) -> None:
-    """Say whether the broker runs, where clients find it, and what it takes."""
+    """Show the embedded broker's state, address and memory use."""
     from connectors.embedded.detached import find_detached  # noqa: PLC0415
 
     place = _Place.of(name, data_dir)
@@ -160,7 +163,7 @@ def _report(
         return
     title, folder = f"broker {place.name}", str(place.data_dir)
     if not found.is_running:
-        console.print(f"{title} does not run; data in {folder}")
+        console.print(f"{title} is not running; data in {folder}")
     elif found.pid is None:
         console.print(f"{title} is starting, or runs as another user; data in {folder}")
     else:
@@ -178,20 +181,22 @@ def _report(
     epilog="""\b
 Examples:
   dwcp kafka acls --region eu-west --user dwcp-eu-west
-  dwcp kafka acls --service --user billing | sh      # where kafka-acls.sh is at hand
+  dwcp kafka acls --service --user billing | sh      # needs kafka-acls.sh
 """
 )
-@click.option("--region", help="Of a node of this region.")
-@click.option("--service", is_flag=True, help="Of a service that writes changes.")
-@click.option("--copies-from", multiple=True, help="Region whose topics are copied to here.")
-@click.option("--copied", multiple=True, help="Topic of ours that other regions copy.")
-@click.option("--follow-acls", is_flag=True, help="Their ACLs follow (dwcp mirror add).")
-@click.option("--user", required=True, help="Whom to allow.")
+@click.option("--region", help="Print ACLs for a node of this region.")
+@click.option(
+    "--service", is_flag=True, help="Print ACLs for a service that produces state changes."
+)
+@click.option("--copies-from", multiple=True, help="Source region of mirror topics here.")
+@click.option("--copied", multiple=True, help="Local topic that other regions mirror.")
+@click.option("--follow-acls", is_flag=True, help="Include what `mirror add --follow-acls` needs.")
+@click.option("--user", required=True, help="Kafka user name.")
 @json_option
 def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copying: Any) -> None:
-    """Print the least rights that a node or a service needs in a Kafka with an authorizer.
+    """Print the minimum ACLs for a node or a producing service.
 
-    As lines for Kafka's own kafka-acls.sh; give it --bootstrap-server and --command-config by
+    The output is a list of kafka-acls.sh commands. Put --bootstrap-server and --command-config in
     $KAFKA.
     """
     from streams.kafka_access import (  # noqa: PLC0415
@@ -225,7 +230,7 @@ def _add_tool(name: str, class_name: str) -> None:
         context_settings={"ignore_unknown_options": True},
         help=f"Run Kafka's own kafka-{name}; `-- --help` lists its options.",
     )
-    @click.option("--region", help="One that `dwcp up` started, instead of --bootstrap-server.")
+    @click.option("--region", help="A region of `dwcp up`, instead of --bootstrap-server.")
     @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
     @reports_errors
     def run(region: str | None, arguments: tuple[str, ...]) -> None:

@@ -46,9 +46,11 @@ def kafka_options(command: Callable[..., R]) -> Callable[..., R]:
             given = bootstrap or (None if config_path else _local(options.get("region")))
             return command(*args, client=_client(given, config_path), **options)
 
-    wrapped = click.option("--url", help="Use the Kafka of the node at this web address.")(wrapped)
+    wrapped = click.option("--url", help="Use the Kafka cluster of the node at this HTTP address.")(
+        wrapped
+    )
     if not takes_region:
-        text = "Use the Kafka of a region that `dwcp up` started, or of a saved node."
+        text = "Use the Kafka cluster of this context or `dwcp up` region."
         wrapped = click.option("--region", help=text)(wrapped)
     wrapped = click.option(
         "--config",
@@ -56,7 +58,7 @@ def kafka_options(command: Callable[..., R]) -> Callable[..., R]:
         type=click.Path(path_type=Path, dir_okay=False),
         help="A region's YAML: bootstrap servers and credentials.",
     )(wrapped)
-    text = f"The region's Kafka; default: one that `dwcp up` started, else {BOOTSTRAP}."
+    text = f"Bootstrap servers. Default: the first region of `dwcp up`, else {BOOTSTRAP}."
     return click.option("--bootstrap", help=text)(wrapped)
 
 
@@ -84,7 +86,7 @@ def _local(region: str | None) -> str | None:
     regions = (find_local(local_folder()) or {"regions": []})["regions"]
     found = (one["bootstrap"] for one in regions if not region or one["region"] == region)
     if (address := next(found, None)) is not None:
-        progress_console.print(f"Kafka {address}, of `dwcp up`")
+        progress_console.print(f"using Kafka at {address} (`dwcp up`)")
     return address
 
 

@@ -13,19 +13,19 @@ from dwcp.client.http import NodeAccess, post_json
 @click.group(
     epilog="""\b
 Examples:
-  dwcp keys new master-keys.json       # the first one, or a new one before the old ones
-  dwcp keys rewrap                     # then no old one is needed any more
+  dwcp keys new master-keys.json       # create the file, or add a key
+  dwcp keys rewrap                     # re-encrypt with the newest key
 """
 )
 def keys() -> None:
-    """Make and replace the master keys by which subjects' keys are encrypted."""
+    """Create and rotate master encryption keys."""
 
 
 @keys.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @json_option
 def new(file: Path, *, as_json: bool) -> None:
-    """Put a new master key into FILE, before all others; give the file to all nodes."""
+    """Add a new master key to FILE. Copy the file to all nodes."""
     from dwcp.config.encryption import add_master_key  # noqa: PLC0415 - `dwcp --help` stays fast
 
     kid = add_master_key(file)
@@ -38,9 +38,9 @@ def new(file: Path, *, as_json: bool) -> None:
 @keys.command()
 @asks_node
 def rewrap(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Encrypt the keys of a region's subjects by the newest master key; say it to each region."""
+    """Re-encrypt subject keys with the newest master key; run in each region."""
     found = asyncio.run(post_json(url, "/keys/rewrap", {}, access))
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{found['keys']:,} keys are encrypted by the newest master key")
+        console.print(f"{found['keys']:,} keys are encrypted with the newest master key")

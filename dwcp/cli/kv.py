@@ -23,26 +23,28 @@ if TYPE_CHECKING:
 Examples:
   dwcp kv put jobs/next 7
   dwcp kv get jobs/next
-  dwcp kv cas jobs/next 12 8     (only if version 12 is still there; 0: only if nothing is)
+  dwcp kv cas jobs/next 12 8     # only if its version is still 12
   dwcp kv dump --source eu-west --bootstrap kafka.us:9092 > keys.jsonl
 """
 )
 def kv() -> None:
-    """Get and put linearizable keys, compare and set them."""
+    """Get, put and compare-and-set linearizable keys."""
 
 
 @kv.command()
 @click.argument("name", metavar="KEY")
 @asks_node
 def get(name: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Show the value and the version of KEY; version 0: it is not there."""
+    """Show the value and version of KEY; version 0 means absent."""
     _do(name, url, access, lambda keys: keys.get(name), as_json=as_json)
 
 
 @kv.command()
 @click.argument("name", metavar="KEY")
 @click.argument("value")
-@click.option("--ttl-s", type=click.FloatRange(0), default=0, help="It goes after this time.")
+@click.option(
+    "--ttl-s", type=click.FloatRange(0), default=0, help="Delete the key after this many seconds."
+)
 @asks_node
 def put(
     name: str, value: str, ttl_s: float, url: str, access: NodeAccess, *, as_json: bool
@@ -60,20 +62,24 @@ def put(
 def cas(
     name: str, expected: int, value: str, url: str, access: NodeAccess, *, as_json: bool
 ) -> None:
-    """Write VALUE to KEY if its version is EXPECTED; 0: if it is not there."""
+    """Write VALUE to KEY if its version is EXPECTED; 0 means absent."""
     content = _value(value)
     _do(name, url, access, lambda keys: keys.put(name, content, expected=expected), as_json=as_json)
 
 
 @kv.command()
-@click.option("--source", default="", help="Region whose copied dwcp.log is read; else our own.")
+@click.option(
+    "--source",
+    default="",
+    help="Read the mirror of this region's dwcp.log. Default: the local log.",
+)
 @json_option
 @kafka_options
 def dump(source: str, client: dict[str, Any], *, as_json: bool) -> None:
-    """Write all regional keys but locks as JSON lines, from Kafka alone: no node has to run.
+    """Print all regional keys except locks as JSON lines.
 
-    So the keys of a region that is gone can be had from the copy of its log. With --json only
-    their count is written.
+    Reads Kafka directly, so it can recover a lost region's keys from the mirror of its log. With
+    --json, prints only their count.
     """
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.consensus.io.topic import replay_all  # noqa: PLC0415

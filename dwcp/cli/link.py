@@ -27,13 +27,13 @@ Examples:
 """,
 )
 def link() -> None:
-    """Show links and shape them."""
+    """Show links and limit their rate."""
 
 
 @link.command()
 @asks_node
 def status(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Show each link's data streams, its last second, and when their number changed."""
+    """Show each link's throughput and data streams."""
     links = asyncio.run(get_json(url, "/links", access))["links"]
     if as_json:
         emit_json({"links": links})
@@ -46,11 +46,17 @@ def status(url: str, access: NodeAccess, *, as_json: bool) -> None:
 @link.command()
 @url_option
 @click.option("--peer", help="Only the links to this region.")
-@click.option("--out", type=click.Path(path_type=Path), default=Path("links.svg"))
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path),
+    default=Path("links.svg"),
+    help="SVG file to write.",
+    show_default=True,
+)
 @access_options
 @json_option
 def plot(url: str, peer: str | None, out: Path, access: NodeAccess, *, as_json: bool) -> None:
-    """Draw the last minutes of each link: goodput, streams and decisions, round trips."""
+    """Plot each link's recent goodput, streams and round-trip time."""
     links = asyncio.run(get_json(url, "/links", access))["links"]
     chosen = [one for one in links if peer in (None, one["peer"])]
     if not chosen:
@@ -82,7 +88,7 @@ Examples:
     "shares",
     multiple=True,
     metavar="CLASS=WEIGHT",
-    help="Weight of state, catch_up or bulk; may be given again.",
+    help="Weight of state, catch_up or bulk; may be repeated.",
 )
 @access_options
 @json_option
@@ -95,10 +101,10 @@ def shape(
     *,
     as_json: bool,
 ) -> None:
-    """Show how fast a node may send and who gets how much of it; or change it while it runs.
+    """Show or change a node's rate limits and traffic weights.
 
-    A change holds for this node until it ends; its configuration, `link.pacing_mbit_s` and
-    `link.shares`, is what it begins with.
+    A change applies to this node until it restarts. To keep it, set `link.pacing_mbit_s` and
+    `link.shares`.
     """
     wanted: dict[str, Any] = {}
     if mbit_s is not None:
@@ -136,7 +142,7 @@ def _shape_table(shapes: list[dict[str, Any]]) -> Table:
 
 def _status_table(links: list[dict[str, Any]]) -> Table:
     table = Table(box=None)
-    names = ("to", "node", "streams", "goodput", "RTT / least", "repeated", "queue", "limited by")
+    names = ("to", "node", "streams", "goodput", "RTT / min", "repeated", "queue", "limited by")
     for name in names:
         table.add_column(name, justify="left" if name in names[:2] else "right")
     for one in links:

@@ -30,7 +30,7 @@ Examples:
 """
 )
 def lock() -> None:
-    """Hold locks: only one command at a time runs under a name."""
+    """Run commands under a region-wide lock."""
 
 
 @lock.command()
@@ -41,10 +41,10 @@ def lock() -> None:
     type=click.FloatRange(1, 3_600),
     default=30.0,
     show_default=True,
-    help="Others may have the lock when we were silent for so long; the command ends before that.",
+    help="Lease in seconds. If renewal fails, the command is stopped before it expires.",
 )
 @click.option(
-    "--wait-s", type=click.FloatRange(0), help="How long to wait for the lock; else ever."
+    "--wait-s", type=click.FloatRange(0), help="Seconds to wait for the lock. Default: no limit."
 )
 @url_option
 @access_options
@@ -57,11 +57,11 @@ def run(
     url: str,
     access: NodeAccess,
 ) -> None:
-    """Wait for the lock NAME, run COMMAND while we hold it, and exit with its code.
+    """Acquire the lock NAME, run COMMAND, and exit with its code.
 
-    The command finds the fencing token in DWCP_FENCE: it is greater than that of any holder before.
-    Hand it to what the lock guards, and let that refuse smaller ones. If the lock is lost, the
-    command is stopped. It reads nothing from our standard input.
+    DWCP_FENCE holds a fencing token, which increases with each holder. Pass it to the guarded
+    resource, which should reject lower tokens. COMMAND is stopped if the lock is lost, and gets no
+    standard input.
     """
     from dwcp.client.keys import STOP_SHARE, Keys  # noqa: PLC0415 - `dwcp --help` stays fast
 
@@ -102,7 +102,7 @@ async def _run_while_held(command: tuple[str, ...], held: "Lock", stop_s: float)
             command, stop_timeout_s=stop_s, is_whole_group=True, env=environment
         )
     except OSError as error:
-        raise ConfigError("COMMAND", command[0], f"give a program that runs ({error})") from error
+        raise ConfigError("COMMAND", command[0], f"cannot run it ({error})") from error
     ended = asyncio.ensure_future(process.wait())
     lost = asyncio.ensure_future(held.lost.wait())
     try:

@@ -27,15 +27,16 @@ Examples:
 """
 )
 @click.argument("path")
-@click.option("--to", required=True, help="Region that the image goes to.")
-@click.option("--node", default="", help="Node of that region, where it has several.")
-@click.option("--as", "target_path", default="", help="Its path there. Default: the same.")
+@click.option("--to", required=True, help="Target region.")
+@click.option("--node", default="", help="Target node, if the region has several.")
+@click.option("--as", "target_path", default="", help="Path at the target. Default: PATH.")
 @asks_node
 def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str) -> None:
-    """Copy the image PATH to another region, or what has changed of it since the last time.
+    """Copy a disk image, or move a running guest, to another region.
 
-    PATH lies below `move.folder` of the node at --url. The image gets its name when all of it has
-    arrived and its SHA-256 is right. After a break, Ctrl-C or a restart the same command goes on.
+    PATH is an image or a QEMU monitor socket, relative to the node's `move.folder`. Only changed
+    pages are sent. The image appears at the target once its SHA-256 matches. Repeat the command to
+    resume an interrupted copy.
     """
     from dwcp.client.moves import move_image  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.move.status import MoveOrder  # noqa: PLC0415

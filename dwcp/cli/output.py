@@ -73,5 +73,5 @@ def reports_errors(command: Callable[P, R]) -> Callable[P, R]:
 
 def json_option(command: Callable[P, R]) -> Callable[P, R]:
     """Add --json, and report errors; see `reports_errors`."""
-    text = "Write one JSON object to stdout, for machines."
+    text = "Print the result as one JSON object."
     return click.option("--json", "as_json", is_flag=True, help=text)(reports_errors(command))

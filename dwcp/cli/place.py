@@ -23,29 +23,37 @@ Examples:
   dwcp place --input workflow.json.gz --regions 3 --out cut.svg --json
 """
 )
-@click.option("--input", "path", required=True, help="Avro, WfCommons, METIS, edges; - for stdin.")
-@click.option("--regions", required=True, help="3, or names, or names with cores: a=64,b=16.")
+@click.option(
+    "--input",
+    "path",
+    required=True,
+    help="Task graph: JSON, Avro, METIS or an edge list; - for stdin.",
+)
+@click.option(
+    "--regions", required=True, help="A count, names, or names with capacities: a=64,b=16."
+)
 @click.option("--pin", "pins", multiple=True, help="TASK=REGION or FILE=REGION; may be repeated.")
 @click.option(
     "--links",
     "links_path",
     type=click.Path(path_type=Path),
-    help='What links carry: {"links": [{"from", "to", "mbit_s"}]}.',
+    help='JSON file of link rates: {"links": [{"from", "to", "mbit_s"}]}.',
 )
 @click.option(
     "--mbit-s",
     type=click.FloatRange(min=0, min_open=True),
     default=1_000.0,
     show_default=True,
-    help="What all other links carry.",
+    help="Rate of all other links.",
 )
 @click.option(
     "--nodes",
     "nodes_path",
     type=click.Path(path_type=Path),
-    help='Name a node, too: {"nodes": [{"name", "region", "cpus", "memory_bytes", "rack"}]}.',
+    help='JSON file of nodes to place tasks on: {"nodes": '
+    '[{"name", "region", "cpus", "memory_bytes", "rack"}]}.',
 )
-@click.option("--out", type=click.Path(path_type=Path), help="Draw the cut into this SVG.")
+@click.option("--out", type=click.Path(path_type=Path), help="Draw the placement to this SVG file.")
 @json_option
 def place(path: str, regions: str, pins: tuple[str, ...], *, as_json: bool, **options: Any) -> None:
     """Place a graph of tasks in regions, so that few bytes cross the WAN."""

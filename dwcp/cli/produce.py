@@ -33,14 +33,14 @@ Examples:
   generate | dwcp produce --region eu-west --input - --json
 """
 )
-@click.option("--region", default="", help="Refuse if this is another region's Kafka.")
+@click.option("--region", default="", help="Region to write to; fails on another region's cluster.")
 @click.option("--input", "path", default="-", show_default=True, help="JSONL file, or - for stdin.")
 @click.option(
     "--diff-mib",
     type=click.IntRange(min=0),
     default=0,
     show_default=True,
-    help="Documents to remember, so that only what changed is written; 0: all is whole.",
+    help="Document cache size, for writing only changed fields; 0: write whole documents.",
 )
 @click.option(
     "--plain-values",
@@ -58,7 +58,7 @@ def produce(
     plain_values: bool,
     as_json: bool,
 ) -> None:
-    """Write entity documents (JSONL) into a region; done when all are durable."""
+    """Write entity documents (JSONL) into a region, and wait for acks."""
     result = asyncio.run(_produce(region, path, client, diff_mib, plain_values=plain_values))
     if as_json:
         emit_json(result)

@@ -17,23 +17,25 @@ _MIB = 1 << 20
     epilog="""\b
 Examples:
   dwcp quota set --client billing --produce-mib 5 --consume-mib 20
-  dwcp quota set --produce-mib 10          # all that have no quota of their own
+  dwcp quota set --produce-mib 10          # the default for all clients
   dwcp quota list
 """
 )
 def quota() -> None:
-    """Limit what clients write to a region's Kafka and read from it.
+    """Set and list Kafka's produce and fetch quotas.
 
-    Kafka enforces it at each broker, and slows down a client that is above it. What goes first on a
-    link between regions is the --priority of `dwcp mirror add`.
+    Each broker enforces them by throttling clients. For priorities between regions, see `dwcp
+    mirror add --help`.
     """
 
 
 @quota.command(name="set")
-@click.option("--client", "client_id", help="Its client.id; neither this nor --user: all others.")
-@click.option("--user", help="Whom Kafka knows it as, instead; needs SASL or certificates.")
-@click.option("--produce-mib", type=click.FloatRange(min=0), help="MiB a second; 0: no limit.")
-@click.option("--consume-mib", type=click.FloatRange(min=0), help="MiB a second; 0: no limit.")
+@click.option(
+    "--client", "client_id", help="A client.id. Without this or --user, sets the default quota."
+)
+@click.option("--user", help="An authenticated Kafka user, instead of --client.")
+@click.option("--produce-mib", type=click.FloatRange(min=0), help="MiB/s per broker; 0: no limit.")
+@click.option("--consume-mib", type=click.FloatRange(min=0), help="MiB/s per broker; 0: no limit.")
 @json_option
 @kafka_options
 def set_quota(
@@ -45,7 +47,7 @@ def set_quota(
     *,
     as_json: bool,
 ) -> None:
-    """Set a client's quota; what is not named stays."""
+    """Set a quota; omitted limits stay unchanged."""
     from connectors.kafka.quotas import CONSUME, PRODUCE  # noqa: PLC0415 - `dwcp --help` stays fast
 
     if client_id and user:
@@ -53,7 +55,7 @@ def set_quota(
     given = {PRODUCE: produce_mib, CONSUME: consume_mib}
     rates = {name: mib * _MIB or None for name, mib in given.items() if mib is not None}
     if not rates:
-        raise ConfigError("--produce-mib", None, "give it, or --consume-mib")
+        raise ConfigError("--produce-mib", None, "set it, or --consume-mib")
     kind = "user" if user else "client-id"
     rows = asyncio.run(_quotas(client, (kind, user or client_id, rates)))
     _show(rows, as_json=as_json)
@@ -83,7 +85,7 @@ def _show(rows: list[dict[str, Any]], *, as_json: bool) -> None:
         emit_json({"quotas": rows})
         return
     table = Table(box=None)
-    for name in ("client", "MiB/s written", "MiB/s read"):
+    for name in ("client", "produce MiB/s", "fetch MiB/s"):
         table.add_column(name)
     for row in rows:
         rates = [row.get(name) for name in ("producer_byte_rate", "consumer_byte_rate")]

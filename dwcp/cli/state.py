@@ -20,7 +20,7 @@ from dwcp.cli.output import console, emit_json, json_option, progress_console, r
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from schemas.errors import ConfigError
 
-prefix_option = click.option("--prefix", default="", help="Only entities that begin with this.")
+prefix_option = click.option("--prefix", default="", help="Only entities whose id has this prefix.")
 
 
 @click.group(
@@ -43,21 +43,27 @@ def state() -> None:
 
 @state.command()
 @click.argument("entity")
-@click.option("--after", default="", help="Token of an answer; shows at least that.")
-@click.option("--max-staleness-s", type=click.FloatRange(min=0), help="How old it may be.")
+@click.option(
+    "--after", default="", help="Token of an earlier read or write; the result is at least as new."
+)
+@click.option(
+    "--max-staleness-s", type=click.FloatRange(min=0), help="Maximum staleness in seconds."
+)
 @click.option(
     "--on-stale",
     type=click.Choice(["wait", "forward", "serve", "fail"]),
     default="wait",
     show_default=True,
-    help="What to do when it is not there yet.",
+    help="What to do if the token or staleness bound is not met.",
 )
-@click.option("--versions", type=click.IntRange(0, 5), default=0, help="Show the last writes.")
+@click.option(
+    "--versions", type=click.IntRange(0, 5), default=0, help="Also show this many recent writes."
+)
 @access_options
 @json_option
 @region_options
 def get(entity: str, url: str, access: NodeAccess, *, as_json: bool, **demands: Any) -> None:
-    """Show one entity, the version of its newest write, and how old the answer may be."""
+    """Show an entity with its version and staleness."""
     demands["token"] = demands.pop("after")
     given = {name: value for name, value in demands.items() if value not in (None, "", 0)}
     asked = urllib.parse.urlencode(given)
@@ -76,7 +82,7 @@ def get(entity: str, url: str, access: NodeAccess, *, as_json: bool, **demands: 
 @reports_errors
 @region_options
 def watch(prefix: str, count: int | None, url: str, access: NodeAccess) -> None:
-    """Write every entity that changes as one JSON line, until Ctrl-C."""
+    """Print each changed entity as a JSON line, until Ctrl-C."""
     with suppress(KeyboardInterrupt):
         asyncio.run(_lines(get_lines(url, "/watch", {"prefix": prefix}, access), count))
 
@@ -85,11 +91,11 @@ def watch(prefix: str, count: int | None, url: str, access: NodeAccess) -> None:
 @prefix_option
 @click.option("--type", "kind", help="Only entities of this type.")
 @access_options
-@click.option("--json", "as_json", is_flag=True, help="Write an error as a JSON line, too.")
+@click.option("--json", "as_json", is_flag=True, help="Print errors as JSON too.")
 @reports_errors
 @region_options
 def dump(prefix: str, kind: str | None, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Write all entities as JSON lines, which `dwcp produce` reads."""
+    """Print all entities as JSON lines for `dwcp produce`."""
     del as_json  # for @reports_errors
     params = {"prefix": prefix} | ({"type": kind} if kind else {})
     count = asyncio.run(_lines(get_lines(url, "/state", params, access), None))
@@ -101,10 +107,10 @@ def dump(prefix: str, kind: str | None, url: str, access: NodeAccess, *, as_json
 @json_option
 @region_options
 def verify(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Compare all entities with all other regions, and repair what differs.
+    """Compare all entities with other regions, and repair differences.
 
-    Regions do so by themselves every few minutes. Exit code 1: a region could not be asked, or
-    an entity changed all the time.
+    Nodes also do this every few minutes. Exit code 1: a region did not answer, or an entity changed
+    too often to compare.
     """
     found = asyncio.run(post_json(url, "/state/verify", {}, access))
     if as_json:
@@ -131,25 +137,30 @@ def _show_verified(found: dict[str, Any]) -> None:
             text = f"{one['entity']}: {one['cause']}"
             if one["undecided"]:
                 paths = ", ".join(path or "the document" for path in one["undecided"])
-                text += f"; nothing says which {paths} is right: look, and write it again"
+                text += (
+                    f"; cannot tell which value of {paths} is right: check it and write it again"
+                )
             console.print(f"{row['peer']}: {text}")
 
 
 @state.command()
-@click.option("--partition", type=click.IntRange(min=0), required=True, help="That waits.")
-@click.option("--offset", type=click.IntRange(min=0), required=True, help="Of the record.")
+@click.option(
+    "--partition", type=click.IntRange(min=0), required=True, help="The paused partition."
+)
+@click.option("--offset", type=click.IntRange(min=0), required=True, help="Offset of the record.")
 @json_option
 @kafka_options
 def skip(partition: int, offset: int, client: dict[str, Any], *, as_json: bool) -> None:
-    """Let all regions pass over a record that a newer version wrote and this one cannot read.
+    """Skip, in all regions, a record that this version cannot read.
 
-    Say it to the Kafka of the region that the record was written in. Upgrading the nodes keeps it.
+    Run it against the cluster where the record was produced. The change is lost; upgrade the nodes
+    instead to keep it.
     """
     asyncio.run(_skip(client, partition, offset))
     if as_json:
         emit_json({"partition": partition, "offset": offset})
     else:
-        console.print(f"all regions pass over offset {offset} of partition {partition}")
+        console.print(f"all regions skip offset {offset} of partition {partition}")
 
 
 async def _skip(client: dict[str, Any], partition: int, offset: int) -> None:
@@ -164,8 +175,8 @@ def _writes(change_of: Callable[..., dict[str, Any]]) -> Callable[..., None]:
     """Make a command of a function that returns a change: it writes that to an entity."""
 
     @click.argument("entity")
-    @click.option("--type", "kind", default="", help="What the entity is, for example vm.")
-    @click.option("--after", default="", help="Token of the read that you answer to.")
+    @click.option("--type", "kind", default="", help="Entity type, such as vm.")
+    @click.option("--after", default="", help="Token of the read that this write is based on.")
     @access_options
     @json_option
     @region_options
@@ -238,10 +249,10 @@ def _add_write(operation: str, text: str) -> None:
 
 for _operation, _text in {
     "patch": "Set fields; the last writer wins.",
-    "add": "Add numbers to counters; what all regions add counts.",
+    "add": "Add to counters; additions from all regions are summed.",
     "insert": "Insert members into sets.",
-    "discard": "Take members out of sets.",
-    "concurrent": "Write fields that show every value nobody has replaced yet.",
+    "discard": "Remove members from sets.",
+    "concurrent": "Set fields that keep all concurrently written values.",
 }.items():
     _add_write(_operation, _text)
 

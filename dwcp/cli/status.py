@@ -30,7 +30,7 @@ Examples:
 @access_options
 @json_option
 def status(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
-    """Show nodes, what they hold, their links, and the route of each origin's changes."""
+    """Show the health of nodes, their links, and gossip routes."""
     nodes, silent = asyncio.run(get_from_all(urls, "/status", access))
     if as_json:
         emit_json({"nodes": nodes, "silent": silent})

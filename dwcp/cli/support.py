@@ -41,9 +41,9 @@ Examples:
 def support(
     urls: tuple[str, ...], output: Path | None, access: NodeAccess, *, as_json: bool
 ) -> None:
-    """Pack what nodes know of themselves into one file, without secrets.
+    """Write a diagnostics bundle without secrets.
 
-    State, keys and records of topics are not in it; names of topics, hosts and locks are.
+    It holds names of topics, hosts and locks, but no state, keys or records.
     """
     path = output or Path(time.strftime("dwcp-support-%Y%m%d-%H%M%S.zip"))
     files, silent = asyncio.run(_ask_all(urls, access))

@@ -21,11 +21,15 @@ def topics() -> None:
 
 
 @topics.command()
-@click.option("--region", required=True, help="The region whose Kafka this is.")
-@click.option("--partition", type=click.IntRange(min=0), required=True, help="In trouble.")
-@click.option("--origin", help="Another region whose log goes on elsewhere.")
-@click.option("--offset", type=click.IntRange(min=0), help="Next offset to want of its log.")
-@click.option("--no-peers", is_flag=True, help="No peer holds our changes: skip any that are gone.")
+@click.option("--region", required=True, help="Region of this Kafka cluster.")
+@click.option(
+    "--partition", type=click.IntRange(min=0), required=True, help="The stopped partition."
+)
+@click.option("--origin", help="Another region whose topic was truncated or recreated.")
+@click.option("--offset", type=click.IntRange(min=0), help="Next offset to read from --origin.")
+@click.option(
+    "--no-peers", is_flag=True, help="Skip expired changes; safe only if no peer holds them."
+)
 @json_option
 @kafka_options
 def accept(  # noqa: PLR0913 - one for each option
@@ -38,9 +42,9 @@ def accept(  # noqa: PLR0913 - one for each option
     no_peers: bool,
     as_json: bool,
 ) -> None:
-    """Go on with a partition's topics as they are: what is gone from them stays gone.
+    """Accept a stopped partition's topics as they are, and resume it.
 
-    Whoever holds the partition is shut out for a moment, and takes it again.
+    Lost records stay lost. The partition's owner is fenced briefly, then reloads it.
     """
     if (origin is None) != (offset is None):
         raise click.UsageError("give --origin and --offset together")

@@ -26,10 +26,10 @@ Examples:
 @click.option("--topology", type=click.Choice(TOPOLOGIES), show_default=MESH, help=HELP)
 @json_option
 def up(regions: str, topology: str | None, *, as_json: bool) -> None:
-    """Start linked regions on this machine: a Kafka and a node each, with certificates.
+    """Start linked regions on this machine, each with a broker and a node.
 
-    They go on until `dwcp down`. What was written in earlier runs is there again, at the same ports
-    if these are free. The first start fetches Kafka (45 MB).
+    They run until `dwcp down`. Data is kept between runs, and so are ports if still free. The first
+    start downloads Kafka (45 MB).
     """
     from dwcp.cli.jars import fetch_jars  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.local import down_regions, find_local, local_folder, start_local  # noqa: PLC0415
@@ -39,11 +39,11 @@ def up(regions: str, topology: str | None, *, as_json: bool) -> None:
     found = find_local(folder)
     if found is None:
         fetch_jars()
-        with progress_console.status(f"starting {len(names)} Kafkas and {len(names)} nodes"):
+        with progress_console.status(f"starting {len(names)} brokers and {len(names)} nodes"):
             found = start_local(folder, names, topology or MESH)
     elif {one["region"] for one in found["regions"]} != set(names) and regions != REGIONS:
         running = ", ".join(one["region"] for one in found["regions"])
-        raise ConfigError("--regions", regions, f"{running} run already: `dwcp down` first")
+        raise ConfigError("--regions", regions, f"{running} are already running: `dwcp down` first")
     elif topology not in (None, found.get("topology", MESH)):
         remedy = f"the regions run as a {found.get('topology', MESH)} already: `dwcp down` first"
         raise ConfigError("--topology", topology, remedy)

@@ -48,7 +48,7 @@ class Contexts:
             self.current: str = content.get("current", "")
             self.saved = {name: Context(**one) for name, one in content.get("contexts", {}).items()}
         except (AttributeError, TypeError) as error:
-            remedy = f"mend or delete this file ({error})"
+            remedy = f"fix or delete this file ({error})"
             raise ConfigError("contexts", str(self._path), remedy) from error
 
     def get(self, name: str) -> Context:

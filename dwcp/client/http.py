@@ -156,7 +156,7 @@ async def get_lines(
 
 def _silent(url: str, error: Exception) -> NodeError:
     hint = " Or start regions on this machine: `dwcp up`" if "//127.0.0.1:" in url else ""
-    return NodeError(f"{url}: {error}: does the node run there?{hint}")
+    return NodeError(f"{url}: {error}: is the node running?{hint}")
 
 
 def user_name() -> str:

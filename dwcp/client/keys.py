@@ -252,7 +252,7 @@ class Keys:
                 last = _error(response.status, found)
                 is_open |= isinstance(last, AnswerLostError)
             except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-                last = UnavailableError(f"{url}: {error!r}: does the node run there?")
+                last = UnavailableError(f"{url}: {error!r}: is the node running?")
                 is_open |= not isinstance(error, aiohttp.ClientConnectorError)
             is_over = not last.is_retryable or time.monotonic() > deadline_s
             if is_over and is_open and isinstance(last, (SessionExpiredError, UnavailableError)):

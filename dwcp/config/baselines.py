@@ -13,8 +13,8 @@ class BaselineConfig(Section):
         300.0, ge=0, allow_inf_nan=False, description="time between baselines; 0: only on request"
     )
     size_kib: int = Field(100, ge=1, le=1_024, description="size of one baseline")
-    memory_mib: int = Field(16, ge=1, le=1_024, description="baselines held of one region")
-    chain_max: int = Field(10, ge=0, le=100, description="deltas after a whole one")
+    memory_mib: int = Field(16, ge=1, le=1_024, description="baseline cache size per region")
+    chain_max: int = Field(10, ge=0, le=100, description="maximum deltas between full baselines")
 
     @property
     def limits(self) -> BaselineSettings:

@@ -21,21 +21,21 @@ def check_settings(config: Any) -> None:
     link, web = config.link, config.web
     has_tokens = web.read_token.is_given and web.write_token.is_given
     demands = {
-        "link.tls: links between regions are encrypted": link.tls.is_given,
-        "web.tls: HTTP is encrypted": web.tls.cert is not None,
-        "web.read_token and web.write_token, or web.tls.ca: whoever asks has rights": (
+        "link.tls (encrypted links)": link.tls.is_given,
+        "web.tls (HTTPS)": web.tls.cert is not None,
+        "web.read_token and web.write_token, or web.tls.ca (authentication)": (
             has_tokens or web.tls.ca is not None
         ),
         "kafka.client.security_protocol: SSL or SASL_SSL": (
             config.kafka.client.security_protocol in _ENCRYPTED
         ),
-        "mirror.schema_registry.url: it begins with https://": (
+        "mirror.schema_registry.url with https://": (
             config.mirror.schema_registry.url or "https://"
         ).startswith("https://"),
-        "encryption.keys and encryption.key_spaces: payloads are encrypted": bool(
+        "encryption.keys and encryption.key_spaces (encrypted payloads)": bool(
             config.encryption.key_spaces
         ),
-        "residency.topics or residency.key_spaces: it is said what stays": bool(
+        "residency.topics or residency.key_spaces": bool(
             config.residency.topics or config.residency.key_spaces
         ),
         "residency while a link is down: remove fallback.kafka, which reads everything": (
@@ -59,12 +59,8 @@ def check_kafka(copies: int, quotas: Sequence[dict[str, Any]]) -> None:
         ConfigError: Names all that is lacking.
     """
     demands = {
-        f"replication: {COPIES_MIN} copies of every topic, there are {copies}": (
-            copies >= COPIES_MIN
-        ),
-        "a quota for all clients that have none of their own: `dwcp quota set`": any(
-            row["name"] is None for row in quotas
-        ),
+        f"replication factor {COPIES_MIN} (it is {copies})": (copies >= COPIES_MIN),
+        "a default client quota: `dwcp quota set`": any(row["name"] is None for row in quotas),
     }
     _require([text for text, is_met in demands.items() if not is_met])
 

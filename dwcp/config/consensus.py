@@ -16,8 +16,12 @@ from streams.consensus.scopes import Scope
 class LocalConfig(Section):
     """A group of nodes near by that needs no Kafka; for local key-spaces."""
 
-    listen: str | None = Field(None, description="our IP:port for the others; none: no such group")
-    peers: list[str] = Field([], description="IP:port of each other node; two make it survive one")
+    listen: str | None = Field(
+        None, description="this node's Raft address, IP:port; none: no local group"
+    )
+    peers: list[str] = Field(
+        [], description="Raft addresses of the other nodes; three nodes survive one failure"
+    )
     password: SecretConfig = SecretConfig()
 
     def problems(self) -> Iterator[ConfigError]:
@@ -40,7 +44,8 @@ class ConsensusConfig(Section):
     """Which promises the region's key-spaces have; see docs/consensus.md."""
 
     enabled: bool = Field(
-        default=True, description="false: no locks, leaders and linearizable keys at this node"
+        default=True,
+        description="false: no locks, leader election or linearizable keys on this node",
     )
     groups: int = Field(
         1, ge=1, le=64, description="partitions of dwcp.log, each with a leader of its own"

@@ -32,11 +32,11 @@ class EncryptionConfig(Section):
     )
     keys: Path | None = Field(
         None,
-        description="file of master keys (`dwcp keys new`), read anew on change; the same wherever "
-        "they may be read",
+        description="master key file (`dwcp keys new`), the same on all nodes that may decrypt; "
+        "reloaded on change",
     )
     rotate_hours: float = Field(
-        24.0, gt=0, allow_inf_nan=False, description="after which a subject gets a new key"
+        24.0, gt=0, allow_inf_nan=False, description="age at which a subject gets a new key"
     )
     clear_text: Literal["report", "withhold"] = Field(
         "report",
@@ -84,7 +84,7 @@ def read_master_keys(path: Path) -> list[Key]:
         found = read_json("encryption.keys", path)["keys"]
         keys = [Key(one["kid"], _secret(one["k"])) for one in found]
     except (ValueError, KeyError, TypeError) as error:
-        remedy = f"give what `dwcp keys new` wrote ({error!r})"
+        remedy = f"expected a file from `dwcp keys new` ({error!r})"
         raise ConfigError("encryption.keys", str(path), remedy) from error
     if not keys:
         raise ConfigError("encryption.keys", str(path), "there is no key in it: `dwcp keys new`")

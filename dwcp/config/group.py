@@ -16,10 +16,13 @@ class GroupConfig(Section):
         description="consumer group of nodes that mirror only some sources; default dwcp-<region>",
     )
     session_timeout_s: float = Field(
-        6.0, ge=6, le=300, description="silence after which a node is expelled; Kafka: 6 to 1,800"
+        6.0,
+        ge=6,
+        le=300,
+        description="session timeout of the nodes' consumer group; Kafka allows 6 to 1,800",
     )
     heartbeat_s: float = Field(
-        0.5, ge=0.05, description="time between heartbeats; at most a third of the silence"
+        0.5, ge=0.05, description="heartbeat interval; at most a third of the session timeout"
     )
     rebalance_timeout_s: float = Field(
         10.0, ge=1, le=300, description="how long a rebalance waits for a node"
@@ -28,7 +31,8 @@ class GroupConfig(Section):
         10.0,
         ge=1,
         le=900,
-        description="how long a dead node's transaction may hold readers back, at most",
+        description="transaction timeout: the longest that a dead node blocks read_committed "
+        "consumers",
     )
 
     def problems(self) -> Iterator[ConfigError]:

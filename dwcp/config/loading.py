@@ -76,9 +76,11 @@ def _read(path: Path) -> tuple[dict[str, Any], list[ConfigError]]:
     try:
         content, repeated_keys = parse_yaml(read_text("--config", path))
     except TextError as error:
-        raise ConfigError("--config", str(path), f"mend the YAML: {error}") from error
+        raise ConfigError("--config", str(path), f"invalid YAML: {error}") from error
     if not isinstance(content, dict):
-        raise ConfigError("--config", str(path), "write fields, at least `region: <name>`")
+        raise ConfigError(
+            "--config", str(path), "expected a mapping with at least `region: <name>`"
+        )
     return content, [ConfigError("--config", str(path), str(error)) for error in repeated_keys]
 
 

@@ -15,8 +15,8 @@ _SECRET: Final = re.compile(r"pass|token|secret|jaas|schema_registry\.url", re.I
 _LIST: Final = "write a list, such as [a, b], or [] for none"
 # What pydantic says of these names no remedy.
 _REMEDIES: Final = {
-    "missing": "write this field",
-    "extra_forbidden": "there is no such field: mend its name or remove it",
+    "missing": "this field is required",
+    "extra_forbidden": "there is no such field: correct its name or remove it",
     "string_type": "give a valid string; quote text that looks like a number, a date, yes or no",
     "tuple_type": _LIST,
     "list_type": _LIST,

@@ -49,11 +49,11 @@ class PlacementConfig(Section):
 
     enabled: bool = Field(default=True, description="false: this node places no tasks")
     interval_s: float = Field(
-        600.0, ge=5, allow_inf_nan=False, description="time between looks at a placed graph"
+        600.0, ge=5, allow_inf_nan=False, description="time between rebalance checks"
     )
     rebalance_above: float = Field(
         0.15,
         gt=0,
         le=10,
-        description="tasks move when a run takes longer by this share than it would elsewhere",
+        description="move tasks when a run takes this fraction longer than it could",
     )

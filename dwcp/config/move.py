@@ -12,6 +12,5 @@ class MoveConfig(Section):
 
     folder: Path | None = Field(
         None,
-        description="images are read and written below it, those that peers send as well; none: "
-        "nothing is moved",
+        description="directory of outgoing and incoming images; none: `dwcp move` is off",
     )

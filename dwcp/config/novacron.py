@@ -213,4 +213,4 @@ def original_table() -> str:
         f"| {key} | {'yes' if key in _SWITCHES or key in _CONVERSIONS else 'no'} | {advice} |"
         for key, advice in ORIGINAL_KEYS.items()
     ]
-    return "\n".join(["| key | translated | to do without it |", "|---|---|---|", *rows]) + "\n"
+    return "\n".join(["| key | translated | replacement |", "|---|---|---|", *rows]) + "\n"

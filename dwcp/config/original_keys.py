@@ -3,11 +3,9 @@
 from collections.abc import Iterator
 from typing import Any, Final
 
-_LOG_WAITS: Final = (
-    "remove it: what a region missed is read from Kafka, see `state.retention_hours`"
-)
-_NO_BUFFERS: Final = "remove it: the system sizes the buffers of sockets"
-_ALWAYS: Final = "remove it: it is always so"
+_LOG_WAITS: Final = "remove it: regions catch up from Kafka, see `state.retention_hours`"
+_NO_BUFFERS: Final = "remove it: the kernel sizes socket buffers"
+_ALWAYS: Final = "remove it: always on"
 
 ORIGINAL_KEYS: Final[dict[str, str]] = {
     "enabled": "write `link.enabled`",
@@ -21,33 +19,33 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "compression_level": "write `hde.compression_level`",
     "compression_ratio": "remove it: the ratio is measured, see `dwcp status`",
     "amst_enabled": "write `link.data_streams_max: 1` for a single stream",
-    "data_streams": "write `link.data_streams_max`: a link finds how many it wants",
+    "data_streams": "write `link.data_streams_max`; the count adapts up to it",
     "stream_buffer_size": _NO_BUFFERS,
     "connection_timeout": "write `link.connect_ms`, in milliseconds",
     "keepalive_interval": "write `link.heartbeat_ms`; presets leave 1 s, so that a dead link is "
     "noticed within 5 s",
-    "retry_interval": "remove it: a link is tried again within a second",
-    "max_retries": "remove it: a link is tried again for ever",
+    "retry_interval": "remove it: links reconnect within a second",
+    "max_retries": "remove it: links retry indefinitely",
     "bandwidth_threshold": "write `hde.bandwidth_threshold`",
     "adaptive_mode": "remove it: `hde.bandwidth_threshold: 1` never adapts",
-    "latency_threshold": "remove it: encodings follow how full a link is, not its delay",
+    "latency_threshold": "remove it: the encoding depends on utilisation, not latency",
     "partition_tolerance": _ALWAYS,
     "buffer_size": _LOG_WAITS,
     "recovery_timeout": _LOG_WAITS,
     # the federation itself
-    "sync_interval": "write `link.flush_ms`: changes leave when they are written",
-    "sync_batch_size": "remove it: batches are what `link.flush_ms` gathers",
+    "sync_interval": "write `link.flush_ms`: changes are sent as they are written",
+    "sync_batch_size": "remove it: `link.flush_ms` controls batching",
     "eventual_consistency": "write `consensus.scopes`: global key-spaces converge, regional ones "
     "are linearizable",
     "consensus_timeout": "remove it: 5 s, and a quorum never waits for another region",
-    "log_batch_size": "remove it: batches are what `link.flush_ms` gathers",
+    "log_batch_size": "remove it: `link.flush_ms` controls batching",
     "log_compression": "write `hde.enabled`",
-    "resource_sharing": "remove it: nothing is shared before somebody offers it",
-    "share_threshold": "remove it: whoever offers resources says how many",
-    "borrowing_enabled": "remove it: nothing is lent before somebody grants it",
+    "resource_sharing": "remove it: only offered resources are shared",
+    "share_threshold": "remove it: each offer states its amount",
+    "borrowing_enabled": "remove it: lending needs a grant",
     "migration_enabled": "remove it: nothing moves before `dwcp move`",
     "live_migration": "remove it: `dwcp move` moves running guests",
-    "migration_timeout": "remove it: `dwcp move` goes on after a break, however long",
+    "migration_timeout": "remove it: `dwcp move` resumes after any interruption",
     "tls_enabled": "write `link.tls`; without encryption `link.plain`",
     "mutual_tls": _ALWAYS,
     "certificate_path": "write `link.tls.cert`",
@@ -61,7 +59,7 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "transport.min_streams": "write `link.data_streams_min`",
     "transport.max_streams": "write `link.data_streams_max`",
     "transport.initial_streams": "write `link.data_streams_min`",
-    "transport.stream_scaling_factor": "remove it: a link finds how many streams it wants",
+    "transport.stream_scaling_factor": "remove it: the stream count adapts automatically",
     "transport.congestion_algorithm": "write `link.congestion_control`",
     "transport.enable_ecn": "remove it: set sysctl net.ipv4.tcp_ecn",
     "transport.send_buffer_size": _NO_BUFFERS,
@@ -78,30 +76,30 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "compression.enabled": "write `hde.enabled`",
     "compression.algorithm": "remove it: it is zstd",
     "compression.level": "write `hde.compression_level`: 0 none, 1 fast, 3 balanced, 9 most",
-    "compression.enable_delta_encoding": "write `hde.bandwidth_threshold: 1` for no differences",
+    "compression.enable_delta_encoding": "write `hde.bandwidth_threshold: 1` to turn deltas off",
     "compression.baseline_interval": "write `baselines.interval_s`, in seconds",
     "compression.max_delta_chain": "write `baselines.chain_max`",
     "compression.delta_algorithm": "remove it: each unit says how it is encoded",
     "compression.enable_dictionary": "write `baselines.interval_s: 0` for none",
     "compression.dictionary_update_interval": "write `baselines.interval_s`, in seconds",
-    "compression.enable_adaptive": "write `hde.bandwidth_threshold: 1` to adapt never",
+    "compression.enable_adaptive": "write `hde.bandwidth_threshold: 1` to turn it off",
     "compression.adaptive_threshold": "write `hde.bandwidth_threshold`",
-    "compression.min_compression_ratio": "remove it: what does not shrink travels raw",
+    "compression.min_compression_ratio": "remove it: incompressible data is sent raw",
     "compression.enable_baseline_sync": _ALWAYS,
     "compression.baseline_sync_interval": "write `baselines.interval_s`, in seconds",
     "compression.enable_pruning": _ALWAYS,
-    "compression.pruning_interval": "write `baselines.memory_mib`: the oldest goes first",
+    "compression.pruning_interval": "write `baselines.memory_mib`: the oldest is evicted first",
     # prediction
     "prediction.enabled": "write `forecast.enabled`",
     "prediction.model_type": "choose a model with `forecast.model`",
-    "prediction.prediction_horizon": "remove it: 5, 15, 30 and 60 s, all of them",
+    "prediction.prediction_horizon": "remove it: horizons are 5, 15, 30 and 60 s",
     "prediction.update_interval": "remove it: every sample of a link updates its forecast",
-    "prediction.history_window": "remove it: older samples count less and less",
-    "prediction.confidence_level": "remove it: `dwcp forecast backtest` shows what holds",
+    "prediction.history_window": "remove it: the weight of older samples decays",
+    "prediction.confidence_level": "remove it: the interval is 80 %",
     # synchronisation
     "sync.enabled": "write `state.replicated`",
-    "sync.sync_interval": "write `link.flush_ms`: changes leave when they are written",
-    "sync.max_staleness": "remove it: each read says `max_staleness_s`",
+    "sync.sync_interval": "write `link.flush_ms`: changes are sent as they are written",
+    "sync.max_staleness": "remove it: each read sets `max_staleness_s`",
     "sync.conflict_resolution": "remove it: the type of a field decides, and `state.merges`",
     "sync.enable_versioning": _ALWAYS,
     # consensus; `consensus.enabled` means the same here
@@ -115,7 +113,7 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "partition.algorithm": "remove it: the planner is always hierarchical",
     "partition.rebalance_threshold": "write `placement.rebalance_above`",
     "partition.rebalance_interval": "write `placement.interval_s`, in seconds",
-    "partition.locality_weight": "remove it: bytes are weighed by what the links measure",
+    "partition.locality_weight": "remove it: costs follow the measured link rates",
 }
 
 

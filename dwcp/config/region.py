@@ -64,9 +64,9 @@ class KafkaConfig(Section):
     """Where the region's Kafka is."""
 
     bootstrap: Addresses | None = Field(
-        None, description="host:port[,host:port]; none: a broker of our own is started"
+        None, description="bootstrap servers; none: start an embedded broker"
     )
-    port: Port = Field(9092, description="port of our own broker")
+    port: Port = Field(9092, description="port of the embedded broker")
     client: KafkaClientConfig = KafkaClientConfig()
 
 
@@ -97,7 +97,7 @@ class FallbackConfig(Section):
             yield from kafka.client.problems()
             if kafka.bootstrap is None:
                 name = f"fallback.kafka.{peer}.bootstrap"
-                yield ConfigError(name, None, "name the brokers of that region, host:port")
+                yield ConfigError(name, None, "set that region's bootstrap servers, as host:port")
 
 
 class StateConfig(Section):
@@ -111,10 +111,13 @@ class StateConfig(Section):
         description="replication factor of new topics; null: 3, or the broker count if lower",
     )
     retention_hours: int = Field(
-        168, ge=1, description="how long a region may be away and still catch up from the log"
+        168,
+        ge=1,
+        description="retention of the state topics; a region that is down for longer needs a "
+        "state transfer",
     )
     merges: dict[str, str] = Field(
-        {}, description="module:function by entity type, which merges its concurrent fields"
+        {}, description="merge function (module:function) for concurrent fields, by entity type"
     )
     snapshot_interval_s: float = Field(
         30.0, ge=1, allow_inf_nan=False, description="minimum time between snapshots"
@@ -144,18 +147,17 @@ class LinkConfig(Section):
     """The links to other regions."""
 
     enabled: bool = Field(
-        default=True, description="false: the region stands alone; on again, it catches up"
+        default=True,
+        description="false: no links; the region catches up when they are enabled again",
     )
-    listen: Address = Field("127.0.0.1:7400", description="where peers reach us, host:port")
+    listen: Address = Field("127.0.0.1:7400", description="listen address for links, host:port")
     tls: TlsConfig = TlsConfig()
     plain: bool = Field(
         default=False,
-        description="true: no encryption and no proof of who a peer is; never on a WAN",
+        description="true: no encryption or peer authentication; never use it on a WAN",
     )
     heartbeat_ms: int = Field(1_000, ge=50, description="time between heartbeats")
-    silence_ms: int = Field(
-        5_000, ge=150, description="silence that ends a session; at least three heartbeats"
-    )
+    silence_ms: int = Field(5_000, ge=150, description="session timeout; at least three heartbeats")
     credit_mib: int = Field(
         8, ge=1, le=1_024, description="maximum in-flight raw MiB per incoming link; bounds memory"
     )
@@ -169,24 +171,27 @@ class LinkConfig(Section):
         1,
         ge=1,
         le=16,
-        description="least data streams of a session; the link finds how many it wants",
+        description="minimum TCP streams per session",
     )
     data_streams_max: int = Field(
-        4, ge=1, le=16, description="most data streams of a session; 8 for many nodes, 16 far away"
+        4, ge=1, le=16, description="maximum TCP streams per session; up to 16 for long, fast links"
     )
     congestion_control: str = Field(
-        "bbr", description="asked for each data stream; cubic where it is missing; empty: system's"
+        "bbr", description="TCP congestion control; cubic if unavailable; empty: the system default"
     )
     pacing_mbit_s: float = Field(
-        0.0, ge=0, allow_inf_nan=False, description="rate to a peer's nodes together; 0: no limit"
+        0.0,
+        ge=0,
+        allow_inf_nan=False,
+        description="rate limit from this node to each peer region; 0: none",
     )
     shares: SharesConfig = SharesConfig()
-    connect_ms: int = Field(5_000, ge=100, description="from dialling to the peer's answer")
+    connect_ms: int = Field(5_000, ge=100, description="connect and handshake timeout")
     drain_ms: int = Field(
         2_000, ge=0, description="how long a stopping node waits for data in flight"
     )
     stall_ms: int = Field(
-        60_000, ge=1_000, description="a data stream that does not move for so long is replaced"
+        60_000, ge=1_000, description="time after which a stalled TCP stream is replaced"
     )
 
     def problems(self) -> Iterator[ConfigError]:
@@ -204,8 +209,8 @@ class LinkConfig(Section):
 class HdeConfig(Section):
     """How links encode what they carry; see docs/encoding.md."""
 
-    enabled: bool = Field(default=True, description="false: everything travels raw")
-    compression_level: int = Field(3, ge=0, le=19, description="zstd level; 0: as not enabled")
+    enabled: bool = Field(default=True, description="false: links do not compress")
+    compression_level: int = Field(3, ge=0, le=19, description="zstd level; 0: no compression")
     adaptive_level: bool = Field(
         default=True,
         description="a narrow link may raise the level to 9; the default is false if "
@@ -234,19 +239,19 @@ class RegionConfig(Section):
     region: str = Field(description="this region's id, a DNS label")
     preset: Preset | None = Field(
         None,
-        description="values of the first DWCP, beneath what is written here: default, production "
-        "or multi-region; none: our own, measured",
+        description="NovaCron preset: default, production or multi-region; explicit settings "
+        "take precedence",
     )
     compliance: bool = Field(
         default=False,
-        description="true: a node without encryption, rights, residency, quotas and three copies "
-        "does not start",
+        description="true: refuse to start without encryption, authentication, residency, quotas "
+        "and replication factor 3",
     )
     cluster: str = Field(
         "novacron", min_length=1, description="federation name; must match in all regions"
     )
-    node: str = Field("", description="this node's name; default <region>-1")
-    data_dir: Path = Field(Path("dwcp-data"), description="folder of our files; made if missing")
+    node: str = Field("", description="this node's name; default `<region>-1`")
+    data_dir: Path = Field(Path("dwcp-data"), description="data directory; created if missing")
     kafka: KafkaConfig = KafkaConfig()
     state: StateConfig = StateConfig()
     group: GroupConfig = GroupConfig()
@@ -265,7 +270,7 @@ class RegionConfig(Section):
     web: WebConfig = WebConfig()
     peers: dict[str, Peer] = Field(
         {},
-        description="link address of each neighbouring region, or a list: of its nodes and paths",
+        description="link address of each neighbouring region, or a list of its nodes' addresses",
     )
 
     @model_validator(mode="before")
@@ -282,8 +287,8 @@ class RegionConfig(Section):
                 yield ConfigError(f"peers.{peer}", address, "that is this region itself: remove it")
         if self.is_linked and not (self.link.plain or self.link.tls.is_given):
             remedy = (
-                "links are encrypted: give ca, cert and key (`dwcp certs init`, then "
-                "`dwcp certs issue`), or say `plain: true` where nobody else can reach them"
+                "links need TLS: set ca, cert and key (`dwcp certs init`, then `dwcp certs "
+                "issue`), or `plain: true` on a trusted network"
             )
             yield ConfigError("link.tls", None, remedy)
         if self.region in self.mirror.sources:
@@ -310,7 +315,9 @@ class RegionConfig(Section):
                 remedy = "name this region's registry: its topics have schema_ids: true"
                 yield ConfigError("mirror.schema_registry.url", None, remedy)
         if self.encryption.keys is not None and not self.mirror.enabled:
-            remedy = "remove it: the mirror brings other regions' keys, and their destruction"
+            remedy = (
+                "remove it: encryption needs the mirror to receive other regions' keys and erasures"
+            )
             yield ConfigError("mirror.enabled", False, remedy)  # noqa: FBT003 - the value
 
     @property

@@ -20,13 +20,13 @@ class ResidencyConfig(Section):
 
     topics: dict[str, tuple[str, ...]] = Field(
         {},
-        description="regions that may copy a topic of ours: {payments: [], 'eu.*': [eu-north]}; "
-        "[]: none; * and ? stand for any characters",
+        description="regions that may mirror a local topic: {payments: [], 'eu.*': [eu-north]}; "
+        "[]: none; * and ? are wildcards",
     )
     key_spaces: dict[str, tuple[str, ...]] = Field(
         {},
-        description="regions that may have the entities whose ids begin with `<key-space>/`: "
-        "{patients: [eu-north]}; []: none but the one that writes them",
+        description="regions that may hold a key-space: {patients: [eu-north]}; []: only the "
+        "region that writes it",
     )
 
     def problems(self) -> Iterator[ConfigError]:

@@ -19,7 +19,7 @@ def key_space_problems(field: str, names: Iterable[str]) -> Iterator[ConfigError
     for name in names:
         if "/" in name or "\\" in name:
             meant = re.split(r"[/\\]", name.lstrip("/\\"))[0]
-            remedy = f"a key-space is what an id has before its first /: write {meant!r}"
+            remedy = f"a key-space is the part of an id before its first /: write {meant!r}"
         elif re.search(r"[*?\[\]]|^\^|\$$", name):
             remedy = "key-spaces take no patterns: name each one"
         elif re.search(r"[,;|]| - ", name):

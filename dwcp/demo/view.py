@@ -137,10 +137,14 @@ def _summary(result: DemoResult) -> RenderableType:
         "input": result.input_name,
         "changes": f"{result.events:,}, which leave {result.entities:,} entities",
         "lost, duplicate": f"{result.lost:,} and {result.duplicates:,}",
-        "rate": f"{result.events_per_s:,.0f} changes/s to the end, "
-        f"{result.sustained_events_per_s:,.0f} sustained",
-        "visible elsewhere": f"after {human_seconds(result.visible_ms_p50 / 1000)} (half of them), "
-        f"{human_seconds(result.visible_ms_p99 / 1000)} (99 %)",
+        "rate": (
+            f"{result.events_per_s:,.0f} changes/s overall, {result.sustained_events_per_s:,.0f} "
+            "sustained"
+        ),
+        "visible elsewhere": (
+            f"p50 {human_seconds(result.visible_ms_p50 / 1000)}, p99 "
+            f"{human_seconds(result.visible_ms_p99 / 1000)}"
+        ),
         "all equal": f"{human_seconds(result.converge_s)} after the last write or healing",
         "run": f"{human_seconds(result.seconds)}, {result.memory_mib:,.0f} MiB of memory at most",
         "broker": result.broker,

@@ -142,7 +142,7 @@ def _change_of(line: str, line_number: int) -> EntityDocument:
         _refuse("time_ms", time_ms, line_number, "give milliseconds since 1970, or leave it out")
     for name in ("entity", "type"):
         if not isinstance(fields[name], str) or (name == "entity" and not fields[name]):
-            _refuse(name, fields[name], line_number, "give a text; an entity's name is not empty")
+            _refuse(name, fields[name], line_number, "give a non-empty string")
     if len(fields["entity"].encode()) > ENTITY_BYTES_MAX:
         remedy = f"shorten it to at most {ENTITY_BYTES_MAX:,} bytes of UTF-8"
         _refuse("entity", fields["entity"], line_number, remedy)

@@ -35,7 +35,7 @@ def open_unpacked(path: str | Path) -> Iterator[io.BufferedIOBase]:
         try:
             yield gzip.GzipFile(fileobj=stream) if head.startswith(b"\x1f\x8b") else stream
         except (gzip.BadGzipFile, EOFError, zlib.error) as error:
-            cause = f"the gzip stream breaks off ({error}); copy the file again, plain or gzip"
+            cause = f"the gzip stream is truncated ({error}); copy the file again, plain or gzip"
             raise TextError(None, cause) from error
 
 

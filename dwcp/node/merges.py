@@ -27,7 +27,7 @@ def load_merges(named: Mapping[str, str]) -> dict[str, Merge]:
         try:
             found[entity_type] = _guarded(name, getattr(importlib.import_module(module), function))
         except (ImportError, AttributeError, ValueError) as error:
-            remedy = f"write module:function of what this node can import ({error})"
+            remedy = f"write module:function, importable on this node ({error})"
             raise ConfigError(f"state.merges.{entity_type}", name, remedy) from error
     return found
 

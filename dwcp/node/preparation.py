@@ -54,8 +54,8 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog) -> int:
     if copies == _PAIR:
         log.warning(
             "topic.two_copies",
-            text="while one of two brokers restarts Kafka takes no writes: have three brokers, and "
-            "state.replication_factor: 3",
+            text="with two replicas, writes fail while either broker restarts: use three brokers "
+            "and state.replication_factor: 3",
         )
     settings = TopicSettings(state.partition_count, copies, state.retention_hours)
     specs = await upgrade_topics(log_, topic_specs(settings))

@@ -324,12 +324,15 @@ class RegionNode:
     async def _listen(self) -> None:
         address = self._config.link.listen
         if not self._config.is_linked:
-            log.info("link.closed", text="off, or no peers and no link.listen: nobody can come in")
+            log.info(
+                "link.closed",
+                text="not listening: links are off, or neither peers nor link.listen is set",
+            )
             return
         try:
             await self._receiver.start(address)
         except OSError as error:
-            raise ConfigError("link.listen", address, f"choose a free one ({error})") from error
+            raise ConfigError("link.listen", address, f"choose a free port ({error})") from error
 
     def _producer(self) -> StateProducer:
         return StateProducer(
@@ -444,7 +447,7 @@ class RegionNode:
             await app.start()
         except OSError as error:
             address = f"{config.web.bind}:{config.web.port}"
-            raise ConfigError("web.port", address, f"choose a free one ({error})") from error
+            raise ConfigError("web.port", address, f"choose a free port ({error})") from error
         crashed = watch_for_crash(app, self._fail)
         try:
             yield

@@ -35,7 +35,7 @@ def draw_forecasts(known: Sequence[Known], title: str) -> str:
         svg_text(_LEFT, 44, "Mbit/s", "start"),
         svg_text(_LEFT + 90, 44, "what came", "start", colour=_CAME),
         svg_text(_LEFT + 170, 44, "forecast", "start", colour=_FORECAST),
-        svg_text(_LEFT + 240, 44, "interval: 80 % shall lie inside", "start", colour="#60a5fa"),
+        svg_text(_LEFT + 240, 44, "80 % interval", "start", colour="#60a5fa"),
         f'<polygon points="{" ".join(upper + lower[::-1])}" fill="{_BAND}"/>',
     ]
     for tick in range(_TICKS + 1):
@@ -49,7 +49,7 @@ def draw_forecasts(known: Sequence[Known], title: str) -> str:
     for values, colour in curves:
         line = " ".join(places(values))
         parts.append(f'<polyline points="{line}" fill="none" stroke="{colour}"/>')
-    below = f"the last {len(shown):,} samples, one behind the other; pauses are left out"
+    below = f"the last {len(shown):,} samples; pauses are left out"
     parts.append(svg_text(_LEFT, _TOP + _HEIGHT + 20, below, "start"))
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{_TOP + _HEIGHT + 34}" '

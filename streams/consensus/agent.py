@@ -97,7 +97,7 @@ class GroupAgent:
         if member is None or not member.is_leader:
             return None
         if len(self._waiting) >= WAITING_MAX:
-            raise UnavailableError(f"{WAITING_MAX:,} requests wait already")
+            raise UnavailableError(f"{WAITING_MAX:,} requests are already pending")
         request, began_s = Request(command), time.monotonic()
         future: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
         self._waiting[request] = future
@@ -110,7 +110,7 @@ class GroupAgent:
             if member.withdraw(request) or command.operation == "get":
                 raise self.unavailable() from None
             raise AnswerLostError(
-                f"group {self.name} did not answer in {timeout_s:g} s: it may happen yet"
+                f"group {self.name} did not answer in {timeout_s:g} s: the outcome is unknown"
             ) from None
         finally:
             self._waiting.pop(request, None)

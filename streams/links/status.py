@@ -91,7 +91,11 @@ class SenderStatus:
         """Return how the newest unit travelled, and why."""
         controller = self.control.flows.get(STATE)
         chosen = controller.reason if controller else "set by the configuration"
-        reasons = {"raw": "hde is off, or it does not shrink", "window": chosen, "delta": chosen}
+        reasons = {
+            "raw": ("hde is off, or the data is incompressible"),
+            "window": chosen,
+            "delta": chosen,
+        }
         reason = reasons.get(self.encoding, "nothing was sent yet")
         return {"name": self.encoding or "idle", "reason": reason}
 

@@ -81,7 +81,7 @@ class TaskGraph:
         names = set()
         for task in self.tasks:
             if task.name in names:
-                raise TaskGraphError("task", task.name, "this name is there twice; rename one")
+                raise TaskGraphError("task", task.name, "duplicate name; rename one")
             names.add(task.name)
             for what in ("work_s", "memory_bytes", "state_bytes"):
                 _check_number(f"task {task.name!r}, {what}", getattr(task, what))

@@ -46,7 +46,7 @@ def place_on_nodes(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> list
         for task in tasks:
             needed = graph.tasks[task].memory_bytes
             if needed > _largest(here):
-                remedy = f"no node of {region.name} has so much"
+                remedy = f"no node of {region.name} is large enough"
                 raise TaskGraphError(f"task {graph.tasks[task].name!r}, memory", needed, remedy)
         _bisect(graph, tasks, here, names)
     return names

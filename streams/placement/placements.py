@@ -46,7 +46,7 @@ class Placements:
     def check_room(self, name: str) -> None:
         """Raise `TaskGraphError` if this graph would be one too many."""
         if name not in self.graphs and len(self.graphs) >= GRAPHS_MAX:
-            remedy = f"a region keeps {GRAPHS_MAX:,}: delete one, by a record without value"
+            remedy = f"a region keeps at most {GRAPHS_MAX:,} graphs: delete one with a tombstone"
             raise TaskGraphError("graph", name, remedy)
 
     def due(self, now_s: float) -> list[str]:

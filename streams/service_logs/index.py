@@ -99,12 +99,12 @@ class LogIndex:
             raise StaleTermError(f"entry {index} is superseded by term {self.leader_term}")
         if not self.first_index <= index <= self.last_index + 1:
             raise IndexGapError(
-                f"the log holds entries {self.first_index} to {self.last_index}: "
-                f"go on at {self.last_index + 1}, not at {index}"
+                f"the log holds entries {self.first_index} to {self.last_index}: continue at "
+                f"{self.last_index + 1}, not at {index}"
             )
         self._check_predecessor(batch, lacking[0])
         if lacking[-1]["index"] - self.first_index >= ENTRIES_MAX:
-            raise LogFullError(f"a log holds {ENTRIES_MAX:,} entries: go on under a new name")
+            raise LogFullError(f"a log holds {ENTRIES_MAX:,} entries: continue under a new name")
         return lacking
 
     def apply(self, batch: Record, offset: int) -> None:

@@ -77,12 +77,16 @@ def replayed(
     """
     if letter["origin_region"] != region:
         home = letter["origin_region"] or "no region"
-        raise InvalidChangeError("region", region, f"the record is of {home}: replay it there")
+        raise InvalidChangeError(
+            "region", region, f"the record was produced in {home}: replay it there"
+        )
     if letter["value"] is None or len(letter["value"]) < letter["value_bytes"]:
-        raise InvalidChangeError("value", letter["value_bytes"], "it is not whole: produce it anew")
+        raise InvalidChangeError(
+            "value", letter["value_bytes"], "the dead letter is truncated: produce the record again"
+        )
     name, event = decode_event(letter["value"])
     if name not in ("StateBatch", "StateChange"):
-        raise InvalidChangeError("value", name, "this is no change")
+        raise InvalidChangeError("value", name, "this is not a state change")
     producer = event.get("producer", "replay")
     records = []
     for change in event["changes"] if name == "StateBatch" else [event]:
@@ -93,7 +97,7 @@ def replayed(
             raise InvalidChangeError(
                 "hybrid_timestamp",
                 mended["hybrid_timestamp"],
-                f"it is older than {days} days: write what it says anew",
+                f"it is older than {days} days: produce it as a new change",
             )
         seen = mended.get("seen") or []
         if all(one["region"] != region for one in seen):
@@ -109,7 +113,7 @@ def _mended(change: dict[str, Any], region: str, record_time_ms: int) -> dict[st
         raise InvalidChangeError(
             "base_version",
             change["base_version"],
-            "what it builds on is not held: put the document",
+            "the patch's base is unknown: put the whole document",
         )
     appended = record_time_ms << 16
     stamp = change["hybrid_timestamp"]

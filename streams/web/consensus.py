@@ -126,7 +126,7 @@ class KeyRoutes:
             return await self._converging.put(key, body)
         if key.startswith(ACCOUNTS) and FORWARDED not in request.headers:
             raise InvalidChangeError(
-                "key", key, "nodes keep it: use /federation/grant and /release"
+                "key", key, "this key is reserved: use /federation/grant and /release"
             )
         command, space = _command(key, body), key.partition("/")[0]
         if command.value is not None and space in self._encrypted:
@@ -193,7 +193,7 @@ class KeyRoutes:
     async def _wait(self, agent: GroupAgent, key: str, query: Mapping[str, str]) -> None:
         """Wait until a key changes; only so many may do so."""
         if self._waiting == WAITING_MAX:
-            raise UnavailableError(f"{WAITING_MAX} clients wait for keys here already")
+            raise UnavailableError(f"{WAITING_MAX} clients are already waiting for keys")
         self._waiting += 1
         try:
             await _until_changed(agent, key, query)
@@ -296,7 +296,7 @@ def _command(key: str, body: Any) -> Command:
     value = None if content is None else dump_value(operation, content)
     if value is not None and len(value) > VALUE_CHARS_MAX:
         size = f"{len(value):,} characters"
-        raise InvalidChangeError(operation, size, "keep large things in /state")
+        raise InvalidChangeError(operation, size, "store large values in /state")
     named = "put" if operation == "value" else "add"
     return Command(named, key, value, body.get("expected"), **common)
 
@@ -315,8 +315,8 @@ def _explained(key: str, answer: Answer) -> str:
     texts = {
         "Conflict": f"{key} has version {answer.version}",
         "NotANumber": f"{key} holds no whole number, or the sum is too large",
-        "Full": "the group holds as much as it may: delete keys, or keep large things in /state",
+        "Full": "the consensus group is full: delete keys, or store large values in /state",
         "SessionExpired": "open another session",
-        "SequencePassed": "the session has sent a later command: count on",
+        "SequencePassed": "the session has sent a later command: use a higher sequence number",
     }
     return texts[answer.refusal]

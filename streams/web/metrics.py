@@ -14,11 +14,11 @@ from streams.web.mirror_metrics import group_metrics, mirror_metrics
 _LINK_COUNTERS = {
     "units": "Units sent",
     "raw_bytes": "Bytes of units before encoding",
-    "encoded_bytes": "Bytes of units after it",
+    "encoded_bytes": "Bytes of units after encoding",
     "wire_bytes": "Bytes written to sockets, before TLS",
-    "copied_bytes": "Bytes of topics' batches, as producers compressed them",
+    "copied_bytes": "Bytes of mirrored batches, as their producers compressed them",
     "sessions": "Sessions opened",
-    "rewinds": "Times that the peer could not decode and asked again",
+    "rewinds": "Units that the peer could not decode and requested again",
     "cuts": "Sessions that broke",
 }
 _LINK_ESTIMATES = {
@@ -51,17 +51,26 @@ class StatusCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
         status = self._status()
-        yield GaugeMetricFamily("dwcp_entities", "Entities readers see", status["entities"])
-        yield GaugeMetricFamily("dwcp_uptime_seconds", "Since the start", status["uptime_s"])
+        yield GaugeMetricFamily(
+            "dwcp_entities", "Entities, excluding deleted ones", status["entities"]
+        )
+        yield GaugeMetricFamily(
+            "dwcp_uptime_seconds", "Time since the node started", status["uptime_s"]
+        )
         zeros = _expected_labels(status)
         for name, help_text, label, values in (
             ("changes_folded", "Changes handled", "origin", status["changes_folded"]),
-            ("duplicates", "Records met again and ignored", "origin", status["duplicates"]),
+            ("duplicates", "Duplicate records ignored", "origin", status["duplicates"]),
             ("deadletters", "Dead letters written", "reason", status["deadletters"]),
-            ("contradictions", "Same vector, other state", "peer", status["contradictions"]),
+            (
+                "contradictions",
+                ("Times that a peer had the same version vector but different state"),
+                "peer",
+                status["contradictions"],
+            ),
             (
                 "refused_requests",
-                "Over HTTP, without the right",
+                "HTTP requests refused as unauthorised",
                 "reason",
                 status["refused_requests"],
             ),
@@ -74,7 +83,9 @@ class StatusCollector(Collector):
         tls = status["encryption"]["tls"]
         if tls is not None:
             yield GaugeMetricFamily(
-                "dwcp_certificate_expires_seconds", "Until ours ends", tls["expires_in_s"]
+                "dwcp_certificate_expires_seconds",
+                "Time until this node's certificate expires",
+                tls["expires_in_s"],
             )
         ownership = status["ownership"]
         yield GaugeMetricFamily(
@@ -82,18 +93,24 @@ class StatusCollector(Collector):
         )
         trouble = GaugeMetricFamily(
             "dwcp_partition_trouble",
-            "1 for each that it cannot hold",
+            "1 for each stopped state partition",
             labels=["partition", "reason"],
         )
         for partition, found in ownership["troubles"].items():
             trouble.add_metric([partition, found["reason"]], 1)
         yield trouble
-        lag = GaugeMetricFamily("dwcp_lag_offsets", "Known to a peer, not here", labels=["origin"])
+        lag = GaugeMetricFamily(
+            "dwcp_lag_offsets",
+            "State records that a peer has and this node has not applied",
+            labels=["origin"],
+        )
         for origin, offsets in status["lag"].items():
             lag.add_metric([origin], offsets)
         yield lag
         stale = GaugeMetricFamily(
-            "dwcp_staleness_seconds", "How old the state of a region may be here", labels=["origin"]
+            "dwcp_staleness_seconds",
+            "Upper bound on the age of a region's state on this node",
+            labels=["origin"],
         )
         for origin, seconds in status["staleness_s"].items():
             stale.add_metric([origin], seconds)
@@ -141,7 +158,9 @@ def _reasons(base: type[DwcpError]) -> Iterator[str]:
 
 def _visible(visible: dict[str, Any]) -> Iterator[Metric]:
     gauge = GaugeMetricFamily(
-        "dwcp_visible_milliseconds", "Produce to visible, other regions", labels=["quantile"]
+        "dwcp_visible_milliseconds",
+        "Time from produce in another region until visible here",
+        labels=["quantile"],
     )
     gauge.add_metric(["0.5"], visible["p50"])
     gauge.add_metric(["0.99"], visible["p99"])
@@ -167,12 +186,14 @@ def _received(links: list[dict[str, Any]]) -> Iterator[Metric]:
 
 def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
     labels = ["peer", "address"]
-    up = GaugeMetricFamily("dwcp_link_up", "1 when the session stands", labels=labels)
+    up = GaugeMetricFamily("dwcp_link_up", "1 while the link is up", labels=labels)
     rtt = GaugeMetricFamily("dwcp_link_rtt_milliseconds", "Round trip", labels=labels)
-    rate = GaugeMetricFamily("dwcp_link_rate_bytes", "A second, that it can carry", labels=labels)
-    text = "Of the last minute, how much the link was the limit"
+    rate = GaugeMetricFamily(
+        "dwcp_link_rate_bytes", "Peak bytes per second in the last minute", labels=labels
+    )
+    text = "Share of the last minute in which the link was saturated"
     limited = GaugeMetricFamily("dwcp_link_limited_ratio", text, labels=labels)
-    text = "Of the last minute's bytes, how many TCP sent again"
+    text = "Share of the last minute's bytes that TCP retransmitted"
     repeated = GaugeMetricFamily("dwcp_link_repeated_ratio", text, labels=labels)
     for link in links:
         rate.add_metric([link[label] for label in labels], link["rate_bytes_s"])

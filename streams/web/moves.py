@@ -52,5 +52,5 @@ def _texts(body: Any, needed: Sequence[str], more: Sequence[str] = ()) -> dict[s
         if name not in known:
             raise InvalidChangeError(name, body[name], f"known are {', '.join(known)}")
         if not isinstance(body.get(name), str):
-            raise InvalidChangeError(name, body.get(name), "give a text")
+            raise InvalidChangeError(name, body.get(name), "give a string")
     return body

@@ -126,7 +126,7 @@ class Routes:
     async def watch(self, request: web.Request) -> web.StreamResponse:
         """Send every entity that changes, for as long as the client reads."""
         if len(self._replica.watchers) >= WATCHERS_MAX:
-            return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} are watching: try later")
+            return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} watches are open: try later")
         here, elsewhere = self._split(request)
         watching = Watching(request, here, self._replica)
         self._replica.watchers.add(watching.note)

@@ -1,6 +1,7 @@
 """Documents say what is so: links resolve, commands and options exist, settings are real."""
 
-import itertools
+import contextlib
+import importlib.util
 import re
 import shlex
 from collections.abc import Iterator
@@ -9,19 +10,21 @@ from typing import Final
 
 import click
 import pytest
+import yaml
 from pydantic import BaseModel
 from pydantic_core import PydanticUndefined
 
 from dwcp.cli import _COMMANDS, main
 from dwcp.config.novacron import original_table
-from dwcp.config.region import RegionConfig
+from dwcp.config.region import RegionConfig, load_config
+from tests.support.markdown import code_lines, fenced, inline_code, invocations
 from tests.support.repository import ROOT, committed_files, name_of
 
 DOCUMENTS: Final = [path for path in committed_files() if path.suffix == ".md"]
 NAMES: Final = [name_of(path) for path in DOCUMENTS]
 _LINK: Final = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
-_FENCE: Final = re.compile(r"^\s*(```|~~~)")
-_CODE: Final = re.compile(r"`([^`]+)`")
+# These two also name what earlier releases had.
+MANUAL: Final = [path for path in DOCUMENTS if path.name not in ("CHANGELOG.md", "upgrading.md")]
 
 
 def test_there_are_documents() -> None:
@@ -50,59 +53,113 @@ def anchors(path: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def code(path: Path) -> Iterator[str]:
-    """Yield lines of code blocks and pieces of inline code, without comments."""
-    is_fenced = False
-    for line in path.read_text().splitlines():
-        if _FENCE.match(line):
-            is_fenced = not is_fenced
-        elif is_fenced or line.startswith("    "):
-            yield re.sub(r"\s#.*", "", line).removesuffix("\\")
-        else:
-            yield from _CODE.findall(line)
+def parse(words):
+    """Parse a command line as `dwcp` does, without running the command."""
+    context = click.Context(main, **main.context_settings)
+    command = main
+    while isinstance(command, click.Group) and words and not words[0].startswith("-"):
+        _, command, words = command.resolve_command(context, words)
+    if words or not isinstance(command, click.Group):
+        with contextlib.suppress(click.exceptions.Exit):  # --help
+            command.make_context(command.name, list(words), parent=context)
 
 
-def invocations(path: Path) -> Iterator[list[str]]:
-    """Yield the words behind each `dwcp` that is called."""
-    for line in code(path):
-        match = re.search(r"(?:^|[\s/(])dwcp((?: [^\s|&;>]+)+)", line)
-        if match is not None and re.match(r" [a-z-]", match[1]):
-            words = shlex.split(match[1], posix=True)
-            yield list(itertools.takewhile(lambda word: word != "--", words))
+def usage_errors(lines, allowed=()):
+    errors = []
+    for words in (words for line in lines for words in invocations(line)):
+        try:
+            parse(words)
+            if words[:2] == ["kafka", "acls"] and words[2:]:  # checks its options when it runs
+                main.main(words, standalone_mode=False)
+        except click.UsageError as error:
+            if not isinstance(error, allowed):
+                errors.append(f"dwcp {shlex.join(words)}: {error.format_message()}")
+    return errors
+
+
+@pytest.fixture(autouse=True)
+def example_files_need_not_exist(monkeypatch):
+    for file_type in (click.Path, click.File):
+        monkeypatch.setattr(file_type, "convert", lambda _self, value, *_: Path(value))
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=NAMES)
-def test_every_command_and_option_in_a_document_exists(path: Path) -> None:
-    for words in invocations(path):
-        command, options = resolve(words)
-        assert command is not None, f"there is no `dwcp {' '.join(words)}`"
-        given = {word.partition("=")[0] for word in words if word.startswith("--")}
-        if not command.context_settings.get("ignore_unknown_options"):  # else Kafka's own
-            assert given <= options, f"`dwcp {' '.join(words)}` has no {given - options}"
+def test_every_command_in_a_document_parses(path):
+    text = path.read_text()
+    omissions = (click.MissingParameter, click.BadOptionUsage)
+
+    assert usage_errors(code_lines(text)) == []
+    assert usage_errors(inline_code(text), allowed=omissions) == []  # prose may abbreviate
 
 
-def resolve(words: list[str]) -> tuple[click.Command | None, set[str]]:
-    """Follow the words to a command, and gather the options on the way."""
-    command: click.Command = main
-    context = click.Context(main)
-    options = {"--help", "--version"}
-    for word in words:
-        if not isinstance(command, click.Group) or word.startswith("-"):
-            break
-        found = command.get_command(context, word)
-        if found is None:
-            return None, options
-        command = found
-        options |= {name for parameter in command.params for name in parameter.opts}
-        options |= {name for parameter in command.params for name in parameter.secondary_opts}
-    return command, options
+@pytest.mark.parametrize(
+    "text",
+    [
+        "    dwcp mirror add orders --from eu-west",
+        "```sh\ndwcp status && dwcp mirror stats\n```",
+        "```console\n$ dwcp mirror add orders --from a --to b \\\n  --priority urgent\n```",
+        "    echo hello | .venv/bin/dwcp state get vm-17 vm-18 > out  # it's one too many",
+        "    dwcp kafka acls --user dwcp",
+    ],
+)
+def test_a_wrong_command_is_found(text):
+    assert len(usage_errors(code_lines(text))) == 1
 
 
-def test_some_command_is_documented() -> None:
-    """Else the tests above look at nothing."""
-    called = {words[0] for path in DOCUMENTS for words in invocations(path)}
+def all_commands(command=main, name="dwcp"):
+    yield name, command
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for child in command.list_commands(context):
+            yield from all_commands(command.get_command(context, child), f"{name} {child}")
 
-    assert {"start", "state", "produce", "status", "deadletter", "config"} <= called
+
+def test_every_example_in_help_parses():
+    epilogs = "\n".join(command.epilog or "" for _, command in all_commands())
+    examples = re.findall(
+        r"^(?:  |Example: )(.*dwcp .*)", epilogs.replace("\\\n", ""), re.MULTILINE
+    )
+
+    assert len(examples) > 50
+    assert usage_errors(examples) == []
+
+
+def test_every_option_has_help():
+    assert [
+        f"{name} {option.opts[0]}"
+        for name, command in all_commands()
+        for option in command.params
+        if isinstance(option, click.Option) and not (option.help or option.hidden)
+    ] == []
+
+
+@pytest.mark.parametrize("path", MANUAL, ids=name_of)
+def test_make_targets_and_modules_exist(path):
+    text = path.read_text()
+    code = "\n".join([*code_lines(text), *inline_code(text)])
+    targets = re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
+
+    assert set(re.findall(r"^\W*make ([\w-]+)", code, re.MULTILINE)) <= set(targets)
+    for module in re.findall(r"python -m ([\w.]+)", code):
+        assert importlib.util.find_spec(module), module
+
+
+@pytest.mark.parametrize("path", MANUAL, ids=name_of)
+def test_yaml_examples_are_valid_settings(path, tmp_path):
+    region = {
+        "region": "example",
+        "peers": {"us-east": "us:7400", "ap-south": "ap:7400"},
+        "link": {"plain": True},
+    }
+    for block in fenced(path.read_text(), "yaml"):
+        (tmp_path / "region.yaml").write_text(yaml.safe_dump(region | yaml.safe_load(block)))
+        load_config(tmp_path / "region.yaml")
+
+
+def test_the_readme_links_every_page():
+    pages = {name for name in NAMES if name.startswith("docs/")}
+
+    assert pages <= set(_LINK.findall((ROOT / "README.md").read_text()))
 
 
 @pytest.mark.parametrize("name", _COMMANDS)

@@ -301,10 +301,10 @@ async def test_in_compliance_mode_a_node_asks_kafka_for_copies_and_quotas(
 ) -> None:
     config = parse_config(WHOLE | {"state": {"partition_count": PARTITIONS}})
     log = KafkaLog({"bootstrap_servers": kafka.broker.bootstrap})
-    with pytest.raises(ConfigError, match=r"lacks .*there are 1; a quota for all clients"):
+    with pytest.raises(ConfigError, match=r"lacks .*it is 1\); a default client quota"):
         await prepare_topics(config, log)
     await log.set_quota("client-id", None, {PRODUCE: 1e9})
-    with pytest.raises(ConfigError, match=r"there are 1$"):
+    with pytest.raises(ConfigError, match=r"it is 1\)$"):
         await prepare_topics(config, log)
     await log.close()
 

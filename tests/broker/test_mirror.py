@@ -177,7 +177,9 @@ async def test_what_retention_deleted_uncopied_stops_one_partition_until_it_is_r
     await post_json(west, "/mirror/resume", rule)
     await until(lambda: is_in("stopped"), 60, "the stop")
     found = await row(cluster, "west", "visits")
-    assert found["reason"].startswith("RetentionOverrun: visits/0: it begins at 15, and 10 is")
+    assert found["reason"].startswith(
+        "RetentionOverrun: visits/0: it starts at offset 15, but 10 is"
+    )
 
     async def have_others_caught_up() -> bool:
         partitions = (await row(cluster, "west", "visits"))["partitions"]

@@ -275,7 +275,7 @@ async def connected(
 REFUSED: dict[str, tuple[dict[str, object], str, str]] = {
     "region_target": ({}, "fra", "this is 'iad', you want 'fra'"),
     "region_equal": ({"region": "iad"}, "iad", "both sides call themselves 'iad'"),
-    "cluster_id": ({"cluster_id": "other"}, "iad", "this is federation 'test'"),
+    "cluster_id": ({"cluster_id": "other"}, "iad", "is in federation 'test'"),
     "partition_count": ({"partition_count": 8}, "iad", "not 8 but 4 partitions"),
 }
 
@@ -688,5 +688,7 @@ async def test_a_log_that_retention_cut_is_named(
     async with shipping(ams, "iad", iad.address) as link:
         await until(lambda: 1 in link.status.troubles, WAIT_S, "the trouble")
 
-        assert link.status.troubles[1].startswith("RetentionOverrun: dwcp.state/1: it begins at 5")
+        assert link.status.troubles[1].startswith(
+            "RetentionOverrun: dwcp.state/1: it starts at offset 5"
+        )
     assert receiver.refused == {}

@@ -98,7 +98,7 @@ async def test_a_cut_log_stops_its_partition_until_somebody_accepts(site: Site, 
     await site.replica.watch_logs()
     await site.until_held(*OTHERS)
     assert site.reason() == "LogTruncated"
-    assert "it ends at 15" in str(site.steward.troubles[1])
+    assert "its end offset is 15" in str(site.steward.troubles[1])
 
     found = await accept(site.log, "ams", 1, {})
     await site.until_held(*range(4))
@@ -248,7 +248,7 @@ async def test_a_reset_of_the_groups_offsets_changes_nothing(site: Site) -> None
 
 
 async def test_an_origin_is_not_skipped_while_a_replay_would_bring_it_back(site: Site) -> None:
-    with pytest.raises(ConfigError, match="stop the nodes in order"):
+    with pytest.raises(ConfigError, match="stop the nodes gracefully"):
         await accept(site.log, "ams", 1, {"iad": 0})
     await site.until_held(*range(4))
     await site.steward.hand_over()

@@ -184,7 +184,7 @@ async def test_what_cannot_be_moved_is_said(
 
     async with ends.linked():
         missing = await ends.move("vm/none.img")
-        assert "is no file" in missing.reason
+        assert "is not a file" in missing.reason
         for target in ("../../secret", "out/vm/secret"):  # the target trusts no peer
             escaping = ends.source.start(MoveOrder(NAME, "iad", "", target))
             await ends.ended(escaping)

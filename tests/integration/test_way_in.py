@@ -155,7 +155,7 @@ async def test_a_change_that_is_too_old_by_now_keeps_its_letter(site: Site) -> N
     ((name, letter),) = (await dead_letters(site.log)).items()
     letter["record_time_ms"] -= AGE_MS_MAX + 60_000
 
-    with pytest.raises(InvalidChangeError, match="older than 7 days: write what it says anew"):
+    with pytest.raises(InvalidChangeError, match="older than 7 days: produce it as a new change"):
         await replay_letter(site.log, name, letter)
 
 
@@ -169,7 +169,7 @@ async def test_what_is_no_change_cannot_be_replayed(site: Site) -> None:
     await site.fold()
     ((name, letter),) = (await dead_letters(site.log)).items()
 
-    with pytest.raises(InvalidChangeError, match="no change"):
+    with pytest.raises(InvalidChangeError, match="not a state change"):
         await replay_letter(site.log, name, letter)
     assert name in await dead_letters(site.log)
 

@@ -292,7 +292,7 @@ BAD_BODIES: dict[str, tuple[bytes, str]] = {
     "neither": (b'{"entity": "e"}', "either document, or patch"),
     "both": (b'{"entity": "e", "document": {}, "patch": {"/a": 1}}', "either document, or patch"),
     "document a list": (b'{"entity": "e", "document": []}', "wrong type"),
-    "document NaN": (b'{"entity": "e", "document": {"a": NaN}}', "what JSON can hold"),
+    "document NaN": (b'{"entity": "e", "document": {"a": NaN}}', "a JSON value"),
     "patch empty": (b'{"entity": "e", "patch": {}}', "at least one field"),
     "path no pointer": (b'{"entity": "e", "patch": {"a": 1}}', "JSON Pointer"),
     "path half a pair": (b'{"entity": "e", "patch": {"/\\ud800": 1}}', "valid Unicode"),

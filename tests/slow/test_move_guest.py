@@ -64,7 +64,7 @@ async def test_a_guest_whose_link_breaks_goes_on_and_moves_later(moving: Moving)
         await until(lambda: move.done_bytes > 0, SILENT_S, "the first pages")
     await moving.ended(move, BOOT_S)
 
-    assert "the guest goes on here" in move.reason
+    assert "the guest keeps running here" in move.reason
     await moving.counts_on(moving.guest)
     await until(lambda: moving.waiting.process.poll() is not None, SILENT_S, "the other's end")
     assert not moving.waiting.counted

@@ -41,7 +41,7 @@ async def test_acts_are_read_as_they_were_written_without_secrets() -> None:
         (lambda acts: acts.pop(1), "record 2 is missing"),
         (lambda acts: acts.pop(0), "record 1 is missing"),
         (lambda acts: acts.insert(1, dict(acts[0])), "record 2 is missing, or another"),
-        (lambda acts: acts.pop(), "cut off or written anew"),
+        (lambda acts: acts.pop(), "truncated or rewritten"),
     ],
 )
 async def test_a_changed_log_is_found(change: Any, text: str) -> None:

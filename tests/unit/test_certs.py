@@ -55,7 +55,7 @@ def test_an_identity_is_read_as_it_was_written(peer: CertifiedPeer) -> None:
     ],
 )
 def test_what_names_no_region_or_two_is_nobody(uris: list[str]) -> None:
-    with pytest.raises(WrongIdentityError, match="names one region"):
+    with pytest.raises(WrongIdentityError, match="must name one region"):
         read_identity(uris)
 
 
@@ -128,8 +128,8 @@ def test_a_crash_in_the_rotation_of_the_authority_loses_neither(
 
 
 REFUSED: dict[str, tuple[Callable[[Authority], object], str]] = {
-    "a second authority": (lambda a: a.init(CLUSTER), "choose another folder"),
-    "no authority": (lambda a: Authority(a.folder / "none").issue("r"), "`dwcp certs init`"),
+    "a second authority": (lambda a: a.init(CLUSTER), "choose another directory"),
+    "no CA": (lambda a: Authority(a.folder / "none").issue("r"), "`dwcp certs init`"),
     "no region": (lambda a: a.issue("Not_A_Region"), "a region is named"),
     "nothing issued": (lambda a: a.rotate(), "`dwcp certs issue`"),
     "nothing of that region": (lambda a: a.rotate("eu"), "`dwcp certs issue`"),
@@ -149,7 +149,7 @@ def test_an_authority_whose_key_is_another_s_is_none(certificates: Certificates)
     authority = certificates.authority
     authority.key_path.write_bytes(certificates.stranger().key_path.read_bytes())
 
-    with pytest.raises(ConfigError, match="not of one authority"):
+    with pytest.raises(ConfigError, match="do not match"):
         authority.issue("eu-west")
 
 
@@ -188,7 +188,7 @@ def test_a_node_names_the_file_that_it_cannot_use(
 def test_a_certificate_of_another_federation_is_refused_at_the_start(
     certificates: Certificates,
 ) -> None:
-    with pytest.raises(ConfigError, match="dwcp://test/region/eu-west, this is dwcp://novacron"):
+    with pytest.raises(ConfigError, match="dwcp://test/region/eu-west, expected dwcp://novacron"):
         LinkTls(certificates.files("eu-west"), "novacron", "eu-west")
 
 

@@ -77,7 +77,7 @@ def test_down_does_not_stop_what_is_no_broker_of_ours(tmp_path: Path) -> None:
         holder.communicate(b"\n")
 
     assert result.exit_code == ERROR
-    assert "no broker that this user may stop" in said["error"]["message"]
+    assert "locked, by another user" in said["error"]["message"]
     assert (status.exit_code, state["running"], state["pid"]) == (0, True, None)
 
 
@@ -121,7 +121,7 @@ def test_up_status_and_down_of_a_real_broker(tmp_path: Path) -> None:
     assert again["started"] is False
     assert again["pid"] == started["pid"]
     assert other.exit_code == ERROR
-    assert f"runs already on port {port}" in refused["error"]["message"]
+    assert f"is already running on port {port}" in refused["error"]["message"]
     assert state["ready"] is True
     assert state["bootstrap"] == f"127.0.0.1:{port}"
     assert state["version"] == KAFKA_VERSION

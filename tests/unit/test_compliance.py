@@ -47,5 +47,5 @@ def test_what_the_configuration_lacks_is_named(
 
 
 def test_what_kafka_lacks_is_named() -> None:
-    with pytest.raises(ConfigError, match=r"3 copies of every topic, there are 1; a quota for all"):
+    with pytest.raises(ConfigError, match=r"replication factor 3 \(it is 1\); a default client"):
         check_kafka(1, [{"kind": "client-id", "name": "billing", "producer_byte_rate": 1e6}])

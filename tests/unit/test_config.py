@@ -19,12 +19,12 @@ def with_fields(**fields: Any) -> Json:
 
 ADDRESS = "write host:port, the port 1 to 65535, an IPv6 address in brackets"
 REGION = "a region is named by 1-63 of a-z, 0-9 and inner hyphens"
-UNKNOWN = "there is no such field: mend its name or remove it"
+UNKNOWN = "there is no such field: correct its name or remove it"
 
 PLAIN = {"plain": True}
 
 REFUSED: dict[str, tuple[Json, str, Any, str]] = {
-    "no region": ({}, "region", None, "write this field"),
+    "no region": ({}, "region", None, "this field is required"),
     "empty region": ({"region": ""}, "region", "", REGION),
     "region in capitals": ({"region": "EU-West"}, "region", "EU-West", REGION),
     "region too long": ({"region": "x" * 64}, "region", "x" * 64, REGION),
@@ -121,7 +121,7 @@ REFUSED: dict[str, tuple[Json, str, Any, str]] = {
         with_fields(encryption={"keys": "keys.json"}, mirror={"enabled": False}),
         "mirror.enabled",
         False,
-        "the mirror brings other regions' keys",
+        "encryption needs the mirror",
     ),
     "no path": (with_fields(peers={"us-east": []}), "peers.us-east", [], "different ones"),
     "a path twice": (
@@ -313,9 +313,9 @@ def test_a_configuration_cannot_be_changed_behind_our_back() -> None:
 FILES = {
     "missing": (None, "give a readable file"),
     "not text": (b"region: \xff\xfe", "line 1: not UTF-8"),
-    "no YAML": (b"region: [", "mend the YAML"),
-    "empty": (b"", "write fields, at least `region: <name>`"),
-    "a list": (b"- region", "write fields, at least `region: <name>`"),
+    "no YAML": (b"region: [", "invalid YAML"),
+    "empty": (b"", "a mapping with at least `region: <name>`"),
+    "a list": (b"- region", "a mapping with at least `region: <name>`"),
 }
 
 

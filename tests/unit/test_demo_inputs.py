@@ -57,13 +57,13 @@ def test_big_integers_and_exact_floats_survive() -> None:
         (line(time_ms=1.0), "time_ms", "leave it out"),
         (line(time_ms=True), "time_ms", "True"),
         (line(time_ms="1"), "time_ms", "'1'"),
-        (line(entity=""), "entity", "give a text"),
+        (line(entity=""), "entity", "non-empty string"),
         (line(entity=7), "entity", "7"),
         (line(entity="é" * (ENTITY_BYTES_MAX // 2) + "x"), "entity", "1,024 bytes"),
         (line(entity="\ud800"), "line", "surrogate"),
         (line(document={"a": ["\udfff"]}), "line", "surrogate"),
         ('{"entity": "\ud800"}', "line", "not UTF-8"),
-        (line(type=1), "type", "give a text"),
+        (line(type=1), "type", "non-empty string"),
         (line(document=[]), "document", "an object, or null"),
         (line(document="x"), "document", "an object, or null"),
         (line(region=""), "region", "leave the field out"),
@@ -131,7 +131,7 @@ def test_a_broken_gzip_file_is_refused(tmp_path: Path) -> None:
     never.write_bytes(b"\x1f\x8b plain text")
 
     for path in (cut, never):
-        with pytest.raises(InvalidChangeError, match="gzip stream breaks off"):
+        with pytest.raises(InvalidChangeError, match="gzip stream is truncated"):
             list(read_jsonl(path))
 
 

@@ -84,7 +84,7 @@ def test_wrong_bytes_never_enter_the_folder(tmp_path: Path) -> None:
     folder = tmp_path / "jars"
     right_size = b"x" * len(CONTENTS["org.example:part-2:1.2"])
     for wrong in (b"", b"<html>sign in</html>", right_size):
-        with pytest.raises(JarDownloadError, match=r"part-2.*bytes are not"):
+        with pytest.raises(JarDownloadError, match=r"part-2.*does not match"):
             ensure(folder, Repository(part_2=wrong))
 
     assert not (folder / "part-2-1.2.jar").exists()

@@ -63,7 +63,7 @@ def test_each_module_names_its_cause() -> None:
 
     assert found == {
         "encoding": ("degraded", "us could not decode 50 of 500 units"),
-        "state": ("degraded", "partition 1: it ends at 5; us holds other state"),
+        "state": ("degraded", "partition 1: it ends at 5; state differs from that of us"),
         "mirror": ("degraded", "us orders: records are gone"),
         "consensus": ("failed", "regional-0: no leader"),
         "placement": ("degraded", "jobs: no answer within 300 s"),

@@ -90,7 +90,7 @@ class Listener(Generic[G]):
             self.refuse("TooManyConnections", f"{CONNECTIONS_MAX} are open", host)
             wire.close()
             return
-        text = f"{HALF_OPEN_MAX} others had not said either who they are"
+        text = f"{HALF_OPEN_MAX} other connections were also in their handshake"
         self._half_open.add(wire, host, lambda: wire.close(CrowdedOutError(text)))
         task = asyncio.ensure_future(self._receive(wire, host))
         self._open[task] = wire
@@ -121,7 +121,7 @@ class Listener(Generic[G]):
                     wire.peer = self._tls.accepted(await wire.shake_hands(context, is_server=True))
                 greeting = await self._greet(wire)
         except TimeoutError as error:
-            text = f"a connection did not say within {self._timeout_s:g} s who it is"
+            text = f"a connection did not finish its handshake within {self._timeout_s:g} s"
             raise PeerSilentError(text) from error
         self._half_open.discard(wire)
         return greeting

@@ -236,7 +236,7 @@ class SendStreams:
             self._changed.notify_all()
         for number in stalled:
             if number != CONTROL_STREAM:
-                self.drop(number, "the data stream did not move")
+                self.drop(number, "the data stream stalled")
         for stream in self.streams.values():
             keep_trying(stream.connection)
             if not stream.is_over and _is_closed_by_peer(stream.connection):

@@ -50,7 +50,7 @@ _REASONS: Final[dict[str, type[TlsError]]] = {
 }
 _HINTS: Final[dict[type[TlsError], str]] = {
     CertificateExpiredError: "renew it (`dwcp certs rotate`) and check both clocks",
-    NoCertificateError: "the dialling side has to show one: give it link.tls",
+    NoCertificateError: "the connecting node needs a certificate: set its link.tls",
     NotTlsError: "one side encrypts and the other does not: compare link.tls and link.plain",
     UntrustedCertificateError: "each side has to trust the authority that signed it (link.tls.ca)",
     TlsError: "the handshake failed",
@@ -84,7 +84,7 @@ def read_identity(uris: list[str]) -> CertifiedPeer:
             return CertifiedPeer(unquote(cluster), region)
         case [[cluster, "region", region, "node", node]]:
             return CertifiedPeer(unquote(cluster), region, unquote(node))
-    raise WrongIdentityError(f"a certificate of ours names one region, this one names {uris}")
+    raise WrongIdentityError(f"a link certificate must name one region, but this one names {uris}")
 
 
 def tls_error(error: Exception) -> TlsError:
@@ -134,7 +134,8 @@ class LinkTls:
         peer = self.accepted(connection)
         if peer.region != region:
             raise WrongIdentityError(
-                f"the certificate there is of {peer.region!r}, we want {region!r}: mend the address"
+                f"the peer's certificate is for {peer.region!r}, expected {region!r}: correct the "
+                "address"
             )
         return peer
 
@@ -150,7 +151,7 @@ class LinkTls:
         )
         if peer.cluster_id != self._cluster:
             raise WrongIdentityError(
-                f"the certificate is of federation {peer.cluster_id!r}, this is {self._cluster!r}"
+                f"the certificate is for federation {peer.cluster_id!r}, expected {self._cluster!r}"
             )
         return peer
 
@@ -174,8 +175,8 @@ class LinkTls:
             raise ConfigError(
                 "link.tls.cert",
                 str(files.cert),
-                f"it is of {identity_uri(*peer)}, this is "
-                f"{identity_uri(self._cluster, self._region)}: issue one by `dwcp certs issue`",
+                f"it is for {identity_uri(*peer)}, expected "
+                f"{identity_uri(self._cluster, self._region)}: issue one with `dwcp certs issue`",
             )
         _read("link.tls.key", files.key, bytes)
         _read("link.tls.ca", files.ca, x509.load_pem_x509_certificates)
@@ -207,7 +208,7 @@ def _identity_of(certificate: x509.Certificate, path: Path) -> CertifiedPeer:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return read_identity(names.get_values_for_type(x509.UniformResourceIdentifier))
     except (x509.ExtensionNotFound, WrongIdentityError) as error:
-        remedy = f"it names no region: issue one by `dwcp certs issue` ({error})"
+        remedy = f"it names no region: issue one with `dwcp certs issue` ({error})"
         raise ConfigError("link.tls.cert", str(path), remedy) from error
 
 
@@ -223,7 +224,7 @@ def _context(files: TlsFiles, protocol: Any) -> ssl.SSLContext:
         context.load_verify_locations(files.ca)
         context.load_cert_chain(files.cert, files.key, password=_refuse_password)
     except (OSError, ValueError) as error:
-        remedy = f"certificate and key have to belong together, the key unencrypted ({error})"
+        remedy = f"the key must be unencrypted and match the certificate ({error})"
         raise ConfigError("link.tls.key", str(files.key), remedy) from error
     return context
 

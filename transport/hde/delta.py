@@ -82,7 +82,7 @@ class DeltaDecoder:
             raw = to_raw(_Reader(self.memory, content, beside).read(raw_bytes))
             self.memory.end_unit()
         except (*DECODE_ERRORS, AttributeError, EventError, struct.error) as error:
-            raise BadUnitError(f"a delta unit that is none: {error!r}") from error
+            raise BadUnitError(f"malformed delta unit: {error!r}") from error
         return raw
 
 

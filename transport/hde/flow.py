@@ -257,7 +257,7 @@ class FlowDecoder:
             self._delta = DeltaDecoder()
             self._settings.memory.add(self._delta.memory)
         if self._settings.memory.is_full:
-            raise BadUnitError("flows with the delta encoding remember too much here")
+            raise BadUnitError("the delta cache is full (hde.memory_mib)")
         content_bytes = int.from_bytes(body[:4], "big")
         end = _SIZES_BYTES + int.from_bytes(body[4:_SIZES_BYTES], "big")
         if content_bytes > 2 * raw_bytes + _PROBE_BYTES or end > len(body):

@@ -48,11 +48,17 @@ def broken_rule(
     rules = {
         "cluster_id": (
             hello["cluster_id"] == ours.cluster_id,
-            f"this is federation {ours.cluster_id!r}, you are of {hello['cluster_id']!r}",
+            (
+                f"the listener is in federation {ours.cluster_id!r}, the connecting node in "
+                f"{hello['cluster_id']!r}"
+            ),
         ),
         "certificate": (
             certified is None or _covers(certified, said),
-            f"your certificate is of {certified}, you say you are {said}: issue the right one",
+            (
+                f"the certificate is for {certified}, but the node claims to be {said}: issue the "
+                "right one"
+            ),
         ),
         PROTOCOL: (  # after the certificate, because status repeats the peer's name
             hello["protocol_max"] >= PROTOCOL_MIN and hello["protocol_min"] <= PROTOCOL_MAX,
@@ -71,11 +77,17 @@ def broken_rule(
         ),
         "region_target": (
             hello["target_region"] == ours.region,
-            f"this is {ours.region!r}, you want {hello['target_region']!r}: mend the address",
+            (
+                f"this address belongs to {ours.region!r}, not {hello['target_region']!r}: correct "
+                "the address"
+            ),
         ),
         "partition_count": (
             hello["partition_count"] == ours.partition_count,
-            f"dwcp.state has not {hello['partition_count']} but {ours.partition_count} partitions",
+            (
+                f"dwcp.state has {hello['partition_count']} partitions at the connecting node and "
+                f"{ours.partition_count} at the listener"
+            ),
         ),
     }
     return next(((code, text) for code, (is_kept, text) in rules.items() if not is_kept), None)

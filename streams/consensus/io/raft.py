@@ -103,7 +103,7 @@ class RaftLog:
         except TimeoutError:
             reason = FAIL_REASON.UNKNOWN_OUTCOME
         if reason != FAIL_REASON.SUCCESS:
-            raise OutcomeUnknownError(f"the Raft group did not take it: reason {reason}")
+            raise OutcomeUnknownError(f"the Raft group rejected the entry: reason {reason}")
 
 
 class _Records(SyncObjConsumer):  # type: ignore[misc] # PySyncObj has no types

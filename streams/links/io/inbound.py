@@ -244,7 +244,7 @@ class InboundLink:
             case HeartbeatReceived(_, rtt_ms, ahead_ms):
                 self.status.rtt_ms, self.status.clock_ahead_ms = rtt_ms, ahead_ms
             case PeerLeft(text=text):
-                raise LinkClosedError(f"the peer said goodbye: {text}")
+                raise LinkClosedError(f"the peer closed the session: {text}")
             case Urgent(header=header, payload=payload):
                 self._streams.land(header, payload)
         self._channels.on_event(event)

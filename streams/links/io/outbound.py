@@ -185,7 +185,7 @@ class OutboundLink:
                 self.status.rtt_ms, self.status.clock_ahead_ms = rtt_ms, ahead_ms
             case PeerLeft(text=text):
                 self.status.state = "down"  # in order, not cut
-                raise LinkClosedError(f"the peer said goodbye: {text}")
+                raise LinkClosedError(f"the peer closed the session: {text}")
             case Reported(reports=reports):
                 self._streams.on_reports(reports)
                 self._reported.set()

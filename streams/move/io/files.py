@@ -60,7 +60,7 @@ class SourceImage:
 
     def __init__(self, path: Path, *, may_change: bool = False) -> None:
         if not path.is_file():
-            raise MoveError(f"{path} is no file")
+            raise MoveError(f"{path} is not a file")
         try:
             self._file = path.open("rb")
         except OSError as error:
@@ -112,7 +112,7 @@ class HalfImage:
         self._path, self._size = path, size_bytes
         self._half_path = path if in_place else path.with_name(f".{path.name}{_HALF}")
         if in_place and (not path.is_file() or path.stat().st_size != size_bytes):
-            raise MoveError(f"{path} has to be there, with {size_bytes:,} bytes")
+            raise MoveError(f"{path} must exist and have {size_bytes:,} bytes")
         self.next_index = 0
         self.count = extent_count(size_bytes)
         if path.is_dir():
@@ -161,7 +161,7 @@ class HalfImage:
         if self._sum.digest() != sha256:
             if self._half_path != self._path:
                 self._half_path.unlink()
-            raise MoveError(f"{self._path.name} is not what was sent: move it again")
+            raise MoveError(f"{self._path.name} failed its checksum: move it again")
         try:
             os.ftruncate(self._half, self._size)
             if self._old is not None:

@@ -114,7 +114,7 @@ class SendingGuest:
             path = path_below(self._folder, name)
             with contextlib.closing(SourceImage(path, may_change=may_change)) as image:
                 if not await SendingMove(disk, image, "disk").ship(link):
-                    raise MoveError("the link broke; the guest goes on here")
+                    raise MoveError("the link broke; the guest keeps running here")
             self._move.sent_bytes += disk.sent_bytes
 
     async def _runs_here(self) -> bool:
@@ -148,7 +148,7 @@ class SendingGuest:
             return False
         if answer["error"]:
             move.is_given = False
-            raise MoveError(f"{link.node}: {answer['error']}; the guest goes on here")
+            raise MoveError(f"{link.node}: {answer['error']}; the guest keeps running here")
         with contextlib.suppress(GuestGoneError):
             await insist(self._path, lambda qemu: qemu.ask("quit"))
         self._note.unlink()
@@ -185,12 +185,12 @@ class SendingGuest:
             while True:
                 answer = await answers.get()
                 if answer is None:
-                    raise MoveError("the link broke; the guest goes on here")
+                    raise MoveError("the link broke; the guest keeps running here")
                 if answer["error"]:
-                    raise MoveError(f"{link.node}: {answer['error']}; the guest goes on here")
+                    raise MoveError(f"{link.node}: {answer['error']}; the guest keeps running here")
                 if answer["is_done"]:
                     if await self._runs_here():
-                        raise MoveError("QEMU took the guest back; it goes on here")
+                        raise MoveError("QEMU took the guest back; it keeps running here")
                     return
                 if answer["index"] == 0:  # a QEMU waits there: nobody else uses its disks
                     await self._send_disks(link, disks, may_change=True)
@@ -268,7 +268,7 @@ class ReceivingGuest:
                     await writer.drain()
                     self._answer(index=unit["index"] + BLOCKS_AHEAD)
         except OSError as error:
-            raise MoveError(f"the waiting QEMU takes no more: {error}") from error
+            raise MoveError(f"the target QEMU stopped reading: {error}") from error
         finally:
             stream.unlink(missing_ok=True)
         return unit is not None and unit["kind"] == "end"
@@ -292,7 +292,7 @@ async def _run(qemu: Monitor) -> None:
     state = await qemu.run_state()
     has_come = (await qemu.ask("query-migrate")).get("status") == "completed"
     if not has_come or state not in ("paused", "running"):
-        raise GuestGoneError("the waiting QEMU was started anew")
+        raise GuestGoneError("the target QEMU was restarted")
     if state == "running":
         return
     try:

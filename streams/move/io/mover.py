@@ -61,7 +61,7 @@ class Mover:
             if found.order == order and found.state not in status.ENDED:
                 return found
         if len(self._tasks) >= MOVES_MAX:
-            raise MoveError(f"{MOVES_MAX} moves wait: try later")
+            raise MoveError(f"{MOVES_MAX} moves are queued: try later")
         for old in [m for m in self._moves.values() if m.state in status.ENDED][: -MOVES_MAX + 1]:
             del self._moves[old.id]
         move = MoveStatus(uuid.uuid4().hex[:12], order)
@@ -89,7 +89,9 @@ class Mover:
         if move_id not in self._moves:
             raise InvalidChangeError("id", move_id, "there is no such move")
         if self._moves[move_id].is_given:
-            raise MoveError("the guest was given away: it will run there, or come back by itself")
+            raise MoveError(
+                "the guest was handed over: it will run at the target, or resume here automatically"
+            )
         if (task := self._tasks.get(move_id)) is not None:
             task.cancel()
             await asyncio.wait((task,))
@@ -155,7 +157,7 @@ class Mover:
         sending = SendingGuest(move, self._folder)
         if not is_new and not move.is_given:
             await sending.go_on()
-            raise MoveError("this node was restarted; the guest goes on here")
+            raise MoveError("this node was restarted; the guest keeps running here")
         while not await sending.ship(await self._link(move)):
             move.breaks += 1
 
@@ -167,7 +169,7 @@ class Mover:
             found = [link for link in there if node in ("", link.node)]
             if len(found) > 1:
                 names = ", ".join(sorted(link.node for link in found))
-                raise MoveError(f"{region} has several nodes, say which: {names}")
+                raise MoveError(f"{region} has several nodes, choose one: {names}")
             if found:
                 move.reason = ""
                 return found[0]

@@ -64,7 +64,7 @@ class Halves:
     def path_of(self, name: str) -> Path:
         """Return the path of an image or a monitor; see `path_below`."""
         if self._folder is None:
-            raise MoveError("it takes nothing: move.folder is not set there")
+            raise MoveError("move.folder is not set at the target")
         return path_below(self._folder, name)
 
     async def open(self, begin: Record, incoming: _Incoming) -> tuple[Path, HalfImage]:
@@ -79,7 +79,7 @@ class Halves:
                 raise MoveError(f"another move writes {begin['path']}")
             await other.ended.wait()
         if len(self._busy) >= INCOMING_MAX:
-            raise MoveError(f"{INCOMING_MAX} images are on their way in: try later")
+            raise MoveError(f"{INCOMING_MAX} images are already being received: try later")
         self._busy[path] = incoming
         move, half = self._left.pop(path, ("", None))
         try:

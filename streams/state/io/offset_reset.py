@@ -109,10 +109,10 @@ def _check_not_overrun(
         raise ConfigError(
             "--partition",
             partition,
-            f"{topics.STATE} begins at {bounds.start} and the snapshot ends at {saved}: peers that "
-            f"take state from here would lose what lies between. Say `dwcp federation evict "
-            f"{region}` in the others, and start it with an empty Kafka under another name. If no "
-            f"other region holds its changes, add --no-peers",
+            f"{topics.STATE} begins at {bounds.start} and the snapshot ends at {saved}: peers "
+            "that take state from here would lose the changes in between. Run `dwcp federation "
+            f"evict {region}` in the other regions, and start it with an empty Kafka under "
+            "another name. If no other region holds its changes, add --no-peers",
         )
 
 
@@ -128,6 +128,6 @@ async def _check_covered(
             raise ConfigError(
                 "--origin",
                 origin,
-                "its records are not in a snapshot yet: stop the nodes in order (SIGTERM), so "
-                "that the last snapshot covers them, and call again",
+                "its records are not in a snapshot yet: stop the nodes gracefully (SIGTERM), so "
+                "that the last snapshot covers them, and retry",
             )

@@ -177,7 +177,7 @@ class Replica(Folding):
                 raise PeerRefusedError(
                     "region_log",
                     f"{topics.STATE} of {origin!r} is not the topic that {self.region!r} knows in "
-                    f"partition {partition}. If its Kafka was lost, say `dwcp federation evict "
+                    f"partition {partition}. If its Kafka was lost, run `dwcp federation evict "
                     f"{origin}` and start it with an empty Kafka under another name; else {HINT}",
                 )
 

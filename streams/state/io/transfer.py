@@ -242,8 +242,8 @@ class StateTaker:
             return partition  # all of it is here, if not durable
         if replica.store.resident:
             text = (
-                "residency.key_spaces is set, or encryption.clear_text is withhold: "
-                "a peer may not hold all that we do"
+                "residency.key_spaces is set, or encryption.clear_text is withhold: a peer may "
+                "not hold all of this region's state"
             )
             log.error("state.refused", partition=partition, peer=self.peer, text=text)
         elif self._all.may_begin(self, partition):

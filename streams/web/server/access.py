@@ -142,12 +142,10 @@ class Access:
         rights = self._rights(request)
         if not rights:
             raise UnauthorizedError(
-                "send `Authorization: Bearer TOKEN` (`dwcp --token`), or show a certificate"
+                "send `Authorization: Bearer TOKEN` (`dwcp --token`), or use a client certificate"
             )
         if right not in rights:
-            raise ForbiddenError(
-                f"this token or certificate does not give the right to {right.value}"
-            )
+            raise ForbiddenError(f"this token or certificate has no {right.value} permission")
 
     async def _log_in(self, request: web.Request) -> web.Response:
         """Take a token, {"token"}, and give the browser a cookie for each right that it has."""
@@ -156,7 +154,7 @@ class Access:
         rights = self._rights_by(token) if isinstance(token, str) else frozenset()
         if not rights:
             self.refused["Login"] += 1
-            return json_error(403, "Forbidden", "this token gives no right here")
+            return json_error(403, "Forbidden", "this token is not valid here")
         response = web.json_response({"rights": sorted(right.value for right in rights)})
         for right in rights:
             response.set_cookie(
@@ -202,10 +200,12 @@ def _require_local(request: web.Request) -> None:
     host = urlsplit(f"//{request.host}").hostname or ""
     if not _is_loopback(host):
         raise ForbiddenError(
-            f"this node is for its own machine, not for {host!r}: configure tokens"
+            f"this node accepts only local requests, not for host {host!r}: configure tokens"
         )
     if not _is_of_our_own_page(request):
-        raise ForbiddenError(f"a web page of {request.headers['Origin']!r} has no rights here")
+        raise ForbiddenError(
+            f"cross-origin requests from {request.headers['Origin']!r} are refused"
+        )
 
 
 def _is_of_our_own_page(request: web.Request) -> bool:

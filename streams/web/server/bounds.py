@@ -51,7 +51,9 @@ class Bounds:
         is_reading = request.method in READING
         limit = self._limits[is_reading]
         if self._busy[is_reading] >= limit:
-            response = json_error(429, "TooManyRequests", f"{limit} are being served: try later")
+            response = json_error(
+                429, "TooManyRequests", f"{limit} requests are in progress: try later"
+            )
             response.headers["Retry-After"] = "1"
             return response
         self._busy[is_reading] += 1

@@ -107,7 +107,7 @@ class Forwarder:
             is_other = owner is not None and owner.url and owner.node != self._neighbours.node
             if owner is None or not is_other or FORWARDED in request.headers:
                 raise PartitionNotHeldError(
-                    f"partition {partition} is between two nodes, or being restored: try again"
+                    f"partition {partition} is being reassigned or restored: try again"
                 )
             urls.setdefault(owner.url, []).append(partition)
         return urls
@@ -154,7 +154,7 @@ class Forwarder:
         """
         url = self._neighbours.regions.get(region)
         if url is None:
-            raise NotYetError(f"region {region} is ahead, and web.regions does not say where it is")
+            raise NotYetError(f"region {region} is ahead, and web.regions has no URL for it")
         asked = request.rel_url.update_query(on_stale="wait")
         try:
             async with self.request("GET", f"{url.rstrip('/')}{asked}", is_here=False) as answer:

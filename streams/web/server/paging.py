@@ -58,4 +58,4 @@ def _read(token: str) -> Key:
         found = json.loads(base64.urlsafe_b64decode(token + "=" * (-len(token) % 4)))
         return tuple(found)
     except (ValueError, TypeError) as error:
-        raise InvalidChangeError("page", token, "give the `next` of the page before") from error
+        raise InvalidChangeError("page", token, "pass `next` from the previous page") from error

@@ -22,7 +22,7 @@ def add_residency(app: web.Application, residency: Residency) -> None:
             if not is_free and request.path not in _WITHOUT_ENTITIES:
                 is_kept = residency.kept_from(region)
                 setting = "residency.key_spaces" if is_kept else "encryption.clear_text"
-                text = f"{setting}: the answer may hold what must not be in {region}"
+                text = f"{setting}: the response could contain data that must not be in {region}"
                 return json_error(403, "Residency", text)
         response: web.StreamResponse = await handler(request)
         return response

@@ -58,7 +58,7 @@ class GlobalKeys:
             entity = store.get(entity_id)
             return None if entity is None else self._replica.document(entity)
         if not (url := self.forwarder.owner_of(partition)):
-            raise PartitionNotHeldError(f"nobody holds partition {partition} just now: try again")
+            raise PartitionNotHeldError(f"partition {partition} has no owner right now: try again")
         status, body = await self.forwarder.ask(f"{url}/state/{quote(entity_id, safe='')}")
         if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
             raise PartitionNotHeldError(f"{url} cannot show {entity_id} just now: try again")
@@ -74,7 +74,7 @@ class GlobalKeys:
             for n, v in body.items()
             if n not in _HARMLESS and v is not None and (v or n == "expected")
         }:
-            remedy = "a global key-space converges and cannot promise it: make it regional"
+            remedy = "a global key-space is only eventually consistent: make it regional"
             raise InvalidChangeError(next(iter(more)), next(iter(more.values())), remedy)
         value = body["value"]
         if value is None:

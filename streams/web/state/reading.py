@@ -106,8 +106,8 @@ class EntityReader:
         )
         if not is_there:
             raise NotYetError(
-                f"what {self._lacking(partition, demands)} wrote is not all here yet: ask again, "
-                f"or with on_stale=forward or on_stale=serve"
+                f"changes from {self._lacking(partition, demands)} have not all arrived: retry, "
+                "or use on_stale=forward or on_stale=serve"
             )
 
     async def _answer(self, entity_id: str, partition: int, demands: Demands) -> web.Response:

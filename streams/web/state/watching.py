@@ -77,7 +77,7 @@ class Watching:
             lines = [_line(one, self._replica) for one in self._pending.values()] or [b"\n"]
             self._pending.clear()
             await response.write(b"".join(lines))
-        text = f"more than {WATCH_PENDING_MAX:,} entities wait for you: dump and watch again"
+        text = f"the watch is more than {WATCH_PENDING_MAX:,} entities behind: dump and watch again"
         reason, message = self._end if self._end[0] else ("TooSlow", text)
         await response.write(error_line(reason, message))
 

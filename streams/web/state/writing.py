@@ -106,8 +106,8 @@ class StateWriter:
         others = {region: offset for region, offset in read.items() if region != self._store.region}
         if not await self._progress.until(lambda: state.lacking(others, (), 0) is None, WAIT_S):
             raise NotYetError(
-                f"what {state.lacking(others, (), 0)} wrote, and this change has read, is not here "
-                f"yet: try again, or write in that region"
+                f"this write depends on changes from {state.lacking(others, (), 0)} that have not "
+                "arrived: try again, or write in that region"
             )
 
     def _observe(self, change: Change) -> str:
@@ -127,7 +127,7 @@ class StateWriter:
             return token
         if state is None:
             raise PartitionNotHeldError(
-                f"what partition {partition} shows is not known now: send a token, or try again"
+                f"the version of partition {partition} is unavailable: send a token, or try again"
             )
         others = {r: offset for r, offset in state.vector.items() if r != self._store.region}
         return write_token({partition: others})  # and all that was written here
