@@ -1,6 +1,7 @@
 """What does copying a topic cost, with MirrorMaker 2 and with DWCP's mirror?
 
     python -m benchmarks.mm2 [copy|backlog|live ...] [--rows FILE] [--json]
+    python -m benchmarks.mm2 wide [--help]
 
 They take turns in one run, from Kafka of region `a` into Kafka of region `b`.
 
@@ -220,6 +221,11 @@ def _cpu_s(processes: Iterable[psutil.Process]) -> float:
 
 def main() -> None:
     """Run and report."""
+    if sys.argv[1:2] == ["wide"]:
+        from benchmarks import wide  # noqa: PLC0415 - it imports this module
+
+        wide.main(sys.argv[2:])
+        return
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
