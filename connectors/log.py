@@ -364,6 +364,10 @@ class AtomicWriter(FencedWriter, Protocol):
         """
         ...
 
+    def is_writable(self, topic: str, partition: int) -> bool:
+        """Tell whether `check_partition` would pass without asking Kafka."""
+        ...
+
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """Fence all writers that claimed this key in this partition before, whatever their names.
 
@@ -438,6 +442,13 @@ class GroupCommit(NamedTuple):
     metadata: str = ""
 
 
+class GroupCommits(NamedTuple):
+    """What a group has committed, and whether an open transaction may still replace some of it."""
+
+    commits: dict[TopicPartition, GroupCommit]
+    is_pending: bool = False
+
+
 class ConsumerGroups(Protocol):
     """The consumer groups of a cluster."""
 
@@ -455,6 +466,10 @@ class ConsumerGroups(Protocol):
 
     async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
         """Return what a group has committed, with its metadata."""
+        ...
+
+    async def commits_of(self, groups: Collection[str]) -> dict[str, GroupCommits | LogError]:
+        """Read many groups at once; an error of one does not fail the others."""
         ...
 
     async def commit(

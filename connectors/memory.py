@@ -5,6 +5,7 @@ abort records, which leaves gaps in the offsets as Kafka's transactions do. `Mem
 `Log` over it, `MemoryWriter` its fenced writer.
 """
 
+import asyncio
 import contextlib
 from collections.abc import (
     AsyncGenerator,
@@ -25,6 +26,7 @@ from connectors.log import (
     Checkpoint,
     EpochOffset,
     GroupCommit,
+    GroupCommits,
     GroupOffsets,
     LogRecord,
     NewRecord,
@@ -301,6 +303,18 @@ class MemoryGroups:
         offsets = await self.offsets(group)
         return {tp: GroupCommit(at, metadata.get((group, tp), "")) for tp, at in offsets.items()}
 
+    async def commits_of(self, groups: Collection[str]) -> dict[str, GroupCommits | LogError]:
+        """See `ConsumerGroups`."""
+
+        async def read(group: str) -> GroupCommits | LogError:
+            try:
+                is_pending = await self.has_pending_commit(group)
+                return GroupCommits(await self.commits(group), is_pending)
+            except LogError as error:
+                return error
+
+        return dict(zip(groups, await asyncio.gather(*map(read, groups)), strict=True))
+
     async def commit(
         self,
         group: str,
@@ -442,6 +456,11 @@ class MemoryWriter:
         del wanted_bytes  # the limit is always the present one
         self._cluster.bounds((topic, partition))
         return self._cluster.size_limit(topic)
+
+    def is_writable(self, topic: str, partition: int) -> bool:
+        """See `AtomicWriter`; it remembers nothing."""
+        del topic, partition
+        return False
 
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """See `AtomicWriter`."""

@@ -29,6 +29,9 @@ from schemas.errors import LogError
 
 _HEADER: Final = struct.Struct(">qiibIhiqqqhii")
 HEADER_BYTES: Final = _HEADER.size
+_LEADING: Final = struct.Struct(">qiibIh")  # the fields up to the attributes
+_PRODUCER: Final = struct.Struct(">qhi")
+_PRODUCER_AT: Final = 43
 _LENGTH_AT: Final = 8
 _LENGTH_END: Final = 12  # what the length field does not count
 _LENGTH: Final = struct.Struct(">i")
@@ -124,7 +127,7 @@ def read_header(batch: bytes | bytearray | memoryview) -> BatchHeader:
     Raises:
         LogError: It is of an older format than v2.
     """
-    header = BatchHeader(*_HEADER.unpack_from(batch))
+    header = tuple.__new__(BatchHeader, _HEADER.unpack_from(batch))  # half the constructor's time
     if header.magic != _MAGIC:
         raise LogError(
             f"a record batch of format v{header.magic}; v{_MAGIC} is needed: copy the topic once "
@@ -459,15 +462,9 @@ def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> by
         batch = renumbered(raw_records(batch), header)
         header = read_header(batch)
     attributes = (header.attributes | _TRANSACTIONAL) & ~_DELETE_HORIZON
-    new = header._replace(
-        base_offset=0,
-        leader_epoch=-1,
-        attributes=attributes,
-        producer_id=producer_id,
-        producer_epoch=epoch,
-        base_sequence=sequence,
-    )
-    head = bytearray(_HEADER.pack(*new))
+    head = bytearray(batch[:HEADER_BYTES])
+    _LEADING.pack_into(head, 0, 0, header.length, -1, _MAGIC, header.crc, attributes)
+    _PRODUCER.pack_into(head, _PRODUCER_AT, producer_id, epoch, sequence)
     changed = int.from_bytes(head[_CHECKED_AT:]) ^ int.from_bytes(batch[_CHECKED_AT:HEADER_BYTES])
     difference = changed.to_bytes(HEADER_BYTES - _CHECKED_AT)
     crc = header.crc ^ crc_of_difference(difference, len(batch) - HEADER_BYTES)

@@ -4,6 +4,9 @@ One fetch per broker is in flight at a time. After a small response the next one
 has been read: what comes meanwhile arrives together. A partition is left out while `RESULTS_MAX`
 results of it wait to be read: that bounds memory.
 
+A fetch costs the broker time for each partition, even in a session. So unless records are waiting,
+fetches of many partitions are sent less often.
+
 Each fetch names the topic's id and the leader epoch of the last batch read, so the broker never
 returns records of a recreated topic, or of a log that was truncated and has grown again.
 """
@@ -21,11 +24,12 @@ from connectors.errors import (
     TopicIdChangedError,
     for_partition,
 )
-from connectors.kafka.cluster import Cluster, Leader
+from connectors.kafka.cluster import Cluster, ClusterPool, Leader
 from connectors.kafka.connections import FAILURES, Address, Lane
 from connectors.kafka.error_codes import broker_error, raise_for
 from connectors.kafka.errors import leader_error
-from connectors.kafka.fetch import Fetch, PartitionData, PartitionFetch
+from connectors.kafka.fetch import PartitionData, PartitionFetch
+from connectors.kafka.fetch_session import SESSION_ERRORS, FetchSession, Key
 from connectors.kafka.offsets import outdated_leader
 from connectors.log import FetchedBatches, ReadStatus, TopicPartition
 from connectors.record_batch import first_batch_bytes, scan_fetch
@@ -38,6 +42,10 @@ RESPONSE_BYTES: Final = 16 << 20
 RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
 WAITING_BYTES_MAX: Final = 32 << 20  # of all results that wait to be read
 RETRY_S: Final = 0.2
+PACE_S: Final = 0.000_3  # between two fetches from a broker, for each partition in them
+PACE_MAX_S: Final = 0.25
+WAIT_MAX_MS: Final = 2_000  # an idle fetch is held for a millisecond for each partition
+SETTLED_S: Final = 10.0  # but only if no partition was added for so long
 
 
 class ReaderOptions(NamedTuple):
@@ -62,6 +70,7 @@ class _Followed:
 
     Attributes:
         leader: None until it is looked up, and after an error.
+        fetch: Its entry in requests; reset when its leader or position changes.
         large_bytes: Size of the next batch, if it did not fit into a response.
         results: Each with the leader epoch from before it, to go back there.
     """
@@ -70,6 +79,7 @@ class _Followed:
     topic_id: str
     leader_epoch: int | None
     leader: Leader | None = None
+    fetch: PartitionFetch | None = None
     status: ReadStatus = field(default_factory=ReadStatus)
     is_paused: bool = False
     has_ended: bool = False
@@ -87,14 +97,26 @@ class KafkaBatchReader:
     Args:
         client: aiokafka's connection settings.
         options: How it fetches.
+        pool: Lends it connections; otherwise it opens its own.
     """
 
-    def __init__(self, client: Mapping[str, Any], options: ReaderOptions | None = None) -> None:
-        self._cluster = Cluster(client)
+    def __init__(
+        self,
+        client: Mapping[str, Any],
+        options: ReaderOptions | None = None,
+        pool: ClusterPool | None = None,
+    ) -> None:
+        self._pool = pool
+        self._cluster = pool.take() if pool else Cluster(client)
+        self._sessions: dict[
+            Address, FetchSession
+        ] = {}  # with each broker that has led a partition
+        self._added_s = 0.0
+        self._response_bytes = RESPONSE_BYTES
         self._options = options or ReaderOptions()
         self._followed: dict[TopicPartition, _Followed] = {}
         self._unread: dict[TopicPartition, _Followed] = {}  # those with results
-        self._is_wanted = self._is_behind = False
+        self._is_wanted = self._is_behind = self._is_closed = False
         self._needs_leaders = asyncio.Event()
         self._changed = asyncio.Event()
         self._came = asyncio.Event()
@@ -168,12 +190,15 @@ class KafkaBatchReader:
 
     async def close(self) -> None:
         """See `BatchReader`."""
+        if self._is_closed:  # its connections may be another reader's by now
+            return
+        self._is_closed = True
         for task in self._tasks:
             task.cancel()
         try:
             await asyncio.gather(*self._tasks, return_exceptions=True)
         finally:
-            await self._cluster.close()
+            await (self._pool.give_back(self._cluster) if self._pool else self._cluster.close())
 
     async def _find_leaders(self) -> None:
         """Look up the partitions that have no leader, while the others are fetched."""
@@ -210,7 +235,9 @@ class KafkaBatchReader:
         elif followed.leader_epoch is not None and leader.epoch < followed.leader_epoch:
             self._retry(followed, outdated_leader(tp, followed.leader_epoch))
         else:
-            followed.leader, followed.topic_id = leader, leader.topic_id
+            followed.leader, followed.topic_id, followed.fetch = leader, leader.topic_id, None
+            self._added_s = now_s
+            self._sessions.setdefault(leader.address, FetchSession())
 
     async def _fetch_all(self) -> None:
         """Keep one fetch in flight at every broker that leads a partition we can take more of."""
@@ -221,7 +248,8 @@ class KafkaBatchReader:
                 self._changed.clear()
                 for address in [address for address, task in in_flight.items() if task.done()]:
                     in_flight.pop(address).result()
-                if self._is_wanted or self._is_behind:
+                is_all_busy = in_flight.keys() >= self._sessions.keys()
+                if (self._is_wanted or self._is_behind) and not is_all_busy:
                     self._make_room()
                     by_broker, wait_ms = self._next_fetches(in_flight)
                     for address, fetches in by_broker.items():
@@ -237,16 +265,21 @@ class KafkaBatchReader:
     def _next_fetches(self, busy: Container[Address]) -> tuple[dict[Address, _Fetches], int]:
         """Return what to ask each idle broker for, and how long it may wait for records."""
         by_broker: dict[Address, _Fetches] = {}
-        wait_ms = min(self._options.wait_ms, int(self._cluster.timeout_s * 500))
+        wait_ms = self._options.wait_ms
+        if asyncio.get_running_loop().time() > self._added_s + SETTLED_S:
+            wait_ms = max(wait_ms, min(len(self._followed), WAIT_MAX_MS))
+        wait_ms = min(wait_ms, int(self._cluster.timeout_s * 500))
         usual_bytes = self._options.partition_bytes or FETCH_BYTES
         for tp, followed in self._followed.items():
             leader = followed.leader
             if leader is None or followed.is_paused or len(followed.results) >= RESULTS_MAX:
                 wait_ms = SOME_WAIT_MS
             elif leader.address not in busy:
-                position = (followed.offset, followed.leader_epoch)
-                size = max(usual_bytes, followed.large_bytes)
-                fetch = PartitionFetch(leader.topic_id, tp[1], leader.epoch, *position, size)
+                if (fetch := followed.fetch) is None:
+                    position = (followed.offset, followed.leader_epoch)
+                    size = max(usual_bytes, followed.large_bytes)
+                    fetch = PartitionFetch(leader.topic_id, tp[1], leader.epoch, *position, size)
+                    followed.fetch = fetch
                 by_broker.setdefault(leader.address, {})[tp] = (followed, fetch)
         return by_broker, wait_ms
 
@@ -258,34 +291,61 @@ class KafkaBatchReader:
         for tp, followed in [*self._unread.items()]:
             if followed.is_paused and not followed.has_ended:
                 oldest, followed.leader_epoch = followed.results[0]
-                followed.offset = oldest.from_offset
+                followed.offset, followed.fetch = oldest.from_offset, None
                 followed.results.clear()
                 del self._unread[tp]
 
     async def _fetch(self, address: Address, fetches: _Fetches, wait_ms: int) -> None:
-        # Only the first batch of a response may exceed the limits.
-        ordered = sorted((fetch for _, fetch in fetches.values()), key=lambda f: -f.bytes_max)
-        request = Fetch(ordered, wait_ms, RESPONSE_BYTES)
+        loop, session = asyncio.get_running_loop(), self._sessions[address]
+        began_s = loop.time()
+        due_s = began_s + min(PACE_MAX_S, PACE_S * len(fetches))
+        ordered = [fetch for _, fetch in fetches.values()]
+        if has_large := any(followed.large_bytes for followed, _ in fetches.values()):
+            ordered.sort(key=lambda f: -f.bytes_max)  # only the first batch may exceed the limits
+        request = session.request(ordered, wait_ms, self._response_bytes, in_order=has_large)
         try:
             response = await self._cluster.connections.send(address, request, Lane.RECORDS)
+            if response.error_code in SESSION_ERRORS and session.is_incremental:
+                return  # the next fetch is a full one
             raise_for(response.error_code)
         except FAILURES as error:
+            if isinstance(error, errors.RequestTimedOutError):  # perhaps too much for a slow link
+                self._response_bytes = max(SMALL_BYTES, self._response_bytes // 4)
             for tp, (followed, _) in fetches.items():
                 self._retry(followed, leader_error(tp, error))
             return
-        size = 0
+        if not self._take_all(fetches, session.complete(response), ordered[0]):
+            if due_s > loop.time():
+                await asyncio.sleep(due_s - loop.time())
+        elif loop.time() - began_s < self._cluster.timeout_s / 4:
+            self._response_bytes = min(RESPONSE_BYTES, 2 * self._response_bytes)
+
+    def _take_all(
+        self, fetches: _Fetches, partitions: Mapping[Key, PartitionData], first: PartitionFetch
+    ) -> bool:
+        """Take a response; returns whether the broker has more records than it has sent."""
+        answered_s = asyncio.get_running_loop().time()
+        size, has_more = 0, False
         for tp, (followed, fetch) in fetches.items():
-            data = response.partitions.get((fetch.topic_id, fetch.partition))
-            if data and self._followed.get(tp) is followed and followed.offset == fetch.offset:
+            data = partitions.get(fetch[:2])
+            if not data or followed.offset != fetch.offset:
+                continue
+            if not (data.records or data.error_code or data.diverging):
+                followed.status = ReadStatus(
+                    data.high_watermark, data.last_stable_offset, answered_s
+                )
+            elif self._followed.get(tp) is followed:
                 size += len(data.records)
-                self._take(tp, followed, data, is_first=fetch is ordered[0])
+                self._take(tp, followed, data, is_first=fetch is first)
+            has_more |= followed.offset < data.last_stable_offset
         self._is_behind = size > SMALL_BYTES
+        return has_more
 
     def _take(
         self, tp: TopicPartition, followed: _Followed, data: PartitionData, *, is_first: bool
     ) -> None:
         """Queue what came of a partition."""
-        at = followed.offset
+        at, followed.fetch = followed.offset, None
         if error := _fetch_error(tp, at, data):
             self._fail(tp, followed, error)
             return

@@ -22,6 +22,7 @@ from schemas.errors import LogError, NoLeaderError, UnknownPartitionError
 NEXT_BROKER_S: Final = 0.5  # without an answer, before another broker is asked as well
 SAME_BROKER_S: Final = 10.0  # one that is cut off from the controller must not be believed for ever
 RETRY_S: Final = 0.1
+POOLED_MAX: Final = 16
 
 
 class PartitionMetadata(NamedTuple):
@@ -88,6 +89,10 @@ class Cluster:
         """Refresh the topics whose metadata is missing or in doubt."""
         if stale := {*topics} - self._fresh:
             await self.refresh(stale)
+
+    def is_fresh(self, topic: str) -> bool:
+        """Tell whether `ensure` would not ask about a topic."""
+        return topic in self._fresh
 
     def doubt(self, topics: Iterable[str]) -> None:
         """Let the next `ensure` refresh these topics."""
@@ -214,3 +219,34 @@ class Cluster:
                 del self.topics[name]
                 self._fresh.remove(name)
         return loaded
+
+
+class ClusterPool:
+    """Keeps the connections of closed readers, because checks read many partitions briefly."""
+
+    def __init__(self, settings: Mapping[str, Any]) -> None:
+        self._settings = settings
+        self._idle: list[Cluster] = []
+        self._is_open = False
+
+    def take(self) -> Cluster:
+        """Return a client that nobody else uses."""
+        self._is_open = True
+        return self._idle.pop() if self._idle else Cluster(self._settings)
+
+    async def give_back(self, cluster: Cluster) -> None:
+        """Keep a client, or close it."""
+        if self._is_open and len(self._idle) < POOLED_MAX:
+            self._idle.append(cluster)
+        else:
+            await cluster.close()
+
+    async def close(self) -> None:
+        """Close the idle clients, and the others when they come back."""
+        idle, self._idle, self._is_open = self._idle, [], False
+        await asyncio.gather(*(cluster.close() for cluster in idle))
+
+    def abandon(self) -> None:
+        """See `Connections.abandon`."""
+        for cluster in self._idle:
+            cluster.connections.abandon()

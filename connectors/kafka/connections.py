@@ -43,6 +43,9 @@ def shared_task(work: Awaitable[_T]) -> asyncio.Future[_T]:
 
 async def gather_or_cancel(works: Iterable[Awaitable[_T]]) -> list[_T]:
     """As `asyncio.gather`, but leave nothing running after an error."""
+    works = [*works]
+    if len(works) == 1:  # a task would cost three turns of the event loop
+        return [await works[0]]
     tasks = [shared_task(work) for work in works]
     try:
         return await asyncio.gather(*tasks)
@@ -76,13 +79,17 @@ class Connections:
         """When all brokers accept requests again, by the event loop's clock."""
         return max(self._throttled_until_s.values(), default=0.0)
 
+    def is_connected(self, address: Address, lane: Lane) -> bool:
+        """Tell whether `connect` would return at once."""
+        connection = self._open.get((address, lane))
+        # A program may use one log in several event loops, one after the other.
+        return bool(connection and connection.connected() and not connection._loop.is_closed())  # noqa: SLF001
+
     async def connect(self, address: Address, lane: Lane) -> AIOKafkaConnection:
         """Return the connection, and open it if necessary."""
         key = (address, lane)
-        connection = self._open.get(key)
-        # A program may use one log in several event loops, one after the other.
-        if connection and connection.connected() and not connection._loop.is_closed():  # noqa: SLF001
-            return connection
+        if self.is_connected(address, lane):
+            return self._open[key]
         if key not in self._opening or self._opening[key].done():
             self._opening[key] = shared_task(self._connect(address, lane))
         return await asyncio.shield(self._opening[key])

@@ -1,6 +1,6 @@
 """Fetch version 13: topics by id (KIP-516), and the leader checks our epoch against its log.
 
-It is encoded by hand because it names every followed partition, many times a second.
+It is encoded by hand because it may name thousands of partitions, many times a second.
 """
 
 import struct
@@ -16,8 +16,8 @@ from connectors.log import EpochOffset
 # A trailing `x` is an empty list of tagged fields.
 _REQUEST: Final = struct.Struct(">iiiibii")
 _REQUEST_PARTITION: Final = struct.Struct(">iiqiqix")
-_REQUEST_END: Final = b"\1\1\0"  # no forgotten topics, no rack, no tagged fields
-_NO_SESSION: Final = (0, -1)
+_REQUEST_END: Final = b"\1\0"  # no rack, no tagged fields
+NO_SESSION: Final = (0, -1)  # id and epoch
 _RESPONSE: Final = struct.Struct(">ihi")
 _RESPONSE_PARTITION: Final = struct.Struct(">ihqqq")
 _ABORTED: Final = struct.Struct(">qq")
@@ -59,11 +59,12 @@ class FetchResponse(NamedTuple):
     throttle_time_ms: int
     error_code: int
     partitions: dict[tuple[str, int], PartitionData]
+    session_id: int = 0
 
     @classmethod
     def decode(cls, data: BytesIO) -> Self:
         """Read a response."""
-        throttle_time_ms, error_code, _ = _RESPONSE.unpack(data.read(_RESPONSE.size))
+        throttle_time_ms, error_code, session_id = _RESPONSE.unpack(data.read(_RESPONSE.size))
         partitions = {}
         for _ in range(_length(data)):
             topic_id = data.read(16).hex()
@@ -71,11 +72,11 @@ class FetchResponse(NamedTuple):
                 partition, content = _decode_partition(data)
                 partitions[topic_id, partition] = content
             TaggedFields.decode(data)
-        return cls(throttle_time_ms, error_code, partitions)
+        return cls(throttle_time_ms, error_code, partitions, session_id)
 
 
 class Fetch(FixedRequest):
-    """A fetch without a session; the broker fills its response in the order of `partitions`."""
+    """The broker fills its response to a full fetch in the order of `partitions`."""
 
     API_KEY, API_VERSION = 1, 13
     FLEXIBLE_VERSION = True
@@ -87,9 +88,13 @@ class Fetch(FixedRequest):
         wait_ms: int,
         bytes_max: int,
         isolation_level: int = READ_COMMITTED,
+        *,
+        session: tuple[int, int] = NO_SESSION,
+        forgotten: Iterable[tuple[str, int]] = (),
     ) -> None:
+        self.session, self.forgotten = session, [*forgotten]
         self.partitions = [*partitions]
-        self._head = _REQUEST.pack(CONSUMER, wait_ms, 1, bytes_max, isolation_level, *_NO_SESSION)
+        self._head = _REQUEST.pack(CONSUMER, wait_ms, 1, bytes_max, isolation_level, *session)
 
     def encode(self) -> bytes:
         """Return its bytes."""
@@ -98,11 +103,18 @@ class Fetch(FixedRequest):
             epoch = -1 if last_epoch is None else last_epoch
             entry = _REQUEST_PARTITION.pack(partition, current_epoch, offset, epoch, -1, size)
             topics.setdefault(topic_id, []).append(entry)
-        parts = [self._head, UnsignedVarInt32.encode(len(topics) + 1)]
-        for topic_id, entries in topics.items():
-            count = UnsignedVarInt32.encode(len(entries) + 1)
-            parts += (bytes.fromhex(topic_id), count, *entries, b"\0")
-        return b"".join((*parts, _REQUEST_END))
+        forgotten: dict[str, list[bytes]] = {}
+        for topic_id, partition in self.forgotten:
+            forgotten.setdefault(topic_id, []).append(partition.to_bytes(4))
+        return b"".join((self._head, *_by_id(topics), *_by_id(forgotten), _REQUEST_END))
+
+
+def _by_id(topics: dict[str, list[bytes]]) -> list[bytes]:
+    parts = [UnsignedVarInt32.encode(len(topics) + 1)]
+    for topic_id, entries in topics.items():
+        count = UnsignedVarInt32.encode(len(entries) + 1)
+        parts += (bytes.fromhex(topic_id), count, *entries, b"\0")
+    return parts
 
 
 def _decode_partition(data: BytesIO) -> tuple[int, PartitionData]:

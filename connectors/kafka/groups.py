@@ -4,21 +4,23 @@ aiokafka 0.14 asks for groups without their states; those come with version 4, w
 from the protocol guide of Apache Kafka.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from aiokafka.client import CoordinationType
 from aiokafka.protocol.api import Request, RequestStruct, Response
-from aiokafka.protocol.commit import OffsetCommitRequest, OffsetFetchRequest
+from aiokafka.protocol.commit import OffsetCommitRequest
 from aiokafka.protocol.types import CompactArray, CompactString, Int16, Int32, Schema, TaggedFields
 
 from connectors.kafka.cluster import Cluster
-from connectors.kafka.connections import Lane, gather_or_cancel
+from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_cancel
 from connectors.kafka.error_codes import broker_error
-from connectors.kafka.errors import mapped
-from connectors.kafka.protocol import OffsetFetch
-from connectors.log import GroupCommit, GroupOffsets, TopicPartition
+from connectors.kafka.errors import log_error, mapped
+from connectors.kafka.protocol import FindCoordinators, OffsetFetch
+from connectors.log import GroupCommit, GroupCommits, GroupOffsets, TopicPartition
+from schemas.errors import LogError
 
+GROUPS_PER_REQUEST: Final = 100  # decoding a larger response would stall the event loop
 _WITHOUT_MEMBERS: Final = frozenset({"Empty", "Dead"})
 # Illegal generation, unknown member, rebalance in progress, stale member epoch: somebody reads.
 _HAS_MEMBERS: Final = frozenset({22, 25, 27, 113})
@@ -68,6 +70,7 @@ class KafkaGroups:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
+        self._coordinators: dict[str, Address] = {}  # as of the last read; used for one commit
 
     async def active(self) -> dict[str, bool]:
         """See `ConsumerGroups`."""
@@ -88,29 +91,41 @@ class KafkaGroups:
 
     async def has_pending_commit(self, group: str) -> bool:
         """See `ConsumerGroups`."""
-        doing = f"read offsets of {group}"
-        with mapped(doing):
-            coordinator = await self._cluster.coordinator(CoordinationType.GROUP, group)
-            request = OffsetFetch(group=group, topics=None, require_stable=True, tags={})
-            answer = await self._cluster.ask(coordinator, request)
-            codes = {code for _, partitions, _ in answer.topics for *_, code, _ in partitions}
-            _check([answer.error_code, *(codes - {_UNSTABLE_OFFSET_COMMIT})], doing)
-        return _UNSTABLE_OFFSET_COMMIT in codes
+        return (await self._read_one(group)).is_pending
 
     async def commits(self, group: str) -> dict[TopicPartition, GroupCommit]:
         """See `ConsumerGroups`."""
-        doing = f"read offsets of {group}"
-        with mapped(doing):
-            coordinator = await self._cluster.coordinator(CoordinationType.GROUP, group)
-            request = OffsetFetchRequest(group, None)
-            answer = await self._cluster.ask(coordinator, request)
-            rows = [(topic, *one) for topic, partitions in answer.topics for one in partitions]
-            _check([answer.error_code, *(code for *_, code in rows)], doing)
-        return {
-            (topic, partition): GroupCommit(offset, text or "")
-            for topic, partition, offset, text, _ in rows
-            if offset >= 0
-        }
+        return (await self._read_one(group)).commits
+
+    async def commits_of(self, groups: Collection[str]) -> dict[str, GroupCommits | LogError]:
+        """See `ConsumerGroups`."""
+        results: dict[str, GroupCommits | LogError] = {}
+        if not groups:
+            return results
+        with mapped("find group coordinators"):
+            request = FindCoordinators(CoordinationType.GROUP, [*groups], {})
+            response = await self._cluster.ask_any(request)
+        by_broker: dict[Address, list[str]] = {}
+        for group, _, host, port, code, _, _ in response.coordinators:
+            if code:
+                results[group] = _read_error(group, broker_error(code))
+            else:
+                self._coordinators[group] = (host, port)
+                by_broker.setdefault((host, port), []).append(group)
+
+        async def read(address: Address, names: list[str]) -> None:
+            try:
+                for first in range(0, len(names), GROUPS_PER_REQUEST):
+                    results.update(
+                        await self._read(address, names[first : first + GROUPS_PER_REQUEST])
+                    )
+            except FAILURES as error:
+                results.update(
+                    {name: _read_error(name, error) for name in names if name not in results}
+                )
+
+        await gather_or_cancel(read(*item) for item in by_broker.items())
+        return results
 
     async def commit(
         self,
@@ -126,13 +141,48 @@ class KafkaGroups:
         request = OffsetCommitRequest(group, -1, "", -1, [*topics.items()])
         doing = f"commit offsets of {group}"
         with mapped(doing):
-            coordinator = await self._cluster.coordinator(CoordinationType.GROUP, group)
+            coordinator = self._coordinators.pop(group, None)
+            if coordinator is None:
+                coordinator = await self._cluster.coordinator(CoordinationType.GROUP, group)
             answer = await self._cluster.connections.send(coordinator, request, Lane.ADMIN)
             codes = {code for _, partitions in answer.topics for _, code in partitions}
             if codes & _HAS_MEMBERS:
                 return False
             _check(codes, doing)
         return True
+
+    async def _read_one(self, group: str) -> GroupCommits:
+        result = (await self.commits_of([group]))[group]
+        if isinstance(result, LogError):
+            raise result
+        return result
+
+    async def _read(
+        self, address: Address, groups: list[str], *, is_pending: bool = False
+    ) -> dict[str, GroupCommits | LogError]:
+        """Ask for stable offsets, and again without that demand where a commit is pending."""
+        request = OffsetFetch([(group, None, {}) for group in groups], not is_pending, {})
+        results: dict[str, GroupCommits | LogError] = {}
+        unstable = []
+        for group, topics, group_code, _ in (await self._cluster.ask(address, request)).groups:
+            commits, codes = {}, {group_code}
+            for topic, partitions, _ in topics:
+                for partition, offset, _, text, code, _ in partitions:
+                    codes.add(code)
+                    if offset >= 0:
+                        commits[topic, partition] = GroupCommit(offset, text or "")
+            codes.discard(0)
+            if not codes:
+                results[group] = GroupCommits(commits, is_pending)
+            elif codes == {_UNSTABLE_OFFSET_COMMIT} and not is_pending:
+                unstable.append(group)
+            else:
+                results[group] = _read_error(group, broker_error(min(codes)))
+        return results | (await self._read(address, unstable, is_pending=True) if unstable else {})
+
+
+def _read_error(group: str, error: Exception) -> LogError:
+    return log_error(f"read offsets of {group}", error)
 
 
 def _check(codes: Iterable[int], doing: str) -> None:

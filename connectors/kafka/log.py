@@ -26,7 +26,6 @@ from typing import Any, ClassVar, Final, Self
 
 from aiokafka import AIOKafkaProducer, TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
-from aiokafka.protocol.metadata import MetadataRequest
 
 from connectors.decompression import OPEN_BYTES
 from connectors.kafka import offsets as leaders
@@ -35,13 +34,14 @@ from connectors.kafka.access import Access, missing_access, named
 from connectors.kafka.acls import change_topic_acls, topic_acls
 from connectors.kafka.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, make_batches, offsets_of
-from connectors.kafka.cluster import RETRY_S, Cluster
+from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
 from connectors.kafka.consumers import FETCH_WAIT_MS
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
 from connectors.kafka.lost_markers import restore_commit
 from connectors.kafka.producers import start_producer, stop_producer
 from connectors.kafka.quotas import quotas, set_quota
+from connectors.kafka.topic_ids import TopicQuestion
 from connectors.kafka.topic_settings import (
     alter_settings,
     describe_settings,
@@ -106,6 +106,8 @@ class KafkaLog:
         self._limits: dict[str, int] = {}
         self._cluster = Cluster(self._client)
         weakref.finalize(self, self._cluster.connections.abandon)
+        self._readers = ClusterPool(self._client)
+        weakref.finalize(self, self._readers.abandon)
         self._size_limits: dict[str, SizeLimit] = {}  # by writer name: they outlive a failed one
         self._starting = asyncio.Lock()
 
@@ -172,7 +174,7 @@ class KafkaLog:
         """See `Log`."""
         with mapped("connect"):
             await self._cluster.refresh([])
-        reader = KafkaBatchReader(self._client)
+        reader = KafkaBatchReader(self._client, pool=self._readers)
         reader.start()
         return reader
 
@@ -271,7 +273,7 @@ class KafkaLog:
     async def list_topics(self) -> list[str]:
         """See `Log`."""
         with mapped("list topics"):
-            response = await self._cluster.ask_any(MetadataRequest(None))
+            response = await self._cluster.ask_any(TopicQuestion(None))
         return [name for _, name, *_ in response.topics]
 
     async def describe_topics(self, topics: Sequence[str]) -> list[TopicInfo]:
@@ -352,7 +354,7 @@ class KafkaLog:
             if producer is not None:
                 await stop_producer(producer)
         finally:
-            await self._cluster.close()
+            await asyncio.gather(self._cluster.close(), self._readers.close())
 
     async def _say_so(self) -> None:
         before_write, KafkaLog.before_write = KafkaLog.before_write, None

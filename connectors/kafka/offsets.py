@@ -112,15 +112,17 @@ async def partition_offsets(
     async def ask(
         address: Address, leaders: Leaders
     ) -> dict[TopicPartition, PartitionOffsets | LogError]:
-        answers = [
+        starts, stables, ends = [
             await _list(cluster, address, leaders, dict.fromkeys(leaders, time_ms), isolation)
             for time_ms, isolation in bounds
         ]
         results: dict[TopicPartition, PartitionOffsets | LogError] = {}
         for tp, leader in leaders.items():
-            values = [answer[tp] for answer in answers]
-            failure = next((value for value in values if isinstance(value, LogError)), None)
-            results[tp] = failure or PartitionOffsets._make([*values, leader.epoch])
+            start, stable, end = values = starts[tp], stables[tp], ends[tp]
+            if isinstance(start, int) and isinstance(stable, int) and isinstance(end, int):
+                results[tp] = PartitionOffsets(start, stable, end, leader.epoch)
+            else:
+                results[tp] = next(value for value in values if isinstance(value, LogError))
         return results
 
     return await ask_leaders(cluster, partitions, ask)

@@ -40,6 +40,19 @@ class Partitions:
         self._silent: dict[Address, tuple[float, Exception]] = {}  # until when, and why
         self._reload = Coalescer(self._load)
 
+    def known_limit(self, tp: TopicPartition, topic_id: str) -> int:
+        """Return the batch limit of a partition of the topic with this id; 0 if that is unknown."""
+        topic = self._cluster.topics.get(tp[0])
+        is_known = topic is not None and topic.topic_id == topic_id and tp[1] in topic.partitions
+        return self._known(tp).batch_bytes if is_known else 0
+
+    def is_writable(self, tp: TopicPartition) -> bool:
+        """Tell whether `check` would pass without a request."""
+        if not self._cluster.is_fresh(tp[0]) or tp[0] not in self._limits or self.refusal(tp):
+            return False
+        address = self._cluster.topics[tp[0]].partitions[tp[1]].leader
+        return address is not None and self._cluster.connections.is_connected(address, Lane.RECORDS)
+
     async def batch_limit(self, tp: TopicPartition, wanted_bytes: int) -> int:
         """Return the size of the largest batch that a partition takes.
 

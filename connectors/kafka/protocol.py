@@ -20,6 +20,7 @@ from aiokafka.protocol.types import (
     TaggedFields,
 )
 
+from connectors.kafka.wire import Remembered, Rows
 from connectors.log import TopicPartition
 
 READ_UNCOMMITTED: Final = 0
@@ -27,6 +28,7 @@ READ_COMMITTED: Final = 1
 CONSUMER: Final = -1  # as a replica id
 _ALL_ACKS: Final = -1
 _TEXT: Final = String("utf-8")
+_COMPACT_TEXT: Final = CompactString("utf-8")
 _T = TypeVar("_T")
 
 
@@ -117,17 +119,13 @@ class ListOffsets(FixedRequest):
     SCHEMA = _schema(
         replica_id=Int32,
         isolation_level=Int8,
-        topics=_array(
-            topic=_TEXT, partitions=_array(partition=Int32, current_epoch=Int32, time_ms=Int64)
-        ),
+        topics=_array(topic=_TEXT, partitions=Rows(">iiq")),  # partition, current epoch, time
     )
     RESPONSE_TYPE = _response(
         throttle_time_ms=Int32,
         topics=_array(
             topic=_TEXT,
-            partitions=_array(
-                partition=Int32, error_code=Int16, time_ms=Int64, offset=Int64, epoch=Int32
-            ),
+            partitions=Rows(">ihqqi"),  # partition, error code, time, offset, epoch
         ),
     )
 
@@ -153,14 +151,43 @@ class InitProducerId(FixedRequest):
     )
 
 
-class OffsetFetch(FixedRequest):
-    """Version 7 can refuse offsets that an open transaction is about to replace (KIP-447)."""
+class FindCoordinators(FixedRequest):
+    """Version 4 takes many keys (KIP-699)."""
 
-    API_KEY, API_VERSION = 9, 7
+    API_KEY, API_VERSION = 10, 4
+    FLEXIBLE_VERSION = True
+    SCHEMA = _schema(kind=Int8, keys=CompactArray(_COMPACT_TEXT), tags=TaggedFields)
+    _COORDINATOR = _schema(
+        node_id=Int32,
+        host=_COMPACT_TEXT,
+        port=Int32,
+        error_code=Int16,
+        message=_COMPACT_TEXT,
+        tags=TaggedFields,
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32,
+        coordinators=CompactArray(Remembered(_schema(key=_COMPACT_TEXT), _COORDINATOR)),
+        tags=TaggedFields,
+    )
+
+
+class OffsetFetch(FixedRequest):
+    """Version 8 takes many groups (KIP-709).
+
+    It can refuse offsets that an open transaction is about to replace (KIP-447).
+    """
+
+    API_KEY, API_VERSION = 9, 8
     FLEXIBLE_VERSION = True
     SCHEMA = _schema(
-        group=CompactString("utf-8"),
-        topics=CompactArray(Schema()),  # always null, for all topics
+        groups=CompactArray(
+            _schema(
+                group=_COMPACT_TEXT,
+                topics=CompactArray(Schema()),  # always null, for all topics
+                tags=TaggedFields,
+            )
+        ),
         require_stable=Boolean,
         tags=TaggedFields,
     )
@@ -168,19 +195,37 @@ class OffsetFetch(FixedRequest):
         partition=Int32,
         offset=Int64,
         epoch=Int32,
-        metadata=CompactString("utf-8"),
+        metadata=_COMPACT_TEXT,
         error_code=Int16,
         tags=TaggedFields,
     )
+    _TOPIC = _schema(topic=_COMPACT_TEXT, partitions=CompactArray(_PARTITION), tags=TaggedFields)
+    _GROUP = _schema(topics=CompactArray(_TOPIC), error_code=Int16, tags=TaggedFields)
     RESPONSE_TYPE = _response(
         throttle_time_ms=Int32,
-        topics=CompactArray(
-            _schema(
-                topic=CompactString("utf-8"), partitions=CompactArray(_PARTITION), tags=TaggedFields
-            )
-        ),
-        error_code=Int16,
+        groups=CompactArray(Remembered(_schema(group=_COMPACT_TEXT), _GROUP)),
         tags=TaggedFields,
+    )
+
+
+class DescribeConfigs(FixedRequest):
+    """Returns all settings of resources, or the named ones."""
+
+    API_KEY, API_VERSION = 32, 2
+    SCHEMA = _schema(
+        resources=_array(kind=Int8, name=_TEXT, names=Array(_TEXT)), with_synonyms=Boolean
+    )
+    _RESOURCE = _schema(error_code=Int16, message=_TEXT, kind=Int8, name=_TEXT)
+    _SETTINGS = _array(
+        name=_TEXT,
+        value=_TEXT,
+        is_read_only=Boolean,
+        source=Int8,
+        is_sensitive=Boolean,
+        synonyms=_array(name=_TEXT, value=_TEXT, source=Int8),
+    )
+    RESPONSE_TYPE = _response(
+        throttle_time_ms=Int32, resources=Array(Remembered(_RESOURCE, _schema(settings=_SETTINGS)))
     )
 
 

@@ -20,6 +20,8 @@ from aiokafka.protocol.types import (
     TaggedFields,
 )
 
+from connectors.kafka.wire import Remembered
+
 
 class _Uuid(Int32):  # type: ignore[misc] # aiokafka is untyped; any of its types will do as base
     @classmethod
@@ -29,6 +31,27 @@ class _Uuid(Int32):  # type: ignore[misc] # aiokafka is untyped; any of its type
     @classmethod
     def decode(cls, data: BytesIO) -> uuid.UUID:
         return uuid.UUID(bytes=data.read(16))
+
+
+_PARTITION = Schema(
+    ("error_code", Int16),
+    ("partition", Int32),
+    ("leader", Int32),
+    ("leader_epoch", Int32),
+    ("replicas", CompactArray(Int32)),
+    ("isr", CompactArray(Int32)),
+    ("offline", CompactArray(Int32)),
+    ("tags", TaggedFields),
+)
+_TOPIC = Remembered(
+    Schema(("error_code", Int16), ("name", CompactString("utf-8")), ("topic_id", _Uuid)),
+    Schema(
+        ("is_internal", Boolean),
+        ("partitions", CompactArray(_PARTITION)),
+        ("authorized_operations", Int32),
+        ("tags", TaggedFields),
+    ),
+)
 
 
 class _Metadata12Response(Response):  # type: ignore[misc] # aiokafka is untyped
@@ -48,30 +71,7 @@ class _Metadata12Response(Response):  # type: ignore[misc] # aiokafka is untyped
         ),
         ("cluster_id", CompactString("utf-8")),
         ("controller_id", Int32),
-        (
-            "topics",
-            CompactArray(
-                ("error_code", Int16),
-                ("name", CompactString("utf-8")),
-                ("topic_id", _Uuid),
-                ("is_internal", Boolean),
-                (
-                    "partitions",
-                    CompactArray(
-                        ("error_code", Int16),
-                        ("partition", Int32),
-                        ("leader", Int32),
-                        ("leader_epoch", Int32),
-                        ("replicas", CompactArray(Int32)),
-                        ("isr", CompactArray(Int32)),
-                        ("offline", CompactArray(Int32)),
-                        ("tags", TaggedFields),
-                    ),
-                ),
-                ("authorized_operations", Int32),
-                ("tags", TaggedFields),
-            ),
-        ),
+        ("topics", CompactArray(_TOPIC)),
         ("tags", TaggedFields),
     )
 
@@ -95,18 +95,16 @@ class _Metadata12(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
 
 
 class TopicQuestion(Request[_Metadata12]):  # type: ignore[misc] # aiokafka is untyped
-    """Asks for ids of topics, and what may be done with them; nothing is created by it."""
+    """Asks for ids of topics (None: all), and what may be done with them; it creates nothing."""
 
     API_KEY = 3
 
-    def __init__(self, topics: Sequence[str], *, with_operations: bool = False) -> None:
+    def __init__(self, topics: Sequence[str] | None, *, with_operations: bool = False) -> None:
         self._with_operations = with_operations
         self._topics = topics
 
     def build(self, request_struct_class: Any) -> Any:
         """Return the request as it is sent."""
         nobody = uuid.UUID(int=0)
-        rows: list[tuple[uuid.UUID, str, dict[int, bytes]]] = [
-            (nobody, name, {}) for name in self._topics
-        ]
+        rows: Any = self._topics and [(nobody, name, {}) for name in self._topics]
         return request_struct_class(rows, False, self._with_operations, {})  # noqa: FBT003 - by position only

@@ -7,12 +7,12 @@ from typing import Final, NamedTuple
 
 from aiokafka import errors
 from aiokafka.admin.config_resource import ConfigResourceType
-from aiokafka.protocol.admin import AlterConfigsRequest, DescribeConfigsRequest
+from aiokafka.protocol.admin import AlterConfigsRequest
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.error_codes import broker_error, explain
 from connectors.kafka.errors import log_error
-from connectors.kafka.protocol import IncrementalAlterConfigs
+from connectors.kafka.protocol import DescribeConfigs, IncrementalAlterConfigs
 from connectors.log import RefusedSettings
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, UnknownPartitionError
@@ -21,6 +21,7 @@ TOPICS_PER_REQUEST: Final = 100  # decoding a larger response would stall the ev
 POLL_S: Final = 0.05
 VISIBLE_POLLS: Final = 20  # for a change to show; Kafka may spell a value differently
 MANAGED_BYTES_MAX: Final = 8 << 20  # Confluent Cloud's bound of `max.message.bytes`
+_SOURCE: Final = 3  # index in an entry, which begins with name and value
 _SET_FOR_TOPIC: Final = 1  # config source: set for this topic, not a default
 _TOPIC: Final = ConfigResourceType.TOPIC
 SETTINGS_REFUSED: Final = frozenset(
@@ -51,16 +52,17 @@ async def describe_settings(
     results: dict[str, Settings | LogError] = {}
     for start in range(0, len(topics), TOPICS_PER_REQUEST):
         resources = [(_TOPIC, topic, names) for topic in topics[start : start + TOPICS_PER_REQUEST]]
-        response = await cluster.ask_any(DescribeConfigsRequest(resources))
+        response = await cluster.ask_any(DescribeConfigs(resources=resources, with_synonyms=False))
         for code, text, _, topic, entries in response.resources:
             if code:
                 results[topic] = topic_error("DESCRIBE_CONFIGS", topic, code, text)
             else:
-                effective = {name: value for name, value, *_ in entries if value is not None}
-                own = {name for name, _, _, source, *_ in entries if source == _SET_FOR_TOPIC}
-                results[topic] = Settings(
-                    effective, {k: v for k, v in effective.items() if k in own}
-                )
+                settings = results[topic] = Settings({}, {})
+                for entry in entries:
+                    if (value := entry[1]) is not None:
+                        settings.effective[entry[0]] = value
+                        if entry[_SOURCE] == _SET_FOR_TOPIC:
+                            settings.own[entry[0]] = value
     return results
 
 

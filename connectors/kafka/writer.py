@@ -103,11 +103,17 @@ class KafkaWriter:
         producer: Started.
         append_timeout_s: How long a transaction goes on trying.
         size_limit: Shared with its predecessors.
+        codec_id: Compresses the batches that it builds.
     """
 
     def __init__(
-        self, producer: Transactions, append_timeout_s: float, size_limit: SizeLimit
+        self,
+        producer: Transactions,
+        append_timeout_s: float,
+        size_limit: SizeLimit,
+        codec_id: int = ZSTD,
     ) -> None:
+        self._codec_id = codec_id
         self._size_limit = size_limit
         self._ends = WrittenEnds(producer.cluster)
         self._turn = asyncio.Lock()  # one transaction at a time
@@ -149,7 +155,7 @@ class KafkaWriter:
     ) -> list[Written]:
         """See `AtomicWriter`."""
         self._check_open()
-        parts = await gather_or_cancel(self._part(append, may_split=True) for append in appends)
+        parts = await self._batch_parts(appends)
         await self._batch_limit(checkpoint_tp, 0)
         self._check_open()
         queues = {
@@ -187,6 +193,11 @@ class KafkaWriter:
             await self._producer.partitions.check(place)
         return limit
 
+    def is_writable(self, topic: str, partition: int) -> bool:
+        """See `AtomicWriter`."""
+        is_open = self._failure is None and not self._is_closed
+        return is_open and self._producer.partitions.is_writable((topic, partition))
+
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """See `AtomicWriter`."""
         await self.check_partition(topic, partition)
@@ -208,6 +219,21 @@ class KafkaWriter:
         with mapped(f"close {self._name}"):
             await self._producer.close()
 
+    async def _batch_parts(self, appends: Sequence[Append]) -> list[_Part]:
+        """Ask Kafka, in one request, only about the partitions that are not known well enough."""
+        parts = {}
+        for topic, partition, _, batches, topic_id in appends:
+            tp = (topic, partition)
+            limit = self._producer.partitions.known_limit(tp, topic_id)
+            if max(map(len, batches), default=0) < limit:
+                parts[tp] = _Part(
+                    tp, batches, has_records=False, limit_bytes=limit, topic_id=topic_id
+                )
+        unknown = (append for append in appends if append[:2] not in parts)
+        for part in await gather_or_cancel(self._part(a, may_split=True) for a in unknown):
+            parts[part.place] = part
+        return [parts[append[:2]] for append in appends]
+
     async def _part(self, append: Append, *, may_split: bool = False) -> _Part:
         topic, partition, records, batches, topic_id = append
         place = (topic, partition)
@@ -218,7 +244,10 @@ class KafkaWriter:
         if batches or topic_id:
             with mapped(f"ask for the id of {topic}"):
                 topic_id = await self._producer.partitions.topic_id(place, topic_id)
-        built = [build_batch(group, ZSTD) for group in grouped(records, min(BATCH_BYTES, limit))]
+        built = [
+            build_batch(group, self._codec_id)
+            for group in grouped(records, min(BATCH_BYTES, limit))
+        ]
         return _Part(place, built or batches, bool(records), limit, topic_id)
 
     async def _batch_limit(self, place: TopicPartition, wanted_bytes: int) -> int:

@@ -46,11 +46,19 @@ async def test_after_an_election_the_last_batch_must_still_be_committed(data, re
 @pytest.mark.parametrize(("code", "is_pending"), [("0000", False), ("0058", True)])
 async def test_a_pending_offset_commit_is_seen(code, is_pending):
     async def ask(_address, request):
-        assert request.encode() == b"\2g\0\1\0"
-        response = f"00000000 02 0274 02 00000000 {'ff' * 12} 01 {code} 00 00 0000 00"
+        assert request.encode() == b"\2\2g\0\0%c\0" % request.require_stable
+        partition = f"00000000 {7:016x} ffffffff 01 {code if request.require_stable else '0000'} 00"
+        response = f"00000000 02 0267 02 0274 02 {partition} 00 0000 00 00"
         return request.RESPONSE_TYPE.decode(BytesIO(bytes.fromhex(response)))
 
-    assert await KafkaGroups(AsyncMock(ask=ask)).has_pending_commit("g") is is_pending
+    coordinators = [("g", 1, "host", 1, 0, None, {}), ("hidden", -1, "", -1, 30, None, {})]
+    groups = KafkaGroups(
+        Mock(ask=ask, ask_any=AsyncMock(return_value=Mock(coordinators=coordinators)))
+    )
+    assert await groups.has_pending_commit("g") is is_pending
+    results = await groups.commits_of(["g", "hidden"])
+    assert results["g"] == ({("t", 0): (7, "")}, is_pending)
+    assert "GroupAuthorizationFailed" in str(results["hidden"])
 
 
 async def test_a_tail_does_not_decompress_a_whole_fetch_at_once(monkeypatch):

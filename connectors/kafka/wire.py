@@ -1,0 +1,67 @@
+"""Field types for messages that list thousands of partitions; aiokafka's cost a call per number."""
+
+import struct
+from collections.abc import Sequence
+from io import BytesIO
+from itertools import starmap
+from typing import Any, Final
+
+from aiokafka.protocol.types import Int32, Schema
+
+REMEMBERED_BYTES_MAX: Final = 16 << 20  # for each kind of entry, as encoded
+_ENTRY_BYTES: Final = 100  # counted on top, so that empty entries are bounded too
+
+
+class Rows:
+    """An array whose entries hold only numbers, given as a `struct` format."""
+
+    def __init__(self, layout: str) -> None:
+        self._row = struct.Struct(layout)
+
+    def encode(self, rows: Sequence[Sequence[int]]) -> bytes:
+        """Return the array's bytes."""
+        return len(rows).to_bytes(4) + b"".join(starmap(self._row.pack, rows))
+
+    def decode(self, data: BytesIO) -> list[tuple[int, ...]]:
+        """Read an array."""
+        return [*self._row.iter_unpack(data.read(max(0, Int32.decode(data)) * self._row.size))]
+
+    repr = staticmethod(repr)
+
+
+class Remembered(Schema):  # type: ignore[misc] # aiokafka is untyped
+    """An entry of a polled response, decoded only if its bytes have changed.
+
+    Equal bytes decode alike, so a result is never stale. Results are shared: do not change them.
+
+    Args:
+        head: The fields that identify the entry, such as a topic's name.
+        body: The fields after them.
+    """
+
+    def __init__(self, head: Schema, body: Schema) -> None:
+        super().__init__(*zip(head.names + body.names, head.fields + body.fields, strict=True))
+        self._head, self._body = head, body
+        self._known: dict[tuple[Any, ...], tuple[bytes, tuple[Any, ...]]] = {}
+        self._last: tuple[bytes, tuple[Any, ...]] | None = None  # topics are often set up alike
+        self._size_bytes = 0
+
+    def decode(self, data: BytesIO) -> tuple[Any, ...]:
+        """Read an entry."""
+        head = self._head.decode(data)
+        start, known = data.tell(), self._known.get(head)
+        if known and data.read(len(known[0])) == known[0]:
+            return (*head, *known[1])
+        data.seek(start)
+        entry = self._last
+        if not entry or data.read(len(entry[0])) != entry[0]:
+            data.seek(start)
+            body = self._body.decode(data)
+            size = data.tell() - start
+            data.seek(start)
+            entry = self._last = (data.read(size), body)
+        self._known[head] = entry
+        self._size_bytes += len(entry[0]) + (-len(known[0]) if known else _ENTRY_BYTES)
+        if self._size_bytes > REMEMBERED_BYTES_MAX:
+            self._known, self._size_bytes = {}, 0
+        return (*head, *entry[1])
