@@ -2,7 +2,8 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
 
 from schemas.registry import Record
 from streams.mirror.groups import Origin
@@ -36,6 +37,9 @@ class HomePosition(NamedTuple):
         return {"home_topic": self.name, "home_committed": self.committed}
 
 
+_FIELDS: Final = itemgetter(*HomePosition._fields)
+
+
 @dataclass(frozen=True, slots=True)
 class HomeGroup:
     """A group at its home; with members, it may have committed more since."""
@@ -64,17 +68,27 @@ class HomeGroup:
         positions = [[origin, position._asdict()] for origin, position in self.positions.items()]
         return {"has_members": self.has_members, "positions": positions, "error": self.error}
 
+    @classmethod
+    def from_json(cls, report: Mapping[str, Any]) -> "HomeGroup":
+        """Read what `to_json` returned."""
+        positions = {
+            Origin(*origin): HomePosition(*_FIELDS(fields))
+            for origin, fields in report["positions"]
+        }
+        return cls(report["has_members"], positions, report["error"])
 
-def merge_replies(replies: Iterable[Mapping[str, Any]]) -> dict[str, HomeGroup]:
-    """Merge what the nodes of a region report; each maps group names to `HomeGroup.to_json`."""
+
+def merge_replies(replies: Iterable[Mapping[str, HomeGroup]]) -> dict[str, HomeGroup]:
+    """Merge the groups that the nodes of a region report."""
     merged: dict[str, HomeGroup] = {}
-    for name, report in (item for reply in replies for item in reply.items()):
-        before = merged.get(name, HomeGroup(has_members=False))
+    for name, group in (item for reply in replies for item in reply.items()):
+        before = merged.setdefault(name, group)
+        if before is group:
+            continue
         positions = dict(before.positions)
-        for origin, fields in report["positions"]:
-            position = HomePosition(*(fields[key] for key in HomePosition._fields))
-            if position.is_owner or Origin(*origin) not in positions:
-                positions[Origin(*origin)] = position
-        has_members = before.has_members or report["has_members"]
-        merged[name] = HomeGroup(has_members, positions, before.error or report["error"])
+        for origin, position in group.positions.items():
+            if position.is_owner or origin not in positions:
+                positions[origin] = position
+        has_members = before.has_members or group.has_members
+        merged[name] = HomeGroup(has_members, positions, before.error or group.error)
     return merged

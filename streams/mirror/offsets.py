@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 from connectors.record_batch import BatchHeader
 
 SPANS_MAX: Final = 256  # of one partition; of older ones every second, fourth, ... is kept
+INCREMENTS_MAX: Final = 16  # then a map is stored whole again
 
 
 class Span(NamedTuple):
@@ -71,11 +72,39 @@ class OffsetMap:
 
     Args:
         spans: What is known already.
+
+    Attributes:
+        increment_count: How many increments are stored on top of the last whole map.
     """
 
     def __init__(self, spans: Iterable[Sequence[int]] = ()) -> None:
-        self.spans = [Span(*span) for span in spans]
+        self.spans = [span if type(span) is Span else Span(*span) for span in spans]
+        self.increment_count = 0
+        self._unsaved: list[Span] = []  # from the last stored span on; empty: store it whole
         self._is_current = False  # a stored map may lack the last transactions
+
+    @property
+    def increment(self) -> list[Span]:
+        """The last stored span, which may have grown, and all later ones; empty: store it whole."""
+        is_smaller = 2 * len(self._unsaved) < len(self.spans)
+        return self._unsaved if is_smaller and self.increment_count < INCREMENTS_MAX else []
+
+    def note_saved(self) -> None:
+        """Note that `increment` was stored or, if it is empty, the whole map."""
+        self.increment_count = self.increment_count + 1 if self.increment else 0
+        self._unsaved = self.spans[-1:]
+
+    def apply_increment(self, spans: Sequence[Sequence[int]]) -> bool:
+        """Add a stored increment; returns False if it does not continue this map."""
+        first = Span(*spans[0])
+        last = self.spans[-1] if self.spans else None
+        if last is None or (last.source, last.target) != (first.source, first.target):
+            return False
+        self.spans[-1] = first
+        for span in spans[1:]:
+            self._append(Span(*span))
+        self.increment_count += 1
+        return True
 
     def add_transaction(self, spans: Iterable[Span]) -> None:
         """Note what one transaction wrote, and flag gaps that our marker does not explain."""
@@ -104,7 +133,7 @@ class OffsetMap:
         self._is_current = True
         last = self.spans[-1] if self.spans else None
         if last is not None and (span.source < last.source_end or span.target < last.target_end):
-            self.spans, last = [], None
+            self.spans, self._unsaved, last = [], [], None
         follows = last is not None and (span.source, span.target) == (
             last.source_end,
             last.target_end,
@@ -112,11 +141,17 @@ class OffsetMap:
         if last is not None and follows and last.is_exact and span.is_exact:
             count = last.record_count + span.record_count
             self.spans[-1] = Span(last.source, span.source_end, last.target, count)
+            if self._unsaved:
+                self._unsaved[-1] = self.spans[-1]
             return
         self._append(span)
 
     def _append(self, span: Span) -> None:
         self.spans.append(span)
+        if 0 < len(self._unsaved) < SPANS_MAX:
+            self._unsaved.append(span)
+        else:
+            self._unsaved.clear()
         if len(self.spans) > SPANS_MAX:
             half = SPANS_MAX // 2 | 1
             pairs = zip(self.spans[1:half:2], self.spans[2:half:2], strict=True)

@@ -6,21 +6,25 @@ key (JSON)                               value (JSON)
 ``[source]``                             empty: a writer's claim
 ``[source, topic, partition]``           ``{offset, topic_id, target_id}``
 ``[source, topic, partition, offsets]``  ``[[topic_id, target_id], spans]``: the offset map
+``[..., offsets, number]``               ``spans``: an increment of that map
 =======================================  ==================================================
 
 Release 0.1.0 fails on any other field in a position, but ignores record headers. Newer fields
 therefore go into a header, which also makes them vanish when an older node moves the position.
+
+An increment counts only if it was written after the whole map, so storing a map needs no
+tombstones. Release 0.1.0 skips increments, and sees a map that lacks its end, as after a kill.
 """
 
 import json
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from connectors.log import EpochOffset, Headers, LogRecord, NewRecord
 from streams.mirror.offsets import OffsetMap
 
 _OFFSETS: Final = "offsets"
-_VALUE_FIELDS: Final = ("offset", "topic_id", "target_id")
 _HEADER: Final = "dwcp.position"
 
 Place = tuple[str, int]  # topic at the source, and partition
@@ -60,10 +64,22 @@ def claim_key(source: str) -> bytes:
 
 def position_record(source: str, place: Place, position: Position) -> NewRecord:
     """Encode a position."""
-    fields = position._asdict()
-    value = {name: fields.pop(name) for name in _VALUE_FIELDS}
-    headers = () if fields == Position._field_defaults else ((_HEADER, _encode(fields)),)
-    return NewRecord(_encode([source, *place]), _encode(value), headers)
+    offset, topic_id, target_id, epoch, end, caught_up_ms, warnings = position
+    # Formatted by hand: with thin traffic, this runs once for each mirrored record.
+    value = b'{"offset": %d, "topic_id": %b, "target_id": %b}' % (
+        offset,
+        _constant(topic_id),
+        _constant(target_id),
+    )
+    header = b'{"leader_epoch": %d, "target_end": %b, "caught_up_ms": %d, "warnings": %b}' % (
+        epoch,
+        b"[%d, %d]" % end if end else b"null",
+        caught_up_ms,
+        _constant(warnings),
+    )
+    key = b"[%b, %b, %d]" % (_constant(source), _constant(place[0]), place[1])
+    is_plain = position == Position(offset, topic_id, target_id)
+    return NewRecord(key, value, () if is_plain else ((_HEADER, header),))
 
 
 def map_record(source: str, place: Place, position: Position, offset_map: OffsetMap) -> NewRecord:
@@ -71,11 +87,19 @@ def map_record(source: str, place: Place, position: Position, offset_map: Offset
     return NewRecord(_encode([source, *place, _OFFSETS]), _encode([position.ids, offset_map.spans]))
 
 
+def map_update(source: str, place: Place, position: Position, offset_map: OffsetMap) -> NewRecord:
+    """Encode what is new in an offset map, or all of it."""
+    if not offset_map.increment:
+        return map_record(source, place, position, offset_map)
+    key = [source, *place, _OFFSETS, offset_map.increment_count]
+    return NewRecord(_encode(key), _encode(offset_map.increment))
+
+
 def read_positions(
     source: str, records: Iterable[LogRecord]
 ) -> tuple[dict[Place, Position], dict[Place, OffsetMap]]:
     """Return a source region's positions and offset maps; unknown keys and fields are skipped."""
-    positions, stored_maps = {}, {}
+    positions, stored_maps, increments = {}, {}, {}
     for record in records:
         if not record.key or not record.value:
             continue
@@ -83,12 +107,20 @@ def read_positions(
             case [region, str(topic), int(partition)] if region == source:
                 positions[topic, partition] = _decode_position(record.value, record.headers)
             case [region, str(topic), int(partition), kind] if (region, kind) == (source, _OFFSETS):
-                stored_maps[topic, partition] = json.loads(record.value)
-    maps = {
-        place: OffsetMap(spans)
-        for place, (ids, spans, *_) in stored_maps.items()
-        if place in positions and tuple(ids) == positions[place].ids
-    }
+                stored_maps[topic, partition] = (record.offset, json.loads(record.value))
+            case [region, str(topic), int(partition), kind, int(number)] if (region, kind) == (
+                source,
+                _OFFSETS,
+            ):
+                increments[(topic, partition), number] = (record.offset, record.value)
+    maps = {}
+    for place, (stored_at, (ids, spans, *_)) in stored_maps.items():
+        if place in positions and tuple(ids) == positions[place].ids:
+            offset_map = maps[place] = OffsetMap(spans)
+            while increment := increments.get((place, offset_map.increment_count)):
+                offset, value = increment
+                if offset < stored_at or not offset_map.apply_increment(json.loads(value)):
+                    break
     return positions, maps
 
 
@@ -109,3 +141,8 @@ def _decode_key(key: bytes) -> object:
 
 def _encode(value: object) -> bytes:
     return json.dumps(value).encode()
+
+
+@lru_cache(maxsize=1 << 16)
+def _constant(value: str | tuple[str, ...]) -> bytes:
+    return _encode(value)

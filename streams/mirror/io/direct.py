@@ -6,6 +6,8 @@ It only reads the source cluster. If that cluster is a target too, its `dwcp.set
 
 import asyncio
 import contextlib
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 import structlog
@@ -14,6 +16,7 @@ from connectors.log import Log, TopicDescription
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError
 from streams import topics
+from streams.mirror.group_positions import HomeGroup
 from streams.mirror.groups import Home
 from streams.mirror.io.group_sync import HOMES, LOOK_S
 from streams.mirror.io.home_groups import HomeGroups
@@ -54,7 +57,7 @@ class DirectSource:
         self._queries = Queries()
         inspector = Inspector(source, source_log, self._queries, self._refusal)
         translator = Translator(source_log, self._slots, inspector, {}, self._origin_of)
-        self._groups = HomeGroups(source, source_log, mirror.homes, translator)
+        self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
         self._all_groups = self._queries.handlers["groups"]
         self._queries.handlers["groups"] = self._answer_groups
         self._moves: dict[str, Home] = {}
@@ -120,7 +123,7 @@ class DirectSource:
                 for home in [*filter(self._mirror.homes.is_news, self._moves.values())]:
                     await self._mirror.move(home)
                 if self._mirror.homes.is_complete:
-                    await self._groups.look()
+                    await self._groups.poll()
                 last_error = ""
             except LogError as error:
                 if str(error) != last_error:
@@ -128,26 +131,30 @@ class DirectSource:
                 last_error = str(error)
 
     async def _answer_groups(self, peer: str, query: Json) -> Json:
-        """Report the source's groups; a wide pattern covers only what this direction mirrors.
+        self._slots.expire()
+        return await self._all_groups(peer, query)
+
+    def _select(
+        self, all_groups: dict[str, HomeGroup], patterns: Sequence[str]
+    ) -> dict[str, HomeGroup]:
+        """Choose the source's groups; a wide pattern covers only what this direction mirrors.
 
         With flows both ways, both clusters claim every group. Offsets in copies of our own topics
         may then be our sync's own commits, and carrying them back would undo an offset reset. They
         come back only for a group that a command has named.
         """
-        self._slots.expire()
-        reply = await self._all_groups(peer, query | {"versions": []})
-        names = {origin[1] for g in reply["groups"].values() for origin, _ in g["positions"]}
+        names = {origin.topic for group in all_groups.values() for origin in group.positions}
         mirrored = match_rules(self._mirror.rules_of(self._source), names)
-        named = {*query["patterns"]} - {"*"}
+        named = {*patterns} - {"*"}
         groups = {}
-        for name, group in reply["groups"].items():
+        for name, group in all_groups.items():
             home = self._mirror.homes.of(name)
-            outgoing = [entry for entry in group["positions"] if entry[0].region == self._source]
+            outgoing = {o: at for o, at in group.positions.items() if o.region == self._source}
             if home is not None and (home.moves or home.group in (name, *named) or name in named):
                 groups[name] = group
-            elif group["error"] or any(origin.topic in mirrored for origin, _ in outgoing):
-                groups[name] = group | {"positions": outgoing}
-        return {"version": "direct", "groups": groups}
+            elif group.error or any(origin.topic in mirrored for origin in outgoing):
+                groups[name] = replace(group, positions=outgoing)
+        return groups
 
     def _origin_of(self, topic: str) -> tuple[str, str]:
         if self._source_peers and self._reverse_prefix and topic.startswith(self._reverse_prefix):

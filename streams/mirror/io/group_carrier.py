@@ -62,6 +62,8 @@ class Carried:
         return self.origin._asdict() | {
             "offset": self.home.offset,
             **self.home.commit_json(),
+            "home_offset": self.home.committed,
+            "metadata": self.home.metadata,
             "target": self.target,
             "target_offset": self.wanted,
             "committed": self.commit.offset if self.commit else None,
@@ -90,6 +92,7 @@ class GroupCarrier:
         self._log = log_
         self._translator = translator
         self._topics: Topics = {}
+        self._targets: dict[Origin, str] = {}
         self._bounds: Mapping[TopicPartition, PartitionOffsets | LogError] = {}
         self._synced: dict[str, dict[TopicPartition, _Synced]] = {}
         self._counts: dict[tuple[str, LogRange], int] = {}
@@ -100,27 +103,35 @@ class GroupCarrier:
 
     async def survey(self, groups: Iterable[HomeGroup]) -> None:
         """Look up the present ids and bounds of the groups' topics here; raises LogError."""
-        partitions = {
-            (target, origin.partition)
-            for group in groups
-            for origin in group.positions
-            if self._translator.slots.owns(*origin) and (target := self._target(origin))
-        }
+        origins = {origin for group in groups for origin in group.positions}
+        self._targets = {o: self._target(o) for o in origins if self._translator.slots.owns(*o)}
+        partitions = {(target, o.partition) for o, target in self._targets.items() if target}
         self._topics, self._bounds = {}, {}
         if partitions:
             self._topics = await self._log.inspect_topics(sorted({tp[0] for tp in partitions}))
             existing = [tp for tp in partitions if tp[0] in self._topics]
             self._bounds = await self._log.partition_offsets(existing)
 
+    def concerns(self, group: HomeGroup) -> bool:
+        """Tell whether this node owns any partition of a group."""
+        return any(self._translator.slots.owns(*origin) for origin in group.positions)
+
     async def carry(
-        self, kafka: ConsumerGroups, name: str, group: HomeGroup, may_commit: Callable[[], bool]
+        self,
+        kafka: ConsumerGroups,
+        name: str,
+        group: HomeGroup,
+        commits: Mapping[TopicPartition, GroupCommit],
+        may_commit: Callable[[], bool],
     ) -> list[Carried]:
         """Translate and commit this node's partitions of a group; raises LogError."""
         ours = [origin for origin in group.positions if self._translator.slots.owns(*origin)]
-        commits = await kafka.commits(name) if ours else {}
         partitions = []
         for origin in ours:
-            home, target = group.positions[origin], self._target(origin)
+            home, target = (
+                group.positions[origin],
+                self._targets.get(origin) or self._target(origin),
+            )
             carried = Carried(origin, home, target, commits.get((target, origin.partition)))
             if home.committed is None and carried.commit is None:
                 continue  # auto.offset.reset decides, here as there
@@ -144,7 +155,7 @@ class GroupCarrier:
         return "" if status is None else status.target
 
     def _bounds_of(self, carried: Carried) -> PartitionOffsets:
-        bounds = self._bounds.get(carried.tp, NotTranslatableError("its mirror is starting"))
+        bounds = self._bounds.get(carried.tp) or NotTranslatableError("its mirror is starting")
         if isinstance(bounds, LogError):
             raise bounds
         return bounds

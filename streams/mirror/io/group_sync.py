@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
-from connectors.log import Log
+from connectors.log import ConsumerGroups, GroupCommits, Log
 from schemas.errors import LogError
 from schemas.registry import Record
 from streams.kafka_access import group_of
@@ -20,12 +20,14 @@ from streams.mirror.io.remote_groups import RemoteGroups
 from streams.mirror.io.rounds import Rounds, for_each
 from streams.mirror.io.timing import now_s
 from streams.mirror.io.translator import Translator
+from streams.mirror.rotation import Rotation
 from streams.settings_topic import load_settings, save_setting
 
 log = structlog.get_logger(__name__)
 
 HOMES: Final = "group/"  # our keys in dwcp.settings begin so
 LOOK_S: Final = 1.5  # between rounds, at the home and here
+READ_TOGETHER: Final = 64  # groups
 STALE_S: Final = 20.0  # an older round is no evidence
 
 Row = dict[str, Any]
@@ -39,9 +41,19 @@ class _Result(NamedTuple):
     error: str
     partitions: list[Carried]
     partition_count: int  # with a commit at the home; all nodes together must report as many
+    state: str = ""
 
     def to_json(self) -> Row:
-        return self._asdict() | {"partitions": [carried.to_json() for carried in self.partitions]}
+        row = self._asdict() | {"partitions": [carried.to_json() for carried in self.partitions]}
+        del row["state"]  # it covers only this node's partitions
+        return row
+
+
+class _Settled(NamedTuple):
+    """A synced group. Until its `inputs` change, it is carried again only when its turn comes."""
+
+    inputs: tuple[object, ...]
+    result: _Result
 
 
 class GroupSync:
@@ -65,13 +77,15 @@ class GroupSync:
         self._states: dict[str, tuple[str, str]] = {}  # home and sync state, by group
         self._last_results: list[_Result] = []
         self._last_round_s: float | None = None
+        self._settled: dict[str, _Settled] = {}
+        self._rotation = Rotation()
         self._syncing = asyncio.Lock()
         self._rounds = Rounds(self._sync_now)
 
     async def run(self) -> None:
         """Read our groups and carry the others', until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._repeat(self.at_home.look))
+            tasks.create_task(self._repeat(self.at_home.poll))
             tasks.create_task(self._repeat(self._sync_all))
 
     async def rows(self, pattern: str = "*", *, check: bool = False) -> list[Row]:
@@ -153,10 +167,8 @@ class GroupSync:
             self._states = {name: (home, "failed") for name, (home, _) in self._states.items()}
             raise
         self._last_results, self._last_round_s = results, now_s()
-        self._states = {
-            result.group: (result.home, sync_state(result.to_json(), self._region)["state"])
-            for result in results
-        }
+        self._states = {result.group: (result.home, result.state) for result in results}
+        self._settled = {name: s for name, s in self._settled.items() if name in self._states}
         self._carrier.keep_only(self._states)
 
     async def _sync_now(self, patterns: list[str]) -> list[_Result]:
@@ -174,34 +186,80 @@ class GroupSync:
                 for name, group in fetched.items()
                 if self.homes.region_of(name) == region and name != group_of(self._region)
             }
-            return await self._carry(groups) if groups else []
+            return await self._carry(groups, is_fresh=is_fresh) if groups else []
 
-    async def _carry(self, groups: dict[tuple[str, str], HomeGroup]) -> list[_Result]:
+    async def _carry(
+        self, groups: dict[tuple[str, str], HomeGroup], *, is_fresh: bool
+    ) -> list[_Result]:
         results: list[_Result] = []
+        names = dict.fromkeys(name for name, _ in groups)
+        due = {*names} if is_fresh else self._rotation.due(names)
+        slots = self._translator.slots
+
+        def inputs(name: str, home: str) -> tuple[object, ...]:
+            is_silent, has_members = home in self.remote.silent, bool(active.get(name))
+            return home, is_silent, groups[name, home], has_members, slots.share, slots.held
 
         async def carry(key: tuple[str, str]) -> None:
-            (name, home), group = key, groups[key]
+            name, before = key[0], inputs(*key)
+            commits = stored.get(name)
+            result = await self._carry_one(
+                kafka, key, groups[key], commits, is_active=bool(active.get(name))
+            )
+            results.append(result)
+            if result.state == "synced" and not is_fresh:
+                self._settled[name] = _Settled(before, result)
 
-            def may_commit() -> bool:  # a command may have moved it meanwhile
-                return not active.get(name) and self.homes.region_of(name) == home
-
-            partitions, error = [], group.error
-            try:
-                partitions = await self._carrier.carry(kafka, name, group, may_commit)
-            except LogError as failure:  # the other groups go on
-                log.warning("group.not_carried", group=name, error=str(failure))
-                error = str(failure)
-            members = {self._region: active.get(name), home: group.has_members}
-            members_in = [region for region, has_members in members.items() if has_members]
-            count = sum(position.committed is not None for position in group.positions.values())
-            is_known = home not in self.remote.silent
-            results.append(_Result(name, home, is_known, members_in, error, partitions, count))
-
-        await self._carrier.survey(groups.values())
         async with self._log.consumer_groups() as kafka:
-            active = await kafka.active()
-            await for_each(groups, carry)
+            active, changed = await kafka.active(), []
+            for name, home in groups:
+                settled = self._settled.pop(name, None)
+                if settled and name not in due and settled.inputs == inputs(name, home):
+                    self._settled[name] = settled
+                    results.append(settled.result)
+                else:
+                    changed.append((name, home))
+            await self._carrier.survey(groups[key] for key in changed)
+            # In portions, so that what was read here is still recent when it is replaced.
+            for first in range(0, len(changed), READ_TOGETHER):
+                keys = changed[first : first + READ_TOGETHER]
+                stored = await kafka.commits_of(
+                    [key[0] for key in keys if self._carrier.concerns(groups[key])]
+                )
+                await for_each(keys, carry)
         return results
+
+    async def _carry_one(
+        self,
+        kafka: ConsumerGroups,
+        key: tuple[str, str],
+        group: HomeGroup,
+        stored: GroupCommits | LogError | None,
+        *,
+        is_active: bool,
+    ) -> _Result:
+        name, home = key
+
+        def may_commit() -> bool:  # a command may have moved it meanwhile
+            return not is_active and self.homes.region_of(name) == home
+
+        partitions, error = [], group.error
+        try:
+            if isinstance(stored, LogError):
+                raise stored
+            if stored is not None:  # else this node owns none of its partitions
+                partitions = await self._carrier.carry(
+                    kafka, name, group, stored.commits, may_commit
+                )
+        except LogError as failure:  # the other groups go on
+            log.warning("group.not_carried", group=name, error=str(failure))
+            error = str(failure)
+        members = {self._region: is_active, home: group.has_members}
+        members_in = [region for region, has_members in members.items() if has_members]
+        count = sum(position.committed is not None for position in group.positions.values())
+        is_known = home not in self.remote.silent
+        result = _Result(name, home, is_known, members_in, error, partitions, count)
+        return result._replace(state=sync_state(result.to_json(), self._region)["state"])
 
     def _home_row(self, name: str, group: HomeGroup) -> Row:
         return {

@@ -1,35 +1,62 @@
-"""Reads the positions of the consumer groups that are at home here, for other regions."""
+"""Reads the positions of the consumer groups that are at home here, for other regions.
+
+The nodes of a region share the polling by a hash of the group's name. All of them poll a group
+that reads mirror topics, because only a partition's owner can translate its offset.
+"""
 
 import asyncio
-import hashlib
-import json
-from collections.abc import Mapping, Sequence
+import uuid
+import zlib
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
-from connectors.log import GroupCommit, Log, TopicDescription, TopicPartition
+from connectors.log import GroupCommit, GroupCommits, Log, TopicDescription, TopicPartition
 from schemas.errors import LogError, LogUnavailableError
 from streams.kafka_access import group_of
 from streams.mirror.group_positions import HomeGroup, HomePosition
 from streams.mirror.groups import Homes, Origin, matches
 from streams.mirror.io.queries import Json
-from streams.mirror.io.rounds import Rounds, for_each
+from streams.mirror.io.rounds import Rounds
+from streams.mirror.io.timing import now_s
 from streams.mirror.io.translator import Topics, Translator, described, is_compacted
+from streams.mirror.rotation import Rotation
+from streams.ownership.assignment import Share
+
+REPORTS_MAX: Final = 64  # kept so that a peer gets only the changes since the one it has
+OLD_PEER_S: Final = 30.0  # polling is not shared for so long after a look for release 0.1.0
 
 Commits = Mapping[TopicPartition, GroupCommit]
+Select = Callable[[dict[str, HomeGroup], Sequence[str]], dict[str, HomeGroup]]
+"""Returns what to report of the groups that match a query's patterns."""
 
 
 class HomeGroups:
     """The home's end of the offset sync; `groups` is the result of the last `look`."""
 
-    def __init__(self, region: str, log_: Log, homes: Homes, translator: Translator) -> None:
+    def __init__(
+        self,
+        region: str,
+        log_: Log,
+        homes: Homes,
+        translator: Translator,
+        select: Select = lambda groups, _: groups,
+    ) -> None:
         self.groups: dict[str, HomeGroup] = {}
         self._region = region
         self._log = log_
         self._homes = homes
         self._translator = translator
+        self._select = select
         self._looking = asyncio.Lock()
         self._rounds = Rounds(self.look)
         self._is_current = False
+        self._rotation = Rotation()
+        self._inputs: dict[str, tuple[bool, GroupCommits | LogError]] = {}  # of `groups`
+        self._only_local: set[str] = set()  # groups that read no mirror topic
+        self._share: Share | None = None  # of the last poll
+        self._unshared_until_s = 0.0
+        self._reports: dict[str, dict[str, HomeGroup]] = {}  # by version, oldest first
         translator.inspector.queries.handlers["groups"] = self._answer
 
     async def look(self, patterns: Sequence[str] = ("*",), *, for_old_peer: bool = False) -> None:
@@ -40,54 +67,91 @@ class HomeGroups:
             for_old_peer: Also translate other nodes' partitions of the slots that we hold. Release
                 0.1.0 takes a slot's offsets only from the node that holds its state partition.
         """
+        if for_old_peer:
+            self._unshared_until_s = now_s() + OLD_PEER_S
+        await self._update(patterns, for_old_peer=for_old_peer, is_poll=False)
+
+    async def poll(self) -> None:
+        """As `look`, for this node's share of the groups, where they have changed or are due."""
+        await self._update(("*",), for_old_peer=False, is_poll=True)
+
+    async def _update(self, patterns: Sequence[str], *, for_old_peer: bool, is_poll: bool) -> None:
         async with self._looking:
             try:
-                fresh = await self._read(patterns, for_old_peer=for_old_peer)
+                await self._read(patterns, for_old_peer=for_old_peer, is_poll=is_poll)
             except LogError:
                 self._is_current = False
                 raise
-            others = {name: g for name, g in self.groups.items() if not matches(name, *patterns)}
-            self.groups, self._is_current = others | fresh, True
+            self._is_current = True
 
-    async def _read(self, patterns: Sequence[str], *, for_old_peer: bool) -> dict[str, HomeGroup]:
+    async def _read(self, patterns: Sequence[str], *, for_old_peer: bool, is_poll: bool) -> None:
         if not self._homes.is_complete:
             raise LogUnavailableError("this node has not read dwcp.settings yet: try again")
-        if self._region not in self._homes.regions(*patterns):
-            return {}
-        commits: dict[str, Commits] = {}
-
-        async def read_commits(name: str) -> None:
-            try:
-                # Like a member, an open transaction means that the offsets are not final.
-                if not groups[name].has_members and await kafka.has_pending_commit(name):
-                    groups[name] = HomeGroup(has_members=True)
-                commits[name] = await kafka.commits(name)
-            except LogError as error:
-                groups[name] = replace(groups[name], error=str(error))
-
-        async with self._log.consumer_groups() as kafka:
-            # Members first: the offsets of a group that had none are final.
-            groups = {
-                name: HomeGroup(has_members)
-                for name, has_members in (await kafka.active()).items()
-                if matches(name, *patterns) and self._is_at_home(name)
-            }
-            await for_each(groups, read_commits)
-        names = sorted({topic for committed in commits.values() for topic, _ in committed})
+        share = self._translator.slots.share if now_s() >= self._unshared_until_s else None
+        active: dict[str, bool] = {}
+        changed = {}
+        if self._region in self._homes.regions(*patterns):
+            async with self._log.consumer_groups() as kafka:
+                # Members first: the offsets of a group that had none are final.
+                active = {
+                    name: has_members
+                    for name, has_members in (await kafka.active()).items()
+                    if matches(name, *patterns) and self._is_at_home(name)
+                }
+                due = self._rotation.due(active) if is_poll and share == self._share else {*active}
+                due |= active.keys() - self._only_local
+                polled = [name for name in active if name in due or self._polls(name, share)]
+                for name, result in (await kafka.commits_of(polled)).items():
+                    if name in due or self._inputs.get(name) != (active[name], result):
+                        changed[name] = (active[name], result)
+        results = (result for _, result in changed.values() if isinstance(result, GroupCommits))
+        names = sorted({topic for result in results for topic, _ in result.commits})
         topics = await self._log.inspect_topics(names) if names else {}
-        for name, committed in commits.items():
-            is_final, positions = not groups[name].has_members, {}
-            for origin, position in self._untranslated(committed, topics).items():
-                slots = self._translator.slots
-                is_held = for_old_peer and slots.number(origin.partition) in slots.held
-                if position.is_owner or is_held or origin.region == self._region:
-                    positions[origin] = await self._translated(
-                        origin, position, topics, is_final=is_final
-                    )
-                else:
-                    positions[origin] = position
-            groups[name] = replace(groups[name], positions=positions)
-        return groups
+        fresh = {
+            name: await self._group(*inputs, topics, for_old_peer=for_old_peer)
+            for name, inputs in changed.items()
+        }
+        kept = {
+            n: group for n, group in self.groups.items() if n in active or not matches(n, *patterns)
+        }
+        self.groups = kept | fresh
+        self._inputs = {name: self._inputs[name] for name in kept} | changed
+        self._only_local &= kept.keys() - fresh.keys()
+        self._only_local.update(name for name in fresh if self._is_only_local(fresh[name]))
+        if is_poll:
+            self._share = share
+
+    async def _group(
+        self,
+        has_members: bool,  # noqa: FBT001
+        result: GroupCommits | LogError,
+        topics: Topics,
+        *,
+        for_old_peer: bool,
+    ) -> HomeGroup:
+        if isinstance(result, LogError):
+            return HomeGroup(has_members, error=str(result))
+        # Like a member, an open transaction means that the offsets are not final.
+        is_final = not (has_members or result.is_pending)
+        slots, positions = self._translator.slots, self._untranslated(result.commits, topics)
+        for origin, position in positions.items():
+            is_held = for_old_peer and slots.number(origin.partition) in slots.held
+            if position.is_owner or is_held or origin.region == self._region:
+                positions[origin] = await self._translated(
+                    origin, position, topics, is_final=is_final
+                )
+        return HomeGroup(not is_final, positions)
+
+    def _is_only_local(self, group: HomeGroup) -> bool:
+        return not group.error and all(
+            origin.region == self._region and not position.error
+            for origin, position in group.positions.items()
+        )
+
+    def _polls(self, group: str, share: Share | None) -> bool:
+        if share is None or group not in self._only_local:
+            return True
+        return zlib.crc32(group.encode()) % share.total == share.number
 
     def _is_at_home(self, group: str) -> bool:
         return self._homes.region_of(group) == self._region and group != group_of(self._region)
@@ -95,12 +159,13 @@ class HomeGroups:
     def _untranslated(self, commits: Commits, topics: Topics) -> dict[Origin, HomePosition]:
         """Return every partition of the topics in which a group has committed."""
         partitions = {tp for tp in commits if tp[0] in topics}
-        for name in {name for name, _ in partitions}:
+        origins = {name: self._translator.origin_of(name) for name in {tp[0] for tp in partitions}}
+        for name in origins:
             if isinstance(topic := topics[name], TopicDescription):
                 partitions.update((name, number) for number in range(topic.info.partition_count))
         positions = {}
         for name, partition in sorted(partitions):
-            origin = Origin(*self._translator.origin_of(name), partition)
+            origin = Origin(*origins[name], partition)
             offset, metadata = commits.get((name, partition), (None, ""))
             is_owner = self._translator.slots.owns(*origin)
             positions[origin] = HomePosition(None, name, offset, metadata, is_owner=is_owner)
@@ -112,9 +177,11 @@ class HomeGroups:
         committed = position.committed or 0
         try:
             topic = described(topics, position.name)
-            position = position._replace(is_compacted=is_compacted(topic))
             if origin.region == self._region:
-                return position._replace(offset=committed, topic_id=topic.info.topic_id)
+                return position._replace(
+                    offset=committed, topic_id=topic.info.topic_id, is_compacted=is_compacted(topic)
+                )
+            position = position._replace(is_compacted=is_compacted(topic))
             copy = await self._translator.copy(origin, topic)
             offset = await self._translator.translate(
                 copy, committed, in_copy=True, is_final=is_final
@@ -125,17 +192,32 @@ class HomeGroups:
         return position._replace(offset=offset, topic_id=reached.topic_id, copied_to=reached.offset)
 
     async def _answer(self, peer: str, query: Json) -> Json:
-        """Report the groups of some patterns, or only a version if the peer has that already."""
-        patterns = [*map(str, query["patterns"])]
+        """Report the groups of some patterns, as changes to a report that the peer has."""
+        patterns, share = [*map(str, query["patterns"])], self._share
         if query["is_fresh"] or not self._is_current:
             await self._rounds.join(*patterns)
+            share = None
         groups = {
-            name: self._visible_to(peer, group).to_json()
+            name: self._visible_to(peer, group)
             for name, group in self.groups.items()
-            if matches(name, *patterns) and self._is_at_home(name)
+            if self._polls(name, share) and matches(name, *patterns) and self._is_at_home(name)
         }
-        version = hashlib.sha256(json.dumps(groups, sort_keys=True).encode()).hexdigest()[:32]
-        return {"version": version} | ({} if version in query["versions"] else {"groups": groups})
+        groups = self._select(groups, patterns)
+        base = next((version for version in query["versions"] if version in self._reports), "")
+        before, version = self._reports.pop(base, {}), uuid.uuid4().hex
+        if "*" in patterns:  # peers keep no others
+            self._reports[version] = groups
+        elif base:
+            self._reports[base], base, before = before, "", {}
+        if len(self._reports) > REPORTS_MAX:
+            del self._reports[next(iter(self._reports))]
+        return {
+            "version": version,
+            "base": base,
+            "share": share,
+            "groups": {name: g.to_json() for name, g in groups.items() if g != before.get(name)},
+            "removed": sorted(before.keys() - groups.keys()),
+        }
 
     def _visible_to(self, peer: str, group: HomeGroup) -> HomeGroup:
         """Commit metadata is the application's data, so it stays where its topic must stay."""
@@ -145,4 +227,4 @@ class HomeGroups:
             for origin, position in group.positions.items()
             if position.metadata and refusal(position.name, peer)
         }
-        return replace(group, positions={**group.positions, **withheld})
+        return replace(group, positions={**group.positions, **withheld}) if withheld else group

@@ -113,8 +113,11 @@ class LagReporter:
             if (lag := self._lags.get(place)) is not None:
                 lag.target_state, lag.linked_ms = state, now_ms
         reports, self._unfetched = {}, {}
+        loop_s = now_s()
         for place, position in self.requests.items():
-            report = self._report_on(place, position, shipper, now_ms)
+            report = self._sent.get(place)
+            if not (shipper and report and _is_confirmed(report, place, shipper, loop_s, now_ms)):
+                report = self._report_on(place, position, shipper, now_ms)
             if report is not None and (self._has_evidence or not report["cause"]):
                 reports[place] = report
         changes = [report for place, report in reports.items() if self._sent.get(place) != report]
@@ -137,6 +140,26 @@ class LagReporter:
             self._unfetched[place] = lag
             is_known = lag.checked_ms is not None or lag.problem is not None
         return _report(position, lag, lag.doubt(now_ms), now_ms) if is_known else None
+
+
+def _is_confirmed(
+    report: Record, place: Place, shipper: Shipper, loop_s: float, now_ms: int
+) -> bool:
+    """Renew the evidence of a report without lag, if the last fetch has found nothing new."""
+    flight = shipper.flights.get(place)
+    if flight is None or flight.fetching_since_s is None or report["records"] or report["cause"]:
+        return False
+    lag, (end, stable, answered_s, error) = flight.lag, shipper.reader.status(*place)
+    if error or lag.problem or answered_s is None or loop_s - answered_s > status.FRESH_S:
+        return False
+    is_same = (
+        report["generation"] == flight.generation
+        and report["high_watermark"] == end == lag.end == lag.durable
+        and report["last_stable_offset"] == stable == lag.last_stable_offset
+    )
+    if is_same:
+        lag.checked_ms = now_ms - int((loop_s - answered_s) * 1_000)
+    return bool(is_same)
 
 
 def _note_fetch(lag: Lag, fetch: ReadStatus, since_s: float, now_ms: int) -> bool:

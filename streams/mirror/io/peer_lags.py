@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Final, NamedTuple
 
 import structlog
@@ -27,6 +27,8 @@ from streams.mirror.status import CopyStatus
 log = structlog.get_logger(__name__)
 
 WATCH_S: Final = 2.0  # between saves, and between looks at partitions that no session reads
+SAVED_PER_S: Final = 30  # with more partitions than that allows, saves are further apart
+SAVE_MAX_S: Final = 20.0
 RECENT_MS: Final = 1_000  # watermarks that are younger are not asked for again
 _LAG: Final = "lag"  # ends our keys
 
@@ -88,7 +90,7 @@ class PeerLags:
             for lag in () if self._sessions[peer] else self.by_peer[peer].values():
                 lag.linked_ms = None
 
-    def statuses(self, peer: str) -> dict[Place, CopyStatus]:
+    def statuses(self, peer: str, topics_: Container[str] | None = None) -> dict[Place, CopyStatus]:
         """Return the partitions that this node serves, and those of its slots that nobody does."""
         now_ms = wall_ms()
         outage = Problem(Cause.NO_NODE, f"no node of {peer} asks for the partition")
@@ -97,10 +99,21 @@ class PeerLags:
             outage = Problem(Cause.NO_LINK, f"no link to {peer} for at least {down_s} s")
         copies = {}
         for place, lag in self.by_peer[peer].items():
+            if topics_ is not None and place[0] not in topics_:
+                continue
             state = lag.live_state(now_ms)
             if self._holds(place) if state is None else state["is_routed"]:
                 copies[place] = lag.status(now_ms, outage)
         return copies
+
+    def lagging_topics(self, peer: str) -> set[str]:
+        """Return the topics that are further behind than a busy topic always is."""
+        before_ms = wall_ms() - status.CATCHING_UP_S * 1_000
+        return {
+            place[0]
+            for place, lag in self.by_peer[peer].items()
+            if lag.end != lag.durable and (lag.since_ms or 0) < before_ms
+        }
 
     def unreported(self, peer: str) -> dict[Place, CopyStatus]:
         """Return what to show for partitions if no node of this region reports them."""
@@ -136,7 +149,11 @@ class PeerLags:
                     await (self._save(slot) if slot in self._saved else self._load(slot))
                 except (LogError, TimeoutError) as error:
                     log.info("mirror.lag_not_kept", slot=slot, error=repr(error))
-            await asyncio.sleep(WATCH_S)
+            count = sum(map(len, self.by_peer.values()))
+            for _ in range(int(min(max(WATCH_S, count / SAVED_PER_S), SAVE_MAX_S) / WATCH_S)):
+                await asyncio.sleep(WATCH_S)
+                if self._saved.keys() != self._slots.held:
+                    break
 
     def _of_slots(self, slots: Collection[int]) -> Iterator[tuple[str, Place, Lag]]:
         for peer, lags in self.by_peer.items():

@@ -5,7 +5,7 @@ Current nodes are queried. Nodes of release 0.1.0 push bare offsets, each for th
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -15,8 +15,11 @@ from streams.mirror.groups import Origin, matches
 from streams.mirror.io.queries import Json, Queries
 from streams.mirror.io.slots import Slots
 from streams.mirror.messages import SourceNode
+from streams.ownership.assignment import Share
 
 ANSWER_S: Final = 10.0
+
+_Report = dict[str, HomeGroup]
 
 
 class RemoteGroups:
@@ -34,7 +37,7 @@ class RemoteGroups:
         self._slots = slots
         self._pushed: defaultdict[str, dict[str, HomeGroup]] = defaultdict(dict)
         self._groups: defaultdict[str, dict[str, HomeGroup]] = defaultdict(dict)
-        self._replies: defaultdict[str, dict[str, Json]] = defaultdict(dict)  # by version
+        self._replies: defaultdict[str, dict[str, _Report]] = defaultdict(dict)  # by version
 
     def on_pushed(self, region: str, slots: Collection[int], groups: Iterable[Record]) -> None:
         """Take `MirrorGroup` records; each replaces the group's offsets in these slots."""
@@ -79,7 +82,9 @@ class RemoteGroups:
         known = self._replies[region]
         arguments = {"patterns": patterns, "is_fresh": is_fresh, "versions": [*known]}
         replies = await self._queries.ask_all(region, "groups", arguments, ANSWER_S)
-        reports = {r["version"]: r.get("groups", known.get(r["version"], {})) for r in replies}
+        if not is_fresh and _lacks_a_share(replies):  # then each node reads all groups
+            return await self._query(region, patterns, is_fresh=True)
+        reports = {reply["version"]: _report(reply, known) for reply in replies}
         if "*" in patterns:
             self._replies[region] = reports
         return merge_replies(reports.values()) if reports else None
@@ -94,6 +99,21 @@ class RemoteGroups:
             except TimeoutError:
                 return set()
         return {number for node in nodes.values() for number in node.slots}
+
+
+def _lacks_a_share(replies: Sequence[Json]) -> bool:
+    shares = {Share(*reply["share"]) for reply in replies if reply.get("share")}
+    return any(
+        share._replace(number=(share.number + 1) % share.total) not in shares for share in shares
+    )
+
+
+def _report(reply: Json, known: Mapping[str, _Report]) -> _Report:
+    """Apply a reply to the earlier one that it builds on."""
+    groups = dict(known.get(reply.get("base", ""), {}))
+    for name in reply.get("removed", ()):
+        groups.pop(name, None)
+    return groups | {name: HomeGroup.from_json(group) for name, group in reply["groups"].items()}
 
 
 def _filled(group: HomeGroup, pushed: HomeGroup | None) -> HomeGroup:

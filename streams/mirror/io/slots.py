@@ -33,6 +33,7 @@ from streams.mirror.positions import (
     Position,
     claim_key,
     map_record,
+    map_update,
     position_record,
     read_positions,
 )
@@ -81,6 +82,7 @@ class Slot:
         self.predecessor: Slot | None = None
         self._maps: dict[Place, OffsetMap] = {}
         self._maps_due: dict[Place, float] = {}  # of those that changed
+        self._written: set[Place] = set()  # by this writer; the other maps may be outdated
         self._log = log_
         self._name = f"{group_of(region)}-mirror-{source}-{number}"
         if share is not None and share.number:
@@ -122,6 +124,13 @@ class Slot:
                 raise
             self._writer = writer
             self.openings += 1
+
+    def unchecked(self, targets: Sequence[Place]) -> set[Place]:
+        """Return the mirror partitions for which `check` is needed before a commit."""
+        writer = self._writer
+        if writer is None or not writer.is_writable(topics.MIRROR, self._number):
+            return {*targets}
+        return {target for target in targets if not writer.is_writable(*target)}
 
     async def check(self, copy: str, partition: int, wanted_bytes: int = 0) -> int:
         """See `AtomicWriter.check_partition`; `open` again after an error."""
@@ -187,8 +196,9 @@ class Slot:
             if writer is None:
                 return
             try:
-                if self._maps_due:
-                    maps = [*map(self._map_record, self._maps_due)]
+                # Whole, so that release 0.1.0 finds them complete after a rollback.
+                in_parts = {place for place in self._written if self._maps[place].increment_count}
+                if maps := [*map(self._map_record, sorted(in_parts | self._maps_due.keys()))]:
                     await writer.append_all([self._append(maps)])
             except LogError as error:  # another node has the slot, or Kafka is away
                 log.info("mirror.offsets_not_saved", slot=self._name, error=str(error))
@@ -228,16 +238,19 @@ class Slot:
                 {item.place: self._reached(item, results[item.place]) for item in stored}
             )
             positions = [position_record(self._source, *item) for item in reached.items()]
-            return [*positions, *map(self._map_record, due_maps)]
+            return [*positions, *map(self._map_update, due_maps)]
 
         async with self._writing() as writer:
             await writer.append_some([*appends.values()], (topics.MIRROR, self._number), checkpoint)
         for place in due_maps:
             del self._maps_due[place]
+            self._maps[place].note_saved()
+        self._written.update(due_maps)
         self._maps |= new_maps
         self._maps_due |= dict.fromkeys(new_maps, now_s)
         for place in appends:
-            map_, written = self._maps.setdefault(place, OffsetMap()), results[place]
+            map_ = self._maps[place] = self.map(place)
+            written = results[place]
             # Where a copy begins is saved soon: what a kill takes from the end can be made up for.
             self._maps_due.setdefault(place, now_s + MAP_S if map_.spans else now_s)
             map_.add_transaction(spans_of(map(read_header, written.batches), written.offsets))
@@ -273,6 +286,9 @@ class Slot:
     def _map_record(self, place: Place) -> NewRecord:
         return map_record(self._source, place, self.positions[place], self._maps[place])
 
+    def _map_update(self, place: Place) -> NewRecord:
+        return map_update(self._source, place, self.positions[place], self._maps[place])
+
     async def _read_positions(self, writer: AtomicWriter) -> None:
         """Read all that our predecessors wrote: all that stands before our claim.
 
@@ -288,7 +304,7 @@ class Slot:
             if record.value:
                 newest[record.key] = record
         self.positions, self._maps = read_positions(self._source, newest.values())
-        self._maps_due = {}
+        self._maps_due, self._written = {}, set()
 
 
 def _is_anew(before: Position | None, now: Position) -> bool:
@@ -323,6 +339,11 @@ class Slots:
     def is_leader(self) -> bool:
         """True on exactly one of the region's nodes that run the mirror."""
         return 0 in self.held if self._share is None else self._share.number == 0
+
+    @property
+    def share(self) -> Share | None:
+        """This node's part of the work; None if it is alone, or work follows the slots."""
+        return self._share if self._is_shared else None
 
     @property
     def _is_shared(self) -> bool:
@@ -377,8 +398,7 @@ class Slots:
         """Return a slot by its number, open or not."""
         slot = previous = self._slots.get((source, number))
         if slot is None or slot.is_revoked:
-            share = self._share if self._is_shared else None
-            slot = Slot(self._log, self._region, source, number, share)
+            slot = Slot(self._log, self._region, source, number, self.share)
             slot.predecessor = previous and (previous.predecessor or previous)
             self._slots[source, number] = slot
         return slot

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -57,8 +57,12 @@ class TargetChecks:
         self._last_bounds: WeakKeyDictionary[Partition, PartitionOffsets] = WeakKeyDictionary()
         self._scans = asyncio.Semaphore(SCANS_MAX)
 
-    async def start(self, partitions: Sequence[Partition]) -> list[Partition]:
+    async def start(
+        self, partitions: Sequence[Partition], on_started: Callable[[], None] = lambda: None
+    ) -> list[Partition]:
         """Start the idle partitions whose mirror partitions are as their positions say.
+
+        Those that need no reading start first; `on_started` is called before the others are read.
 
         Returns:
             Those that have no position although their mirror partition holds records.
@@ -71,16 +75,26 @@ class TargetChecks:
             self._log.partition_offsets([partition.target for partition in partitions]),
             self.check_ends(partitions),
         )
-        await asyncio.gather(*(self._read_surplus(partition, bounds) for partition in partitions))
+        surpluses = {p: self._surplus_range(p, bounds[p.target]) for p in partitions}
         occupied = []
-        for partition, generation in generations.items():
-            if partition.generation != generation:
-                continue
-            try:
-                if not await self._start(partition, bounds[partition.target]):
-                    occupied.append(partition)
-            except LogError as error:
-                self.fail(partition, error)
+
+        async def start_each(ready: Sequence[Partition]) -> None:
+            for partition in ready:
+                if partition.generation != generations[partition]:
+                    continue
+                try:
+                    if not await self._start(partition, bounds[partition.target]):
+                        occupied.append(partition)
+                except LogError as error:
+                    self.fail(partition, error)
+
+        for partition in partitions:
+            partition.surplus = frozenset()
+        await start_each([partition for partition in partitions if not surpluses[partition]])
+        if unread := [partition for partition in partitions if surpluses[partition]]:
+            on_started()
+            await asyncio.gather(*(self._read_surplus(p, surpluses[p]) for p in unread))
+            await start_each(unread)
         return [
             partition for partition in occupied if partition.generation == generations[partition]
         ]
@@ -165,6 +179,8 @@ class TargetChecks:
         """Read offsets that we did not write. Mostly they hold only an aborted transaction."""
         deadline_s = now_s() + SCAN_ROUND_S
         for partition in partitions:
+            if not partition.unexplained:
+                continue
             bounds = self._last_bounds.get(partition)
             if any(warning.startswith(Cause.FOREIGN_RECORDS) for warning in partition.warnings):
                 partition.unexplained.clear()
@@ -229,29 +245,28 @@ class TargetChecks:
             partition.start(bounds.last_stable_offset, now_s(), wall_ms())
         return True
 
-    async def _read_surplus(
-        self, partition: Partition, bounds: Mapping[TopicPartition, PartitionOffsets | LogError]
-    ) -> None:
-        """Note the records beyond the stored position, for `stop_repeats`."""
-        partition.surplus = frozenset()
-        position, offsets = partition.valid_position, bounds[partition.target]
+    def _surplus_range(self, partition: Partition, offsets: PartitionOffsets | LogError) -> range:
+        """Return the offsets of a mirror partition beyond its stored position."""
+        position = partition.valid_position
         if position is None or partition.decision or isinstance(offsets, LogError):
-            return
+            return range(0)
         if position.target_end is not None:
             start = position.target_end.offset
         elif position.caught_up_ms:  # no record was written with it
             slot = self._slots.of(partition.topic.rule.source, partition.number)
             start = slot.map(partition.place).to_target(position.offset)
         else:  # stored by release 0.1.0
-            return
+            return range(0)
         if offsets.last_stable_offset <= start + 1:  # only our commit marker
-            return
+            return range(0)
+        return range(max(start, offsets.start_offset), offsets.last_stable_offset)
+
+    async def _read_surplus(self, partition: Partition, offsets: range) -> None:
+        """Note the records beyond the stored position, for `stop_repeats`."""
         # `find_foreign_records` reads these offsets again, and reports errors.
         with contextlib.suppress(LogError):
             async with self._scans:
-                records = await self._first_records(
-                    partition.target, max(start, offsets.start_offset), offsets.last_stable_offset
-                )
+                records = await self._first_records(partition.target, offsets.start, offsets.stop)
             partition.surplus = _contents(records)
 
     def _open_transaction(self, partition: Partition, offsets: PartitionOffsets) -> Problem | None:
@@ -269,23 +284,35 @@ class TargetChecks:
         return records[0].offset if records else None
 
     async def _first_records(self, target: TopicPartition, start: int, end: int) -> list[LogRecord]:
-        """Return the first committed records in a range: as many as one fetch brings."""
+        """Return the first committed records in a range, from one fetch."""
         if start >= end:
             return []
         name, number = target
+        reader = await self._log.open_batches()
         try:
-            async with (
-                asyncio.timeout(SCAN_S),
-                contextlib.aclosing(self._log.tail(name, {number: start})) as tail,
-            ):
+            reader.follow(name, number, start)
+            async with asyncio.timeout(SCAN_S):
                 while start < end:
-                    for part in await anext(tail):
-                        if part.records and part.records[0].offset < end:
-                            return [record for record in part.records if record.offset < end]
-                        start = part.to_offset
+                    for fetched in await reader.read():
+                        if records := [r for r in _leading(fetched.batches) if r.offset < end]:
+                            return records
+                        if fetched.error is not None and start < end:
+                            raise fetched.error
+                        start = fetched.to_offset
         except TimeoutError:
             raise LogUnavailableError(f"{name}/{number} cannot be read") from None
+        finally:
+            await reader.close()
         return []
+
+
+def _leading(batches: Sequence[bytes]) -> list[LogRecord]:
+    records: list[LogRecord] = []
+    for batch in batches:
+        records += read_records(batch)
+        if len(records) >= COMPARED_MAX:
+            break
+    return records
 
 
 def _contents(records: Sequence[LogRecord]) -> frozenset[str]:

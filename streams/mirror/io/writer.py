@@ -18,6 +18,11 @@ log = structlog.get_logger(__name__)
 
 COMMIT_BYTES: Final = 8 << 20  # offered to one transaction; it takes less if time runs out
 RETRY_S: Final = 1.0
+# Each partition in a transaction costs a marker and a position, however few records it gets. So
+# a transaction with many partitions and few bytes is followed by a longer interval.
+PARTITIONS_PER_INTERVAL: Final = 4
+INTERVALS_MAX: Final = 5
+THIN_BYTES: Final = 256 << 10
 
 
 class SourceSide(Protocol):
@@ -92,16 +97,16 @@ class SlotWriter:
         while True:
             if not self._scheduled:
                 await self._writing.sleep(RETRY_S)
-            due_s = now_s() + (self._commit_s if self._scheduled else 0)
+            began_s, intervals = now_s(), 0.0
             try:
                 if self._scheduled:
-                    await self._write_round()
+                    intervals = await self._write_round()
                 elif self.partitions:
                     await self._slot().save_maps()
             except LogError as error:
                 await self._fail_all(error)
             self._source.flush()
-            await asyncio.sleep(due_s - now_s())
+            await asyncio.sleep(began_s + intervals * self._commit_s - now_s())
 
     async def _fail_all(self, error: LogError) -> None:
         """Kafka is unavailable, or another node has the slot."""
@@ -142,7 +147,7 @@ class SlotWriter:
         for partition in idle:
             partition.load(slot.positions.get(partition.place), now_s())
         due = [partition for partition in idle if partition.is_due(now_s())]
-        occupied = await self._checks.start(due) if due else []
+        occupied = await self._checks.start(due, self._source.flush) if due else []
         for partition in due:
             if partition.has_writes:
                 self.schedule(partition)
@@ -156,8 +161,8 @@ class SlotWriter:
             await slot.close()
             await self._open()
 
-    async def _write_round(self) -> None:
-        """Write one transaction, and one more for each suspect."""
+    async def _write_round(self) -> float:
+        """Write one transaction, and one more for each suspect; returns the intervals to wait."""
         await self._open()
         together: list[Partition] = []
         alone: list[Partition] = []
@@ -174,6 +179,8 @@ class SlotWriter:
         for partition in (*together, *alone):
             if partition.has_writes:
                 self.schedule(partition)
+        is_thin = 0 < COMMIT_BYTES - room < THIN_BYTES
+        return min(max(1, len(together) / PARTITIONS_PER_INTERVAL), INTERVALS_MAX) if is_thin else 1
 
     async def _write(self, partitions: Sequence[Partition]) -> None:
         """Commit the next range of each partition together with its position.
@@ -232,13 +239,9 @@ class SlotWriter:
             except LogError as error:
                 self._checks.fail(partition, error)
 
-        await asyncio.gather(
-            *(
-                check(partition)
-                for partition in partitions
-                if partition.queue and partition.queue[0].batches
-            )
-        )
+        targets = {p.target: p for p in partitions if p.queue and p.queue[0].batches}
+        unchecked = slot.unchecked([*targets])
+        await asyncio.gather(*(check(p) for target, p in targets.items() if target in unchecked))
 
     def _blame(self, partitions: Sequence[Partition], error: LogError, took_s: float) -> None:
         """Set aside the partitions that failed a transaction, or find them in the next round."""
