@@ -147,6 +147,7 @@ def workflow_rows(data: Path) -> Iterator[dict[str, Any]]:
                 row[f"{name}_cpu_s"] = time.process_time() - started
                 measures = measure(graph, regions, Links(), found)
                 row[f"{name}_bytes"], row[f"{name}_lif"] = measures.cross_bytes, measures.lif
+                row[f"{name}_ccr"] = measures.ccr
             row["ccr"] = measures.ccr
             row["saved"] = 1 - measures.cross_bytes / (row["round_robin_bytes"] or 1)
             row["hub"] = _hub(graph)
@@ -191,9 +192,9 @@ def workflow_summary(rows: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
                     "saved_40": sum(one >= LEAST_SAVED for one in saved),
                     "lif_5": sum(row[f"{name}_lif"] <= MOST_IMBALANCE for row in mine),
                     "cpu_ms": 1_000 * sum(row[f"{name}_cpu_s"] for row in mine) / len(mine),
+                    "ccr_10": sum(row[f"{name}_ccr"] <= MOST_CCR for row in mine),
                 }
             )
-        found[-1]["ccr_10"] = sum(row["ccr"] <= MOST_CCR for row in mine)
     return found
 
 
