@@ -14,14 +14,14 @@ from dwcp.cli.client import (
     urls_option,
 )
 from dwcp.cli.literal import styled
-from dwcp.cli.mirror_groups import GROUP_COMMANDS
+from dwcp.cli.mirror_groups import GROUP_COMMANDS, exclude_option, regex_option
 from dwcp.cli.mirror_status import join_ends, show_rows
 from dwcp.cli.mirror_verify import verify
 from dwcp.cli.output import console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_from_all, post_json
 
-from_option = click.option("--from", "source", required=True, help="Region that the topic is of.")
-to_option = click.option("--to", "target", required=True, help="Region that the copy is in.")
+from_option = click.option("--from", "source", required=True, help="Source region.")
+to_option = click.option("--to", "target", required=True, help="Region of the mirror topic.")
 
 
 @click.group(
@@ -44,39 +44,60 @@ for _command in (verify, *GROUP_COMMANDS):
     mirror.add_command(_command)
 
 
-@mirror.command()
+@mirror.command(
+    epilog="""\b
+Examples:
+  dwcp mirror add orders --from eu-west --to us-east
+  dwcp mirror add '*' --exclude 'tmp-*' --from eu-west --to us-east
+  dwcp mirror add 'orders-(eu|us)' --regex --as 'DC1.*' --from eu-west --to us-east
+  dwcp mirror add clicks --at 2026-01-31T09:00:00Z --from eu-west --to us-east"""
+)
 @click.argument("topic")
 @from_option
 @to_option
-@click.option("--same-name", is_flag=True, help="Call the copy as the topic; one way only.")
+@regex_option
+@exclude_option
+@click.option(
+    "--at",
+    metavar="earliest|latest|TIME",
+    help="Where a new mirror topic begins; default: earliest. TIME is ISO 8601 (UTC unless it has "
+    "a zone) or Unix milliseconds.",
+)
+@click.option("--as", "as", metavar="NAME", help="Name of the mirror topic, or a prefix: 'DC1.*'.")
+@click.option("--same-name", is_flag=True, help="Keep the topic's name; one direction only.")
+@click.option(
+    "--mm2-offsets",
+    metavar="TOPIC",
+    help="To take over from MirrorMaker on Kafka Connect: its offset.storage.topic.",
+)
 @click.option(
     "--priority",
     type=click.Choice(["control", "state", "catch-up", "bulk"]),
     default="bulk",
     show_default=True,
-    help="Who goes first when the link is full.",
+    help="Which topics go first on a full link.",
 )
 @click.option(
     "--limit-mib-s",
     type=click.FloatRange(min=0),
     default=0.0,
-    help="MiB a second that each node copies of it, on average; 0: no limit.",
+    help="Average rate limit per topic and node, in MiB/s; 0: no limit.",
 )
 @click.option(
     "--follow-settings",
     is_flag=True,
-    help="Change retention and other settings of the copy whenever those of the topic change.",
+    help="Apply later changes of the source topic's settings to the mirror topic.",
 )
 @click.option(
     "--keep-retention",
     is_flag=True,
     help="Let the mirror topic keep a shorter retention than its source.",
 )
-@click.option("--follow-acls", is_flag=True, help="Let those read the copy who may read the topic.")
+@click.option("--follow-acls", is_flag=True, help="Copy the source topic's read ACLs.")
 @click.option(
     "--schema-ids",
     is_flag=True,
-    help="Give records the ids that their schemas have in the Schema Registry of --to.",
+    help="Rewrite schema ids to those of the target's Schema Registry.",
 )
 @region_url_option
 @access_options
@@ -84,10 +105,11 @@ for _command in (verify, *GROUP_COMMANDS):
 def add(
     topic: str, source: str, target: str, url: str | None, access: NodeAccess, **options: Any
 ) -> None:
-    """Begin to copy TOPIC; * and ? stand for any characters."""
+    """Start mirroring TOPIC; * and ? are wildcards."""
     as_json = options.pop("as_json")
-    if not options["keep_retention"]:
-        del options["keep_retention"]  # a node of release 0.1.0 refuses the field
+    for name in ("keep_retention", "regex", "exclude", "at", "as", "mm2_offsets"):
+        if options[name] in (None, False, ()):
+            del options[name]  # a node of release 0.1.0 refuses the field
     rule = {"topic": topic, "from": source, "to": target, **options}
     found = asyncio.run(post_json(region_url(target, url), "/mirror", rule, access))
     if as_json:
@@ -123,8 +145,8 @@ def _changing(name: str, text: str) -> Callable[..., None]:
     return change
 
 
-_changing("remove", "Stop copying TOPIC; what was copied stays.")
-_changing("pause", "Stop copying TOPIC for a while.")
+_changing("remove", "Stop mirroring TOPIC; its mirror topic stays.")
+_changing("pause", "Pause the mirroring of TOPIC.")
 
 
 @mirror.command()
@@ -141,7 +163,7 @@ _changing("pause", "Stop copying TOPIC for a while.")
 @access_options
 @json_option
 def resume(topic: str, source: str, target: str, access: NodeAccess, **options: Any) -> None:
-    """Go on copying TOPIC."""
+    """Resume the mirroring of a paused or stopped TOPIC."""
     url, at, as_json = (options[name] for name in ("url", "at", "as_json"))
     fields = {"topic": topic, "from": source, "to": target} | ({} if at is None else {"at": at})
     _change("resume", fields, region_url(target, url), access, as_json=as_json)
@@ -149,7 +171,7 @@ def resume(topic: str, source: str, target: str, access: NodeAccess, **options: 
 
 @mirror.command(
     epilog="""\b
-Example, where the regions are apart, so that a cut between them hides nothing:
+Example that asks both regions, because only the source knows the lag while the link is down:
   dwcp mirror status --url http://127.0.0.1:6066 --url http://127.0.0.1:6067
 
 Exit code 1: a node did not answer."""
@@ -158,7 +180,7 @@ Exit code 1: a node did not answer."""
 @access_options
 @json_option
 def status(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
-    """Show every copied topic: its state, how far it is behind, and what must not be copied."""
+    """Show the state and lag of every mirrored topic, and the residency rules."""
     answers, silent = asyncio.run(get_from_all(urls, "/mirror", access))
     rows = join_ends(answers)
     residency = {region: one for answer in answers for region, one in answer["residency"].items()}
@@ -188,7 +210,7 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
 @access_options
 @json_option
 def list_rules(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
-    """Show what was added, patterns too; `status` shows the topics that they name."""
+    """List the rules; `status` shows the topics that they match."""
     answers, silent = asyncio.run(get_from_all(urls, "/mirror", access))
     found = {(r["to"], r["from"], r["topic"]): r for answer in answers for r in answer["rules"]}
     rules = [found[key] for key in sorted(found)]
@@ -208,7 +230,8 @@ def list_rules(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> N
 def _options(rule: dict[str, Any]) -> list[str]:
     """Name what a rule has beyond its priority, as `add` calls it."""
     switches = (
-        "paused",
+        "promoted" if rule.get("promoted") else "paused",
+        "regex",
         "same_name",
         "follow_settings",
         "follow_acls",
@@ -216,7 +239,11 @@ def _options(rule: dict[str, Any]) -> list[str]:
         "keep_retention",
     )
     limit = [f"limit-mib-s {rule['limit_mib_s']:g}"] if rule["limit_mib_s"] else []
-    return [name.replace("_", "-") for name in switches if rule.get(name)] + limit
+    values = [f"exclude {pattern}" for pattern in rule.get("exclude", ())]
+    for name, default in (("at", "earliest"), ("as", ""), ("mm2_offsets", "")):
+        if rule.get(name, default) != default:
+            values.append(f"{name.replace('_', '-')} {rule[name]}")
+    return [name.replace("_", "-") for name in switches if rule.get(name)] + limit + values
 
 
 def _show_status(

@@ -9,7 +9,7 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import access_options, asks_node, region_url, region_url_option
-from dwcp.cli.literal import visible
+from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import (
     FAILED,
     console,
@@ -21,21 +21,37 @@ from dwcp.client.http import NodeAccess, get_json, post_json
 
 POLL_S: Final = 1.0
 
+regex_option = click.option(
+    "--regex", is_flag=True, help="Patterns are regular expressions that match whole names."
+)
+exclude_option = click.option(
+    "--exclude", metavar="PATTERN", multiple=True, help="Names to leave out; may be repeated."
+)
+
 
 @click.command("add-group")
 @click.argument("group")
 @click.option("--home", required=True, help="Region in which its consumers are at work.")
+@regex_option
+@exclude_option
 @asks_node
-def add_group(group: str, home: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
+def add_group(
+    group: str, home: str, url: str, access: NodeAccess, *, as_json: bool, **options: Any
+) -> None:
     """Carry the offsets of consumer GROUP to all other regions; * and ? stand for any characters.
 
     They are committed there, as those of the copies, while the group has no members there.
     """
-    found = asyncio.run(post_json(url, "/mirror/groups", {"group": group, "home": home}, access))
+    fields = {"group": group, "home": home} | {
+        name: value for name, value in options.items() if value
+    }
+    found = asyncio.run(post_json(url, "/mirror/groups", fields, access))
     if as_json:
         emit_json(found)
     else:
         console.print(f"{group} is at home in {home}")
+        for warning in found.get("warnings", ()):
+            console.print(styled("warning:", "yellow"), warning)
 
 
 @click.command("remove-group")

@@ -3,6 +3,7 @@
 import re
 import ssl
 from collections.abc import Collection, Iterator
+from datetime import date
 from pathlib import Path
 from typing import Final, Literal
 
@@ -11,14 +12,16 @@ from pydantic import ConfigDict, Field, field_validator
 
 from dwcp.config.access import SecretConfig, Section, raised_by
 from dwcp.config.mirror_sources import SourceConfig
+from dwcp.config.mirrormaker_topics import MirrorMakerTopicsConfig
 from dwcp.config.rule_names import (
     NOT_A_REGEX,
 )
-from schemas.errors import ConfigError
+from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 from streams.mirror.groups import Home
 from streams.mirror.io.mirror import MirrorSettings
 from streams.mirror.io.registry import Registry
+from streams.mirror.patterns import Pattern
 from streams.mirror.rules import Rule, make_rule
 
 _URL: Final = re.compile(r"https?://[^@\s]+")
@@ -38,6 +41,24 @@ class MirroredTopic(Section):
     follow_acls: bool = False
     schema_ids: bool = False
     keep_retention: bool = False
+    regex: bool = False
+    exclude: tuple[str, ...] = ()
+    at: str = "earliest"
+    rename: str = Field("", alias="as")
+    mm2_offsets: str = ""
+
+    @field_validator("at", mode="before")
+    @classmethod
+    def _time_as_text(cls, at: object) -> object:
+        return str(at) if isinstance(at, date | int) else at  # YAML parses unquoted times
+
+
+class MirroredGroups(Section):
+    """The options of a pattern of consumer groups."""
+
+    home: str
+    regex: bool = False
+    exclude: tuple[str, ...] = ()
 
 
 class SchemaRegistryConfig(Section):
@@ -95,7 +116,7 @@ class MirrorConfig(Section):
         description="what is copied into this region: [{from: eu-west, topic: orders}]; * and ? in "
         "a topic stand for any characters",
     )
-    groups: dict[str, str] = Field(
+    groups: dict[str, str | MirroredGroups] = Field(
         {},
         description="consumer groups whose offsets are carried to all other regions, each with its "
         "home: {billing: eu-west}; equal in all regions; * and ? stand for any characters",
@@ -104,6 +125,11 @@ class MirrorConfig(Section):
         {},
         description="clusters that are read directly, with no node there: "
         "{eu-west: {bootstrap, client, replication_factor, reverse_prefix}}",
+    )
+    mirrormaker: dict[str, MirrorMakerTopicsConfig] = Field(
+        {},
+        description="source regions for which MirrorMaker heartbeats and checkpoints are written: "
+        "{eu-west: {}}",
     )
     encoding: Literal["window", "raw", "auto"] = Field(
         "window",
@@ -131,14 +157,27 @@ class MirrorConfig(Section):
             if listed.setdefault((entry.source, entry.topic), entry) != entry:
                 remedy = "it is listed twice, with different options: keep one"
                 yield ConfigError("mirror.topics", entry.topic, remedy)
-        for group, home in self.groups.items():
-            yield from raised_by(check_region, f"mirror.groups.{group}", home)
+        for pattern, home in self._group_rules():
+            yield from raised_by(check_region, f"mirror.groups.{pattern.text}", home)
+            try:
+                pattern.check("group")
+            except InvalidChangeError as error:
+                yield ConfigError("mirror.groups", pattern.text, str(error))
+
+    def _group_rules(self) -> Iterator[tuple[Pattern, str]]:
+        for group, entry in sorted(self.groups.items()):
+            if isinstance(entry, str):
+                yield Pattern(group), entry
+            else:
+                yield Pattern(group, entry.regex, entry.exclude), entry.home
 
     def warnings(self) -> Iterator[str]:
         """See `Section`."""
-        for pattern in (*(entry.topic for entry in self.topics), *self.groups):
+        patterns = [Pattern(entry.topic, entry.regex, entry.exclude) for entry in self.topics]
+        patterns += [pattern for pattern, _ in self._group_rules()]
+        for pattern in (text for p in patterns if not p.regex for text in (p.text, *p.exclude)):
             if pattern.startswith(".*"):
-                yield f"mirror: {pattern!r}: {NOT_A_REGEX}"
+                yield f"mirror: {pattern!r}: {NOT_A_REGEX}, or set regex: true"
             elif "," in pattern or "|" in pattern:
                 yield f"mirror: {pattern!r} is read as one name: give each an entry of its own"
 
@@ -152,7 +191,7 @@ class MirrorConfig(Section):
 
     def homes(self) -> list[Home]:
         """Return which consumer groups are carried, and from where."""
-        return [Home(group, region) for group, region in sorted(self.groups.items())]
+        return [Home(str(pattern), region) for pattern, region in self._group_rules()]
 
     def settings(self, region: str, peers: Collection[str], partition_count: int) -> MirrorSettings:
         """Return what the mirror has to keep to."""

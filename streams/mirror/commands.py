@@ -1,15 +1,16 @@
 """What an operator's commands change, so that none claims an effect it does not have. Pure."""
 
-import re
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from fnmatch import fnmatchcase
+from textwrap import shorten
 from typing import NamedTuple
 
 from schemas.errors import InvalidChangeError
 from streams.mirror import status
 from streams.mirror.problems import BAD_RECORD, POSITION_LOST, STORED_WARNINGS
-from streams.mirror.rules import Rule, match_rules, regex_hint, rule_for
+from streams.mirror.rule_fields import AT_EARLIEST, AT_LATEST, start_time_ms
+from streams.mirror.rules import Rule, match_rules, rule_for, target_name
 from streams.mirror.status import Row
 
 
@@ -36,16 +37,76 @@ class _Stop(NamedTuple):
         return self.has_next if at == "next" else bool(at) or self.cause in BAD_RECORD
 
 
-def plan_add(rule: Rule, rules: Sequence[Rule] = ()) -> Plan:
-    """Add a rule. `payments.*` is a plausible wildcard, but `.*` and `orders-.*` are not."""
-    is_regex = re.search(r"(^|[-_.])\.\*", rule.topic)
-    warnings = [regex_hint(rule.topic)] if is_regex else []
-    existing = next((other for other in rules if other.topic == rule.topic), None)
+def plan_add(
+    rule: Rule, rules: Sequence[Rule] = (), rows: Sequence[Row] = (), now_ms: int = 0
+) -> Plan:
+    """Add or replace a rule, given the rules of all source regions and the status of their topics.
+
+    Raises:
+        InvalidChangeError: It begins in the future, or its mirror topic is taken.
+    """
+    if rule.at not in (AT_EARLIEST, AT_LATEST) and 0 < now_ms < start_time_ms(rule.at):
+        remedy = "that is in the future (a time without a zone is UTC): give a past time, or latest"
+        raise InvalidChangeError("at", rule.at, remedy)
+    existing = next((other for other in rules if other.key == rule.key), None)
+    others = [other for other in rules if other is not existing]
+    check_target_is_free(rule, others, rows)
+    if rule.at == AT_LATEST:
+        rule = replace(rule, added_ms=(existing.added_ms if existing else 0) or now_ms)
+    warnings = rule.pattern.hints()
     if existing is not None and replace(existing, resume_at="", resumed_ms=0) == rule:
         warnings.append(f"nothing changed: {rule.topic} already has this rule")
-    elif existing is not None and existing.paused and not rule.paused:
-        warnings.append(f"{rule.topic} was paused, and is now resumed")
+    elif existing is not None and existing.promoted:
+        raise _promoted(existing)
+    else:
+        if existing is not None and existing.paused and not rule.paused:
+            warnings.append(f"{rule.topic} was paused, and is now resumed")
+        warnings += _effects_on_running(rule, others, rows)
     return Plan([rule], warnings)  # stored in any case: an equal rule may come from a file only
+
+
+def check_target_is_free(rule: Rule, rules: Sequence[Rule], rows: Sequence[Row] = ()) -> None:
+    """Raise InvalidChangeError if `as` would make two topics share a mirror topic."""
+    taken = [(row["from"], row["topic"], row["target"]) for row in rows if rule.rename]
+    taken += [
+        (other.source, other.topic, target_name(other, other.topic))
+        for other in rules
+        if rule.rename or other.rename
+    ]
+    name = target_name(rule, rule.topic)
+    for source, topic, target in taken if rule.pattern.is_name else ():
+        if target == name and (source, topic) != (rule.source, rule.topic):
+            remedy = f"that is the mirror topic of {topic} from {source}: choose another name"
+            raise InvalidChangeError("as", name, remedy)
+
+
+def _effects_on_running(rule: Rule, others: Sequence[Rule], rows: Sequence[Row]) -> list[str]:
+    """Say what a rule does, or does not do, to topics that are mirrored already."""
+    rivals = [other for other in others if other.source == rule.source]
+    unexcluded = rule.pattern._replace(exclude=())
+    topics: dict[str, list[str]] = defaultdict(list)
+    for row in rows:
+        name = row["topic"]
+        if row["from"] != rule.source or not row["partitions"] or not unexcluded.matches(name):
+            continue
+        if (winner := rule_for([*rivals, rule], name)) is not rule:
+            if winner is not None and not rule.pattern.matches(name):
+                topics["excluded, but still mirrored by another rule"].append(name)
+        elif row["target"] != target_name(rule, name):
+            topics["no longer updated, because the mirror topic's name changes"].append(
+                row["target"]
+            )
+        elif rule.at != AT_EARLIEST:
+            topics["--at does not move what is mirrored already"].append(name)
+    return [f"{effect}: {shorten(', '.join(names), 300)}" for effect, names in topics.items()]
+
+
+def _promoted(rule: Rule) -> InvalidChangeError:
+    remedy = (
+        "it was promoted, and is this region's own topic: mirror it with `dwcp mirror reverse`, "
+        "or remove the rule to undo the promotion"
+    )
+    return InvalidChangeError("topic", rule.topic, remedy)
 
 
 def removal_warnings(rule: Rule, rules: Sequence[Rule]) -> list[str]:
@@ -54,7 +115,7 @@ def removal_warnings(rule: Rule, rules: Sequence[Rule]) -> list[str]:
     warnings = [
         f"{other.topic} has a rule of its own, which stays" for other in _narrower(rule, others)
     ]
-    if wider := rule_for(others, rule.topic):
+    if not rule.regex and (wider := rule_for(others, rule.topic)):
         warnings.append(f"{rule.topic} is still covered by {wider.topic}: pause it instead")
     return warnings
 
@@ -86,7 +147,9 @@ def plan_resume(
     Raises:
         InvalidChangeError: The choice applies to no partition, or one is needed.
     """
-    rows = [row for row in rows if fnmatchcase(row["topic"], rule.topic)]
+    if rule.promoted:
+        raise _promoted(rule)
+    rows = [row for row in rows if rule.pattern.matches(row["topic"])]
     rule_of = match_rules([*rules, rule], [row["topic"] for row in rows])
     rows = [
         row
@@ -162,7 +225,5 @@ def _stops(rows: Sequence[Row]) -> Iterator[_Stop]:
 
 def _narrower(rule: Rule, rules: Sequence[Rule]) -> list[Rule]:
     return [
-        other
-        for other in rules
-        if other.topic != rule.topic and fnmatchcase(other.topic, rule.topic)
+        other for other in rules if other.topic != rule.topic and rule.pattern.matches(other.topic)
     ]

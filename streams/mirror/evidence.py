@@ -56,6 +56,9 @@ def status_of(partition: Partition, around: Surroundings) -> CopyStatus:
         copy.resume_offset = partition.problem.resume_offset
     if topic.rule.paused:
         copy.state, copy.reason = status.PAUSED, "paused by command"
+    if topic.rule.promoted:
+        text = f"it is now a normal topic of {around.region}"
+        copy.set_state(status.PAUSED, Problem(Cause.PROMOTED, text))
     return copy
 
 

@@ -5,11 +5,11 @@ Each group is at home in one region: positions flow only from there. A failover 
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.rules import is_pattern, most_specific, regex_hint
+from streams.mirror.patterns import is_pattern, most_specific, parse, regex_hint
 
 
 class Origin(NamedTuple):
@@ -25,7 +25,7 @@ class Home:
     """The region in which a consumer group is at work.
 
     Attributes:
-        group: Its name, or a pattern with `*` and `?`.
+        group: Its name, or a `Pattern` as one line.
         region: Its home; empty: its positions are carried no more.
         moves: How often that was said: the highest number holds in all regions.
         before: The home before the last failover.
@@ -43,7 +43,7 @@ class Home:
 
 def matches(group: str, *patterns: str) -> bool:
     """Tell whether any name or pattern means a group; a name may contain brackets."""
-    return group in patterns or any(fnmatchcase(group, pattern) for pattern in patterns)
+    return group in patterns or any(parse(pattern).matches(group) for pattern in patterns)
 
 
 class Homes:
@@ -59,6 +59,7 @@ class Homes:
     def __init__(self, configured: Iterable[Home] = ()) -> None:
         self.is_complete = False
         self._homes = {home.group: home for home in configured}
+        self._by_pattern = lru_cache(maxsize=65_536)(self._match)
 
     def is_news(self, home: Home) -> bool:
         """Tell whether something was said later than what we know."""
@@ -69,6 +70,7 @@ class Homes:
         """Take what somebody said, unless we know better."""
         if self.is_news(home):
             self._homes[home.group] = home
+            self._by_pattern.cache_clear()
 
     def all(self) -> list[Home]:
         """Return what was said last of each name or pattern, ordered."""
@@ -78,6 +80,9 @@ class Homes:
         """Return the home of a group, or of a pattern; what was said of its name goes first."""
         if (own := self._homes.get(group)) is not None:
             return own if own.region else None
+        return self._by_pattern(group)
+
+    def _match(self, group: str) -> Home | None:
         carried = {home.group: home for home in self.all() if home.region}
         name = most_specific(carried, group)
         return None if name is None else carried[name]
@@ -86,6 +91,24 @@ class Homes:
         """Return the home region of a group; empty if it is not carried."""
         home = self.of(group)
         return "" if home is None else home.region
+
+    def is_from(self, group: str, region: str) -> bool:
+        """Tell whether a group's offsets are taken from a region.
+
+        Configured patterns of several regions may match one group, until a command moves it.
+        """
+        home = self.of(group)
+        if home is None or home.region == region or home.moves or not is_pattern(home.group):
+            return home is not None and home.region == region
+        return any(
+            other.region == region and not other.moves and matches(group, other.group)
+            for other in self._homes.values()
+        )
+
+    def rule_named(self, text: str) -> str:
+        """Return the whole line of the rule that has this pattern; otherwise the text itself."""
+        lines = (home.group for home in self.all() if home.region)
+        return next((line for line in lines if parse(line).text == text), text)
 
     def regions(self, *patterns: str) -> set[str]:
         """Return the regions in which groups of these names or patterns may be at home."""
@@ -112,7 +135,7 @@ class Homes:
         """
         region = self.require(name).region
         others = (one.group for one in self.all() if one.region == region and one.group != name)
-        return [*(one for one in others if fnmatchcase(one, name)), name]
+        return [*(one for one in others if matches(parse(one).text, name)), name]
 
     def is_covered(self, group: str, names: Collection[str]) -> bool:
         """Tell whether a group is meant by one of these names or patterns."""
@@ -237,7 +260,8 @@ def unmatched_rules(
             state, reason = "unknown", f"{home.region} does not answer"
             if home.region not in silent:
                 state = "no match"
-                hint = regex_hint(home.group)
+                pattern = parse(home.group)
+                hint = "" if pattern.regex else regex_hint(pattern.text)
                 reason = f"no consumer group in {home.region} matches; {hint}".removesuffix("; ")
             rule = {"group": home.group, "home": home.region}
             unmatched.append(rule | {"state": state, "reason": reason})

@@ -8,6 +8,7 @@ from streams.mirror import status
 from streams.mirror.partition import Partition, SourceReport, Start
 from streams.mirror.positions import Place
 from streams.mirror.problems import Problem
+from streams.mirror.rules import Rule
 from streams.mirror.topic import SourceTopic
 from streams.mirror.units import NOTHING
 
@@ -45,6 +46,10 @@ class Listing(NamedTuple):
     topics: Mapping[str, SourceTopic]
     patterns: frozenset[str] | None = None
     left_out: Sequence[str] = ()
+
+    def covers(self, rule: Rule) -> bool:
+        """Tell whether the source had been asked for a rule's topics, as far as it says."""
+        return self.patterns is None or self.patterns.issuperset(rule.pattern.globs)
 
 
 def request(**fields: Any) -> Record:

@@ -23,6 +23,8 @@ class Cause(StrEnum):
     KAFKA_ACCESS = "KafkaAccess"
     TOPIC_MISMATCH = "TopicMismatch"
 
+    PROMOTED = "Promoted"
+    FINDING_START = "FindingStart"
     NO_MATCHING_TOPIC = "NoMatchingTopic"
     SOURCE_TOPIC_MISSING = "SourceTopicMissing"
     NO_LINK = "NoLink"
@@ -40,6 +42,7 @@ class Cause(StrEnum):
     SHORTER_RETENTION = "ShorterRetention"
     TARGET_TRIMMED = "TargetTrimmed"
     TIERED_SOURCE = "TieredSource"
+    UNREPLICATED_RECORDS = "UnreplicatedRecords"
 
 
 # The stored position no longer says what the mirror topic lacks.
@@ -63,6 +66,7 @@ STORED_WARNINGS: Final = (
     Cause.FOREIGN_RECORDS,
     Cause.RECORDS_SKIPPED,
     Cause.SETTING_CORRECTED,
+    Cause.UNREPLICATED_RECORDS,
 )
 
 

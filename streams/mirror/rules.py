@@ -1,7 +1,6 @@
 """Which topics are mirrored, and what they are called at the target. Pure."""
 
 import math
-import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from fnmatch import fnmatchcase
@@ -11,6 +10,19 @@ from connectors.encryption import KEYS_TOPIC
 from connectors.log import KEPT_AS_SHIPPED
 from schemas.errors import InvalidChangeError
 from schemas.ids import check_region
+from streams.mirror.patterns import Pattern
+from streams.mirror.patterns import is_pattern as is_pattern  # noqa: PLC0414 - public here
+from streams.mirror.patterns import most_specific as most_specific  # noqa: PLC0414
+from streams.mirror.patterns import regex_hint as regex_hint  # noqa: PLC0414
+from streams.mirror.rule_fields import (
+    AT_EARLIEST,
+    RESERVED,
+    check_rename,
+    check_topic_name,
+    check_topics,
+    checked_start,
+)
+from streams.mirror.seams import Reversal
 from streams.topics import FOREIGN_TIMES, SERVICE_LOGS
 from transport.amst.traffic import Traffic
 
@@ -22,6 +34,9 @@ PRIORITIES: Final[Mapping[str, Traffic]] = {
 }
 RULES: Final = "mirror"  # begins the keys in dwcp.settings that `Rules.load` reads
 _OPTIONS: Final = "-options"
+_EXTENDED: Final = "-extended"
+RENAMED: Final = f"{RULES}-renamed/"  # `Rules.renamed`
+REVERSED: Final = f"{RULES}-reversed/"  # `Rules.reversals`
 SAME_NAMED: Final = "same-name/"  # of keys in dwcp.settings: `Rules.same_named`
 CONSENSUS_LOG: Final = "dwcp.log"
 # The only topics of DWCP itself that are mirrored, and the only ones that need no direct link.
@@ -39,7 +54,13 @@ _FIELDS: Final[Mapping[str, type | tuple[type, ...]]] = {
     "schema_ids": bool,
     "paused": bool,
     "keep_retention": bool,
+    "regex": bool,
+    "exclude": (list, tuple),
+    "at": (str, int),
+    "rename": str,
+    "mm2_offsets": str,
 }
+_PUBLIC_NAMES: Final = {"source": "from", "rename": "as"}
 # Release 0.1.0 ignores a stored rule that has any other field.
 _BASE_FIELDS: Final = (
     "source",
@@ -54,8 +75,6 @@ _BASE_FIELDS: Final = (
     "resume_at",
     "resumed_ms",
 )
-_NAME: Final = re.compile(r"[A-Za-z0-9._*?-]{1,249}")
-_HIDDEN: Final = ("__", "dwcp.")  # patterns skip topics that begin so
 _KAFKAS_OWN: Final = (
     "__consumer_offsets",
     "__transaction_state",
@@ -98,6 +117,13 @@ class Rule:
             that is too large; `again` or empty: where they ended.
         resumed_ms: When that was said.
         keep_retention: A mirror topic may keep records for a shorter time than its source.
+        regex: `topic` and `exclude` are regular expressions.
+        exclude: Topics that this rule leaves out.
+        at: Where an empty mirror partition begins: `earliest`, `latest` or an ISO 8601 time.
+        added_ms: The moment that `latest` refers to; 0 for a rule from a file.
+        rename: The mirror topic's name, or a prefix followed by `*`; empty: see `same_name`.
+        mm2_offsets: MirrorMaker's offset topic here, if it does not have a default name.
+        promoted: The mirror topic is now this region's own topic. The rule is also paused.
     """
 
     source: str
@@ -112,6 +138,23 @@ class Rule:
     resume_at: str = ""
     resumed_ms: int = 0
     keep_retention: bool = False
+    regex: bool = False
+    exclude: tuple[str, ...] = ()
+    at: str = AT_EARLIEST
+    added_ms: int = 0
+    rename: str = ""
+    mm2_offsets: str = ""
+    promoted: bool = False
+
+    @property
+    def pattern(self) -> Pattern:
+        """The topics that it selects."""
+        return Pattern(self.topic, self.regex, self.exclude)
+
+    @property
+    def is_extended(self) -> bool:
+        """Whether release 0.1.0 would copy other records, or to another topic, if it saw it."""
+        return bool(self.regex or self.exclude or self.rename) or self.at != AT_EARLIEST
 
     @property
     def key(self) -> str:
@@ -124,19 +167,28 @@ class Rule:
 
     def to_fields(self) -> dict[str, Any]:
         """Return what `make_rule` takes, by the names that commands use."""
-        return {"from" if name == "source" else name: getattr(self, name) for name in _FIELDS}
+        return {_PUBLIC_NAMES.get(name, name): getattr(self, name) for name in _FIELDS}
 
 
 def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
     """Return the settings that store or remove a rule, in the order in which to write them.
 
-    Fields added after release 0.1.0 have a key of their own, which that release does not read.
+    Fields added after release 0.1.0 have keys of their own, which that release does not read. To
+    it an extended rule looks removed. The last key, the one it knows, applies the others.
     """
-    if rule is None:
-        return {f"{RULES}/{key}": None, f"{RULES}{_OPTIONS}/{key}": None}
+    if rule is None or rule.is_extended:
+        return {
+            f"{RULES}{_OPTIONS}/{key}": None,
+            f"{RULES}{_EXTENDED}/{key}": rule and rule.to_json(),
+            f"{RULES}/{key}": None,
+        }
     options = rule.to_json()
     base = {name: options.pop(name) for name in _BASE_FIELDS}
-    return ({f"{RULES}{_OPTIONS}/{key}": options} if options else {}) | {f"{RULES}/{key}": base}
+    return {
+        f"{RULES}{_EXTENDED}/{key}": None,
+        f"{RULES}{_OPTIONS}/{key}": options,
+        f"{RULES}/{key}": base,
+    }
 
 
 def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
@@ -144,34 +196,24 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
 
     Args:
         region: Our own region.
-        fields: As `Rule`; `from` is accepted for `source`.
+        fields: As `Rule`; `from` is accepted for `source`, and `as` for `rename`.
 
     Raises:
         InvalidChangeError: A field is wrong: names it, its value and the remedy.
     """
-    given = {("source" if name == "from" else name): value for name, value in fields.items()}
-    for name, value in given.items():
-        if name not in _FIELDS:
-            raise InvalidChangeError(name, value, f"known are {', '.join(_FIELDS)}")
-        if not isinstance(value, _FIELDS[name]):
-            raise InvalidChangeError(name, value, "it has the wrong type")
+    given = _typed_fields(fields)
     if not 0 <= given.get("limit_mib_s", 0) < math.inf:
         raise InvalidChangeError("limit_mib_s", given["limit_mib_s"], "give MiB a second, or 0")
     source, topic = given.get("source", ""), given.get("topic", "")
     if check_region("from", source) == region:
         raise InvalidChangeError("from", source, "that is this region itself: name another one")
-    if not _NAME.fullmatch(topic):
-        raise InvalidChangeError(
-            "topic",
-            topic,
-            "; ".join(
-                filter(
-                    None,
-                    ("give a topic's name; * and ? stand for any characters", regex_hint(topic)),
-                )
-            ),
-        )
-    if is_internal(topic):
+    pattern = Pattern(topic, given.get("regex", False), (*given.get("exclude", ()),))
+    check_topics(pattern)
+    given |= {"exclude": pattern.exclude, "at": checked_start(given.get("at", AT_EARLIEST))}
+    given |= _naming(given, pattern)
+    if given.get("mm2_offsets"):
+        check_topic_name("mm2_offsets", given["mm2_offsets"])
+    if not pattern.regex and is_internal(topic):
         raise InvalidChangeError("topic", topic, "this topic is Kafka's or DWCP's own")
     if given.get("same_name") and is_control(topic):
         raise InvalidChangeError(
@@ -181,7 +223,39 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
         raise InvalidChangeError(
             "priority", given["priority"], f"choose one of {', '.join(PRIORITIES)}"
         )
-    return Rule(**given)
+    rule = Rule(**given)
+    if rule.is_extended and is_control(topic):
+        remedy = "DWCP needs all of it under its usual name: leave out regex, at and as"
+        raise InvalidChangeError("topic", topic, remedy)
+    return rule
+
+
+def _typed_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
+    attributes = {_PUBLIC_NAMES.get(name, name): name for name in _FIELDS}
+    given = {}
+    for name, value in fields.items():
+        attribute = attributes.get(name, name)
+        if attribute not in _FIELDS:
+            raise InvalidChangeError(name, value, f"known are {', '.join(attributes)}")
+        if not isinstance(value, _FIELDS[attribute]):
+            advice = ": give a list" if name == "exclude" else ""
+            raise InvalidChangeError(name, value, f"it has the wrong type{advice}")
+        given[attribute] = value
+    return given
+
+
+def _naming(given: Mapping[str, Any], pattern: Pattern) -> dict[str, Any]:
+    """Check `rename`, and drop it where it spells out the source's name or the usual one."""
+    rename = given.get("rename")
+    same_names = ("*", pattern.text) if pattern.is_name else ("*",)
+    if rename in same_names:
+        return {"rename": "", "same_name": True}
+    if rename and given.get("same_name"):
+        raise InvalidChangeError("as", rename, "it contradicts same_name: give one of the two")
+    if not rename or rename in (f"{given['source']}.{name}" for name in same_names):
+        return {"rename": ""}
+    check_rename(rename, pattern)
+    return {}
 
 
 def is_control(topic: str) -> bool:
@@ -199,46 +273,26 @@ def is_internal(topic: str) -> bool:
 def match_rules(rules: Iterable[Rule], topics: Iterable[str]) -> dict[str, Rule]:
     """Return the rule of each topic that has one; patterns cover no internal topic."""
     by_name = {rule.topic: rule for rule in rules}
-    patterns = [name for name in by_name if is_pattern(name)]
+    names = {name: rule for name, rule in by_name.items() if rule.pattern.is_name}
+    patterns = [rule for name, rule in by_name.items() if name not in names]
     matches = {}
     for topic in topics:
-        name = topic if topic in by_name else most_specific(patterns, topic)
-        if name is not None and (name == topic or not topic.startswith(_HIDDEN)):
-            matches[topic] = by_name[name]
+        if topic in names:
+            matches[topic] = names[topic]
+        elif not topic.startswith(RESERVED) and (rule := rule_for(patterns, topic)):
+            matches[topic] = rule
     return matches
 
 
-def regex_hint(pattern: str) -> str:
-    """Return advice if a pattern looks like a regular expression; otherwise an empty string."""
-    if not re.search(r"\.[*+?]|[][()|^$\\]", pattern):
-        return ""
-    wildcard = re.sub(r"(?<!\\)\.[*+]", "*", pattern.strip("^$")).replace("\\.", ".")
-    example = (
-        f": did you mean '{wildcard}'?" if wildcard != pattern and _NAME.fullmatch(wildcard) else ""
-    )
-    return f"patterns are not regular expressions, only * and ? are wildcards{example}"
-
-
 def rule_for(rules: Iterable[Rule], topic: str) -> Rule | None:
-    """Return the rule that covers a topic."""
-    by_name = {rule.topic: rule for rule in rules}
-    name = most_specific(by_name, topic)
-    return None if name is None else by_name[name]
+    """Return the most specific rule that covers a topic."""
+    matching = {rule.topic: rule for rule in rules if rule.pattern.matches(topic)}
+    return min(matching.values(), key=lambda rule: rule.pattern.rank(topic), default=None)
 
 
-def is_pattern(name: str) -> bool:
-    """Tell whether a name stands for several."""
-    return "*" in name or "?" in name
-
-
-def most_specific(patterns: Iterable[str], name: str) -> str | None:
-    """Return the pattern for a name: the name itself, else the one that says most of it."""
-
-    def order(pattern: str) -> tuple[bool, int, str]:
-        said = len(pattern) - pattern.count("*") - pattern.count("?")
-        return pattern != name, -said, pattern
-
-    return min((one for one in patterns if fnmatchcase(name, one)), key=order, default=None)
+def selection(rules: Iterable[Rule], text: str) -> Pattern:
+    """Return what a command's argument selects: the topics of that rule, or else of that glob."""
+    return next((rule.pattern for rule in rules if rule.topic == text), Pattern(text))
 
 
 def wanted_topics(
@@ -251,7 +305,7 @@ def wanted_topics(
     """
     named = {*patterns}
     wildcards = [pattern for pattern in named if is_pattern(pattern)]
-    hidden = (*_HIDDEN, *(f"{region}." for region in regions))
+    hidden = (*RESERVED, *(f"{region}." for region in regions))
     return sorted(
         topic
         for topic in existing
@@ -293,7 +347,11 @@ def refusal(topic: str, own_rules: "Rules", regions: Iterable[str]) -> str:
 
 
 def target_name(rule: Rule, topic: str) -> str:
-    """Return what the copy of a topic is called."""
+    """Return what the copy of a topic, or of a Schema Registry subject, is called."""
+    if rule.rename.endswith("*"):
+        return rule.rename[:-1] + topic
+    if rule.rename and topic in (rule.topic, f"{rule.topic}-key", f"{rule.topic}-value"):
+        return rule.rename + topic.removeprefix(rule.topic)
     return topic if rule.same_name else f"{rule.source}.{topic}"
 
 
@@ -306,6 +364,8 @@ def origin_of(name: str, rules: "Rules", region: str, peers: Iterable[str]) -> t
         region: Ours.
         peers: All others.
     """
+    if origin := rules.renamed_from(name):
+        return origin
     source = next((peer for peer in peers if name.startswith(f"{peer}.")), None)
     if source is not None:
         return source, name.removeprefix(f"{source}.")
@@ -340,6 +400,8 @@ class Rules:
 
     Attributes:
         same_named: `<source>/<topic>` of each topic whose copy here has the same name.
+        renamed: Source region and topic of each mirror topic that a rule has named.
+        reversals: Where reversed topics begin, by the key of their rule.
     """
 
     def __init__(self, configured: Iterable[Rule] = (), always: Iterable[str] = ()) -> None:
@@ -347,24 +409,47 @@ class Rules:
         self._configured = {rule.key: rule for rule in configured}
         self._changed: dict[str, Rule | None] = {}
         self._options: dict[str, dict[str, Any]] = {}
+        self._extended: dict[str, dict[str, Any]] = {}
+        self._matched: dict[tuple[str, str], Rule | None] = {}
+        self._sources = {rule.source for rule in self._configured.values()}
         self.same_named: set[str] = set()
+        self.renamed: dict[str, tuple[str, str]] = {}
+        self.reversals: dict[str, Reversal] = {}
 
     def load(self, name: str, value: Any) -> None:
         """Apply a setting of `stored_rule`, named without `RULES`; unknown fields are skipped."""
         kind, _, key = name.partition("/")
         if kind == _OPTIONS:
             self._options[key] = dict(value or {})
+        elif kind == _EXTENDED:
+            self._extended[key] = dict(value or {})
+        elif f"{RULES}{kind}/" == RENAMED:
+            self.note_renamed(key, value)
+        elif f"{RULES}{kind}/" == REVERSED:
+            self.reversals[key] = Reversal.from_json(value)
         elif not kind and value:
             # Release 0.1.0 never raised a retention; its rules keep that meaning.
-            stored = (self._options.get(key) or {"keep_retention": True}) | value
-            known = stored.keys() & Rule.__dataclass_fields__.keys()
-            self.change(key, Rule(**{field: stored[field] for field in known}))
+            self.change(key, _read((self._options.get(key) or {"keep_retention": True}) | value))
         elif not kind:
-            self.change(key, None)
+            extended = self._extended.get(key)
+            self.change(key, _read(extended) if extended else None)
 
     def change(self, key: str, rule: Rule | None) -> None:
         """Take what a command said of a rule; None: removed."""
         self._changed[key] = rule
+        self._sources.add(key.partition("/")[0])
+        self._matched.clear()
+
+    def note_renamed(self, name: str, origin: Iterable[str]) -> None:
+        """Apply a setting under `RENAMED`."""
+        source, topic = origin
+        self.renamed[name] = (source, topic)
+
+    def renamed_from(self, name: str) -> tuple[str, str] | None:
+        """Return the source region and topic that a rule fills a renamed mirror topic from."""
+        if (origin := self.renamed.get(name)) and (rule := self._rule_of(*origin)):
+            return origin if target_name(rule, origin[1]) == name else None
+        return None
 
     def all(self) -> list[Rule]:
         """Return all rules that hold, ordered."""
@@ -381,11 +466,16 @@ class Rules:
 
         A pattern does not tell: our own topics may match it, too.
         """
-        for rule in self.all() if self.same_named else ():
-            is_copied = rule.same_name and f"{rule.source}/{copy}" in self.same_named
-            if is_copied and fnmatchcase(copy, rule.topic):
-                return rule.source
+        for source in sorted(self._sources):
+            rule = self._rule_of(source, copy) if f"{source}/{copy}" in self.same_named else None
+            if rule is not None and rule.same_name and not rule.promoted:
+                return source
         return ""
+
+    def _rule_of(self, source: str, topic: str) -> Rule | None:
+        if (source, topic) not in self._matched:
+            self._matched[source, topic] = rule_for(self.of(source), topic)
+        return self._matched[source, topic]
 
     def covering(self, source: str, topic: str) -> Rule:
         """Return the rule of a topic, made of the pattern that covers it if it has none.
@@ -393,8 +483,14 @@ class Rules:
         Raises:
             InvalidChangeError: It is not copied.
         """
-        found = rule_for(self.of(source), topic)
-        return self.get(source, topic) if found is None else replace(found, topic=topic)
+        wider = None if self.find(source, topic) else rule_for(self.of(source), topic)
+        if wider is None:
+            return self.get(source, topic)
+        check_topics(Pattern(topic))
+        if not is_pattern(topic):
+            return replace(wider, topic=topic, regex=False, exclude=())
+        # A glob cannot inherit a regular expression's limits, and would select too much.
+        return self.get(source, topic) if wider.regex else replace(wider, topic=topic)
 
     def find(self, source: str, topic: str) -> Rule | None:
         """Return the rule that a file or a command made for a topic or pattern, if any."""
@@ -414,3 +510,13 @@ class Rules:
                 "topic", topic, f"no such mirror from {source}; known: {known}"
             )
         return rule
+
+
+def _read(stored: Mapping[str, Any]) -> Rule:
+    rule = Rule(**{name: stored[name] for name in stored.keys() & Rule.__dataclass_fields__.keys()})
+    try:
+        rule.pattern.check("topic")
+    except InvalidChangeError as error:
+        raise ValueError(str(error)) from None
+    # Release 0.1.0 resumes a rule without touching its newer fields.
+    return replace(rule, exclude=(*rule.exclude,), promoted=rule.promoted and rule.paused)

@@ -6,7 +6,7 @@ route                         answer
 GET  /mirror/groups           every group that is carried: home, members, offsets, state;
                               ?group=PATTERN selects, ?check=true compares records too
 POST /mirror/groups           carries a group, or a pattern of groups, from its home:
-                              {"group": "billing", "home": "eu-west"}
+                              {"group": "billing", "home": "eu-west"}; also "regex", "exclude"
 POST /mirror/groups/remove    carries it no more: {"group": "billing"}
 POST /mirror/failover         lets a group be at home here: {"group": "billing"}; with
                               "force": true in spite of all problems; ?dry_run=true
@@ -27,6 +27,7 @@ from aiohttp import web
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups import joined_groups, matches, move_report, sync_state, unmatched_rules
 from streams.mirror.io.mirror import Mirror
+from streams.mirror.patterns import Pattern
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
@@ -58,7 +59,7 @@ class GroupRoutes:
 
     async def _show(self, request: web.Request) -> web.Response:
         homes = [home.to_json() for home in self._mirror.homes.all() if home.region]
-        pattern = request.query.get("group", "*")
+        pattern = self._mirror.homes.rule_named(request.query.get("group", "*"))
         survey = await self._survey(request, pattern, check=request.query.get("check") == "true")
         rules = [home for home in self._mirror.homes.all() if matches(home.group, pattern)]
         silent_homes = self._mirror.group_sync.remote.silent
@@ -84,22 +85,30 @@ class GroupRoutes:
         return {"groups": rows, "slots": sorted(slots), "silent": silent}
 
     async def _add(self, request: web.Request) -> web.Response:
-        fields = await self._fields(request, "group", "home")
+        fields = await self._fields(request, "group", "home", regex=False, exclude=[])
+        pattern = Pattern(fields["group"], fields["regex"], (*fields["exclude"],))
+        pattern.check("group")
         if fields["home"] not in self._mirror.regions:
             known = ", ".join(sorted(self._mirror.regions))
             raise InvalidChangeError("home", fields["home"], f"no such region; known: {known}")
-        homes, group = self._mirror.homes, fields["group"]
+        homes = self._mirror.homes
+        group = homes.rule_named(pattern.text)
         home = homes.of(group)
         if home is not None and home.group == group and home.region != fields["home"]:
             remedy = f"it is at home in {home.region}: use `dwcp mirror failover`, or remove-group"
             raise InvalidChangeError("home", fields["home"], remedy)
-        found = homes.moved(group, fields["home"])
-        await self._mirror.move(found)
-        return web.json_response(found.to_json())
+        if pattern.regex or pattern.exclude:
+            self._mirror.require_current_nodes("group", pattern.text)
+        added = homes.moved(str(pattern), fields["home"])
+        await self._mirror.move(added)
+        if home is not None and home.group == group != added.group:  # its options have changed
+            await self._mirror.move(homes.moved(group, ""))
+        hints = pattern.hints()
+        return web.json_response(added.to_json() | ({"warnings": hints} if hints else {}))
 
     async def _remove(self, request: web.Request) -> web.Response:
         group = (await self._fields(request, "group"))["group"]
-        removed = self._mirror.homes.meant(group)
+        removed = self._mirror.homes.meant(self._mirror.homes.rule_named(group))
         for name in removed:
             await self._mirror.move(self._mirror.homes.moved(name, ""))
         return web.json_response({"group": group, "removed": removed})
@@ -112,7 +121,8 @@ class GroupRoutes:
 
     async def _move(self, request: web.Request, *, is_back: bool) -> web.Response:
         fields = await self._fields(request, "group", force=False)
-        group, homes = fields["group"], self._mirror.homes
+        homes = self._mirror.homes
+        group = homes.rule_named(fields["group"])
         survey = await self._survey(request, group, check=True)
         home = homes.require(group)
         if home.region == self._region:

@@ -47,7 +47,10 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     async def show(request: web.Request) -> web.Response:
         kept = mirror.residency.to_json()
         copies = await _copies(request, mirror, forwarder, within_s=KNOWN_S)
-        rules = [rule.to_fields() | {"to": region} for rule in mirror.all_rules()]
+        rules = [
+            rule.to_fields() | {"to": region, "promoted": rule.promoted}
+            for rule in mirror.all_rules()
+        ]
         found = {
             "topics": copies,
             "rules": rules,
@@ -59,7 +62,12 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     async def add(request: web.Request) -> web.Response:
         rule = make_rule(region, await read_fields(request, region))
         _check_source(rule, region, mirror)
-        return await carry_out(rule, plan_add(rule, mirror.rules_of(rule.source)))
+        rows = [
+            row
+            for row in joined_rows([mirror.to_json()], mirror.expected_rows())
+            if row["to"] == region
+        ]
+        return await carry_out(rule, plan_add(rule, mirror.all_rules(), rows, wall_ms()))
 
     async def remove(request: web.Request) -> web.Response:
         source, topic = _place(await read_fields(request, region))
@@ -117,7 +125,7 @@ def _answer(rule: Rule, region: str, notes: dict[str, Any]) -> web.Response:
         "from": rule.source,
         "to": region,
         "topic": rule.topic,
-        "target": target_name(rule, rule.topic),
+        "target": target_name(rule, "*" if rule.regex else rule.topic),
     }
     return web.json_response(names | {key: value for key, value in notes.items() if value})
 

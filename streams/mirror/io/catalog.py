@@ -12,11 +12,11 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError
 from schemas.registry import Record
 from streams.mirror.io.acls import readers
+from streams.mirror.io.marks import load_marks
 from streams.mirror.io.timing import Wakeup
 from streams.mirror.problems import Problem
-from streams.mirror.rules import SAME_NAMED, Rules, left_out_topics, wanted_topics
+from streams.mirror.rules import Rules, left_out_topics, wanted_topics
 from streams.mirror.topic import COMPACTION_DEFAULTS
-from streams.settings_topic import load_settings
 
 log = structlog.get_logger(__name__)
 
@@ -94,11 +94,12 @@ class Catalog:
         existing = await self._log.list_topics() if patterns else []
         # Kafka lists no topic whose rights were revoked, but says so when asked by name.
         names = wanted_topics(patterns, {*existing, *self.topics}, self._regions)
-        if {*names} - self.topics.keys() and any(rule.same_name for rule in self._own_rules.all()):
+        rules = self._own_rules
+        is_new = {*names}.difference(self.topics, rules.renamed)
+        if is_new and any(rule.same_name or rule.rename for rule in rules.all()):
             # Another node may just have created one of them as a mirror topic.
-            await load_settings(
-                self._log, SAME_NAMED, lambda name, _: self._own_rules.same_named.add(name)
-            )
+            await load_marks(self._log, rules)
+        names = [name for name in names if name not in rules.renamed or name in patterns]
         descriptions = await self._log.inspect_topics(names) if names else {}
         acls, acl_error = await self._acls() if acl_patterns else ([], "")
         topics, records = {}, []

@@ -51,6 +51,8 @@ class Inspector:
         self._log = log_
         queries.handlers |= {
             "window": self._answer_window,
+            "bounds": self._answer_bounds,
+            "offsets_at": self._answer_offsets_at,
             "checksum": self._answer_checksum,
             "partitions": self._answer_partitions,
             "describe": self._answer_describe,
@@ -74,12 +76,34 @@ class Inspector:
                 await asyncio.sleep(0)  # hashing must not hold up heartbeats
         return Window(digests)
 
+    async def bounds(self, region: str, topic: str, partition: int) -> PartitionOffsets:
+        """Return where a partition starts and ends."""
+        if region != self.region:
+            reply = await self.queries.ask(
+                region, "bounds", {"range": LogRange(topic, partition, 0)}
+            )
+            return PartitionOffsets(*(reply[name] for name in PartitionOffsets._fields))
+        bounds = (await self._log.partition_offsets([(topic, partition)]))[topic, partition]
+        if isinstance(bounds, LogError):
+            raise bounds
+        return bounds
+
+    async def offsets_at(
+        self, region: str, topic: str, partition: int, times_ms: Sequence[int]
+    ) -> list[int]:
+        """Return for each time the first offset that is not older, or else the end."""
+        if region != self.region:
+            arguments = {"range": LogRange(topic, partition, 0), "times_ms": times_ms}
+            return [*(await self.queries.ask(region, "offsets_at", arguments))["offsets"]]
+        return [
+            (await self._log.offsets_at(topic, {partition: max(0, int(time_ms))}))[partition]
+            for time_ms in times_ms
+        ]
+
     async def existing(self, range_: LogRange) -> LogRange:
         """Cut a range down to the offsets that our log has."""
         tp = (range_.topic, range_.partition)
-        bounds = (await self._log.partition_offsets([tp]))[tp]
-        if isinstance(bounds, LogError):
-            raise bounds
+        bounds = await self.bounds(self.region, *tp)
         end = bounds.last_stable_offset if range_.end is None else range_.end
         return LogRange(
             *tp, max(range_.start, bounds.start_offset), min(end, bounds.high_watermark)
@@ -161,6 +185,13 @@ class Inspector:
 
     async def _answer_readers(self, peer: str, query: Json) -> Json:
         return {"acls": await self.readers(self.region, self._visible(peer, query["topic"]))}
+
+    async def _answer_bounds(self, peer: str, query: Json) -> Json:
+        return (await self.bounds(self.region, *self._permitted(peer, query)[:2]))._asdict()
+
+    async def _answer_offsets_at(self, peer: str, query: Json) -> Json:
+        topic, partition, *_ = self._permitted(peer, query)
+        return {"offsets": await self.offsets_at(self.region, topic, partition, query["times_ms"])}
 
     async def _answer_window(self, peer: str, query: Json) -> Json:
         limit = min(query["limit"], RECORDS_MAX)

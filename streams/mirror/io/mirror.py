@@ -41,7 +41,7 @@ from streams.mirror.rules import (
 )
 from streams.mirror.status import Row
 from streams.mirror.units import unit_modes
-from streams.ownership.assignment import Assignment
+from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.residency import Residency
 from streams.settings_topic import follow_settings, load_settings, save_setting
 from transport.amst.traffic import Traffic
@@ -128,6 +128,7 @@ class Mirror:
         self._trim_check = TrimCheck(log_, self._slots, self.inspector, self._tasks)
         self._schema_ids: KnownIds = {}
         self._has_rules = False
+        self._has_old_nodes = False
         self._rules_changed = asyncio.Event()
         self._loading = asyncio.Lock()
 
@@ -233,13 +234,20 @@ class Mirror:
 
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
+        self._has_old_nodes = bool(assignment.partitions) and not assignment.capabilities
         self._slots.assign(assignment)
         for task in self._tasks.values():
             task.on_assignment()
 
     def hold(self, held: frozenset[int]) -> None:
         """Mirror all partitions of these slots, and no others."""
-        self.assign(Assignment(held))
+        self.assign(Assignment(held, capabilities=CAPABILITIES))
+
+    def require_current_nodes(self, field: str, value: str) -> None:
+        """Raise InvalidChangeError while a node of this region would ignore a change."""
+        if self._has_old_nodes:
+            remedy = "a node of this region runs release 0.1.0, which lacks this: upgrade it first"
+            raise InvalidChangeError(field, value, remedy)
 
     async def change(self, source: str, topic: str, rule: Rule | None) -> None:
         """Change a rule for all nodes of the region; None removes it.
@@ -255,6 +263,8 @@ class Mirror:
         if rule is None and topic in self._settings.always and not self._rules.find(source, topic):
             remedy = "it has no rule to remove: this region's configuration needs it"
             raise InvalidChangeError("topic", topic, remedy)
+        if rule is not None and (rule.is_extended or rule.promoted):
+            self.require_current_nodes("topic", topic)
         for key, value in stored_rule(f"{source}/{topic}", rule).items():
             await save_setting(self._log, key, value)
         log.info("mirror.changed", source=source, topic=topic, rule=rule and rule.to_json())
@@ -423,6 +433,7 @@ class Mirror:
                 self._rules,
                 lambda: settings.replication_factors.get(source) or self.replication_factor,
                 settings.commit_s,
+                self.inspector,
             )
             task = self._tasks[source] = MirrorTask(source, context)
             self._new_tasks.put_nowait(task)

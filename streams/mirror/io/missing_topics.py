@@ -7,7 +7,7 @@ topic falls behind, so it must not vanish from the status. Its stored position i
 from connectors.log import Log, TopicDescription, TopicInfo
 from streams.mirror.io.slots import Slots
 from streams.mirror.messages import Listing
-from streams.mirror.rules import Rule, Rules, is_pattern, match_rules, target_name
+from streams.mirror.rules import Rule, Rules, match_rules, target_name
 
 
 def unlisted(names: list[str], rules: list[Rule], listing: Listing | None) -> dict[str, Rule]:
@@ -18,7 +18,7 @@ def unlisted(names: list[str], rules: list[Rule], listing: Listing | None) -> di
     return {
         name: rule
         for name, rule in match_rules(rules, sorted(absent)).items()
-        if is_pattern(rule.topic) and (listing.patterns is None or rule.topic in listing.patterns)
+        if not rule.pattern.is_name and listing.covers(rule)
     }
 
 
@@ -27,13 +27,14 @@ async def find_missing_topics(
 ) -> dict[str, TopicInfo]:
     """Return the mirror topics that this node answers for, by source topic; raises LogError."""
     source_rules = rules.of(source)
-    if listing is None or not any(is_pattern(rule.topic) for rule in source_rules):
+    if listing is None or all(rule.pattern.is_name for rule in source_rules):
         return {}
     names = [
         topic.removeprefix(f"{source}.")
         for topic in await log_.list_topics()
         if topic.startswith(f"{source}.") or f"{source}/{topic}" in rules.same_named
     ]
+    names += [topic for region, topic in rules.renamed.values() if region == source]
     candidates = {
         target_name(rule, name): name
         for name, rule in unlisted(names, source_rules, listing).items()

@@ -10,9 +10,10 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, TopicMismatchError
 from schemas.registry import Record
 from streams.mirror.io.acls import follow_acls
+from streams.mirror.io.marks import check_name, load_marks, needs_mark, save_mark
 from streams.mirror.io.timing import now_s
 from streams.mirror.problems import TOPIC_BLOCKED, Cause, Problem
-from streams.mirror.rules import SAFEGUARDS, SAME_NAMED, Rules, target_settings
+from streams.mirror.rules import SAFEGUARDS, Rules, target_settings
 from streams.mirror.topic import (
     MirroredTopic,
     altering_settings,
@@ -20,7 +21,6 @@ from streams.mirror.topic import (
     expiring_settings,
     topic_warnings,
 )
-from streams.settings_topic import load_settings, save_setting
 
 log = structlog.get_logger(__name__)
 
@@ -46,36 +46,33 @@ class Provisioner:
 
     async def provision(self, topics: Sequence[MirroredTopic]) -> None:
         """Check all topics in one request, correct them, and create those that are missing."""
+        topics = [*filter(self._has_usable_name, topics)]
         missing = await self._check_all(await self._with_acls(topics))
         missing = [topic for topic in missing if not topic.is_suspended]
         for first in range(0, len(missing), CREATED_TOGETHER):
             await self._check_all(await self._create(missing[first : first + CREATED_TOGETHER]))
 
     async def is_local_topic(self, topic: MirroredTopic) -> bool:
-        """Tell whether a same-named topic holds this region's own records; raises LogError."""
-        if not self._needs_mark(topic):
+        """Tell whether a same-named or renamed topic holds our own records; raises LogError."""
+        if not needs_mark(self._rules, topic):
             return False
         has_records = await self._has_records(topic)
         # In this order: another node marks the topic before it writes to it.
-        await load_settings(self._log, SAME_NAMED, lambda name, _: self._rules.same_named.add(name))
-        return has_records and self._needs_mark(topic)
+        await load_marks(self._log, self._rules)
+        return has_records and needs_mark(self._rules, topic)
 
     async def mark_as_mirror(self, topic: MirroredTopic) -> None:
-        """Record for all nodes that a same-named topic must not be served; raises LogError.
+        """See `marks`; raises LogError."""
+        if needs_mark(self._rules, topic):
+            await save_mark(self._log, self._rules, topic)
 
-        This comes before the topic is created and before its records are requested, so one region
-        of any ring refuses and there is no loop.
-        """
-        if self._needs_mark(topic):
-            name = f"{topic.rule.source}/{topic.name}"
-            await save_setting(self._log, f"{SAME_NAMED}{name}", value=True)
-            self._rules.same_named.add(name)
-
-    def _needs_mark(self, topic: MirroredTopic) -> bool:
-        return (
-            topic.rule.same_name
-            and f"{topic.rule.source}/{topic.name}" not in self._rules.same_named
-        )
+    def _has_usable_name(self, topic: MirroredTopic) -> bool:
+        try:
+            check_name(self._rules, topic)
+        except TopicMismatchError as error:
+            self._fail(topic, error)
+            return False
+        return True
 
     async def _with_acls(self, topics: Sequence[MirroredTopic]) -> list[MirroredTopic]:
         """Set the ACLs that have changed, and return the topics that lack none."""

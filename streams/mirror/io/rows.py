@@ -2,7 +2,6 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from fnmatch import fnmatchcase
 
 from streams.mirror import status
 from streams.mirror.evidence import OVERDUE_S, Verdict
@@ -11,7 +10,7 @@ from streams.mirror.io.task import MirrorTask
 from streams.mirror.io.timing import now_s
 from streams.mirror.positions import Place
 from streams.mirror.problems import Cause, Problem
-from streams.mirror.rules import Rule, is_pattern, match_rules, regex_hint, target_name
+from streams.mirror.rules import Rule, match_rules, regex_hint, target_name
 from streams.mirror.status import CopyStatus, Row, rule_row, topic_row
 
 
@@ -62,15 +61,14 @@ def unreported(task: MirrorTask) -> dict[Place, CopyStatus]:
 def rule_rows(task: MirrorTask, region: str, rules: Iterable[Rule]) -> list[Row]:
     """Return a row for each rule that has no topic to show."""
     rows = []
+    names = (*task.topics, *(rule.topic for rule in task.rules if rule.promoted))
     for rule in rules:
         has_topic = rule.topic in task.topics or (
-            is_pattern(rule.topic)
-            and any(
-                match_rules([rule], [name]) for name in task.topics if fnmatchcase(name, rule.topic)
-            )
+            not rule.pattern.is_name
+            and any(match_rules([rule], [name]) for name in filter(rule.pattern.matches, names))
         )
-        if not has_topic or task.assignment_error:
-            copy = CopyStatus(target_name(rule, rule.topic))
+        if (not has_topic or task.assignment_error) and not rule.promoted:
+            copy = CopyStatus(target_name(rule, "*" if rule.regex else rule.topic))
             copy.set_state(*_why_no_topic(task, rule))
             rows.append(rule_row(task.source, region, rule.topic, copy))
     return rows
@@ -96,7 +94,7 @@ def missing_rows(task: MirrorTask, region: str, rules: list[Rule]) -> list[Row]:
 def left_out_rows(task: MirrorTask, region: str) -> list[Row]:
     """Return the source's topics that patterns skip only because of their names."""
     reason = "its name begins with that of a region, so it counts as a mirror topic"
-    names = () if task.listing is None else task.listing.left_out
+    names = () if task.listing is None else match_rules(task.rules, task.listing.left_out)
     return [{"from": task.source, "to": region, "topic": name, "reason": reason} for name in names]
 
 
@@ -111,15 +109,15 @@ def _why_no_topic(task: MirrorTask, rule: Rule) -> Verdict:
         return status.WAITING, Problem(
             Cause.NOT_CHECKED, f"{task.source} cannot list its topics: {upstreams[0].kafka_error}"
         )
-    if listing is None or (listing.patterns is not None and rule.topic not in listing.patterns):
+    if listing is None or not listing.covers(rule):
         problem = Problem(Cause.NOT_CHECKED, f"{task.source} has not listed its topics yet")
         return status.STARTING if is_new else status.WAITING, problem
-    missing = "no topic that matches" if is_pattern(rule.topic) else "no such topic"
+    missing = "no such topic" if rule.pattern.is_name else "no topic that matches"
     texts = [
         f"{task.source} has {missing} yet, or its node may not read it",
-        regex_hint(rule.topic),
+        *(rule.pattern.hints() if rule.regex else [regex_hint(rule.topic)]),
     ]
-    if left_out := [name for name in listing.left_out if fnmatchcase(name, rule.topic)]:
+    if left_out := [name for name in listing.left_out if rule.pattern.matches(name)]:
         texts.append(f"left out because they are named like mirror topics: {', '.join(left_out)}")
     state = status.PAUSED if rule.paused else status.WAITING
     return state, Problem(Cause.NO_MATCHING_TOPIC, "; ".join(filter(None, texts)))

@@ -13,6 +13,7 @@ from connectors.log import Log, TopicInfo
 from schemas.errors import LogError
 from streams.mirror import status
 from streams.mirror.evidence import Surroundings, status_of
+from streams.mirror.io.inspector import Inspector
 from streams.mirror.io.missing_topics import find_missing_topics
 from streams.mirror.io.provisioner import Provisioner
 from streams.mirror.io.router import Router
@@ -25,7 +26,7 @@ from streams.mirror.messages import Listing
 from streams.mirror.partition import Partition, Phase
 from streams.mirror.positions import Place
 from streams.mirror.problems import Problem
-from streams.mirror.rules import Rule, Rules, match_rules
+from streams.mirror.rules import Rule, Rules, match_rules, target_name
 from streams.mirror.status import CopyStatus
 from streams.mirror.topic import MirroredTopic
 from streams.mirror.units import Range
@@ -54,6 +55,7 @@ class TaskContext:
     rules: Rules
     replication_factor: Callable[[], int]
     commit_s: float
+    inspector: Inspector
 
 
 class MirrorTask:
@@ -100,6 +102,11 @@ class MirrorTask:
             for number in range(context.slots.count)
         ]
         self._revoked: dict[Place, Partition] = {}
+
+    @property
+    def rules(self) -> list[Rule]:
+        """The rules for the source's topics."""
+        return self._rules
 
     async def run(self) -> None:
         """Run until cancelled. Errors of Kafka and of links end up in the status."""
@@ -194,10 +201,10 @@ class MirrorTask:
         return [self.partitions[place] for place in places if place in self.partitions]
 
     def _ask_for_topics(self, upstream: Upstream) -> None:
-        acls = {rule.topic for rule in self._rules if rule.follow_acls}
+        acls = {glob for rule in self._rules if rule.follow_acls for glob in rule.pattern.globs}
         # A fallback may not be allowed to see the source's ACLs; those that were set stay.
         upstream.ask(
-            topics=sorted({rule.topic for rule in self._rules}),
+            topics=sorted({glob for rule in self._rules for glob in rule.pattern.globs}),
             acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
         )
 
@@ -231,8 +238,10 @@ class MirrorTask:
         listed = {} if self.listing is None else self.listing.topics
         topics = {}
         for name, rule in match_rules(self._rules, listed).items():
+            if rule.promoted and listed[name].refusal:
+                continue  # it was reversed: the source now mirrors ours
             topic = self.topics.get(name)
-            if topic is None or topic.rule.same_name != rule.same_name:
+            if topic is None or topic.target_name != target_name(rule, name):
                 topic = MirroredTopic(rule, listed[name], now_s())
             topic.source = listed[name]
             topics[name] = topic
@@ -264,6 +273,9 @@ class MirrorTask:
                 partition.resume(rule.resume_at if is_resumed else "", now_s())
             elif is_resumed and not rule.resume_at and not has_stops:
                 partition.warnings = ()
+            is_placed = partition.valid_position is not None
+            if not is_placed and (rule.at, rule.mm2_offsets) != (old.at, old.mm2_offsets):
+                partition.restart(now_s())
             if _request_options(rule) != _request_options(old):
                 partition.rewind()
 
