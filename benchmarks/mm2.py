@@ -117,10 +117,12 @@ MM2: Final = {
     "SOURCE.consumer.request.timeout.ms": "120000",
 }
 STATE: Final = "DWCP state"
+RUN: Final = "DWCP run"  # `dwcp mirror run` on the file of MM2
 MM2_QUICK: Final = {"SOURCE.consumer.fetch.min.bytes": "1", "b.producer.linger.ms": "0"}
 RIVALS: Final[Mapping[str, dict[str, str]]] = {
     "MM2": {},
     "MM2, quick": MM2_QUICK,  # the same for a short delay
+    RUN: {},
     "DWCP raw": {"encoding": "raw"},
     "DWCP window": {"encoding": "window"},
     STATE: {},
@@ -422,16 +424,20 @@ async def _turn(
     folder = (options.keep or site.folder).absolute() / region
     folder.mkdir(parents=True)
     async with contextlib.AsyncExitStack() as stack:
-        if rival.startswith("MM2"):
+        if rival.startswith("MM2") or rival == RUN:
             settings = {"SOURCE->b.topics": topic, "SOURCE.bootstrap.servers": site.source_from_b}
             settings["b.bootstrap.servers"] = site.target.bootstrap
             settings["replication.factor"] = str(site.replication_factor)
             lines = [f"{key}={value}\n" for key, value in (MM2 | RIVALS[rival] | settings).items()]
             (folder / "mm2.properties").write_text("".join(lines).replace("SOURCE", region))
             with site.inside("b"):
-                mm2 = await start_mm2(folder, "--clusters", "b")
-            stack.push_async_callback(mm2.stop)
-            pids = [mm2.pid]
+                if rival == RUN:
+                    process = await _start_mirror_run(folder, f"--region=b=b-{region}")
+                    stack.callback(_forget_region, site, ("b",))
+                else:
+                    process = await start_mm2(folder, "--clusters", "b")
+            stack.push_async_callback(process.stop)
+            pids = [process.pid]
         else:
             a, b = (
                 NodeProcess(side, folder / side, host=host) for side, host in site.hosts.items()
@@ -454,13 +460,21 @@ async def _turn(
         yield Turn(rival, pids, kafka_pids, topic, copy)
 
 
-def _forget_region(site: Site) -> None:
-    """Let the next turn give both Kafkas another region's name."""
+def _forget_region(site: Site, sides: Sequence[Side] = ("a", "b")) -> None:
+    """Let the next turn give these Kafkas another region's name."""
     brokers: dict[Side, KafkaBroker | ThreeBrokers] = {"a": site.source, "b": site.target}
-    for side, broker in brokers.items():
+    for side in sides:
         with site.inside(side):
-            admin = AdminClient({"bootstrap.servers": broker.bootstrap})
+            admin = AdminClient({"bootstrap.servers": brokers[side].bootstrap})
             admin.delete_topics([REGION])[REGION].result(30)
+
+
+async def _start_mirror_run(folder: Path, *options: str) -> GuardedProcess:
+    command = [sys.executable, "-m", "dwcp", "mirror", "run", "mm2.properties", *options]
+    with (folder / "dwcp.log").open("wb") as log:
+        return await GuardedProcess.start(
+            [*command, f"--port={free_port()}"], cwd=folder, stderr=log
+        )
 
 
 async def start_mm2(folder: Path, *options: str) -> GuardedProcess:

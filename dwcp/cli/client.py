@@ -8,6 +8,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 import click
 
 from dwcp.cli.output import json_option
+from dwcp.mirrormaker.processes import running
 from schemas.errors import ConfigError
 
 P = ParamSpec("P")
@@ -18,6 +19,26 @@ URL: Final = "http://127.0.0.1:6066"
 _REGION_HELP: Final = "Instead of --url: a region that `dwcp up` started, or a saved node's name"
 
 
+def _local_nodes() -> list[tuple[str, str]]:
+    """Return region and URL of what `dwcp up` and `dwcp mirror run` have started."""
+    from dwcp.local import local_urls  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    return [*local_urls().items(), *((entry["region"], entry["url"]) for entry in running())]
+
+
+def _region_of_alias(name: str) -> str:
+    known = (entry["aliases"][name] for entry in running() if name in entry["aliases"])
+    return next(known, name)
+
+
+def accept_aliases(group: click.Group) -> None:
+    """Let a group's commands take the cluster aliases of a running `dwcp mirror run` as regions."""
+    for command in group.commands.values():
+        for option in command.params:
+            if option.opts[0] in ("--from", "--to", "--home"):
+                option.callback = lambda _context, _option, name: _region_of_alias(name)
+
+
 def named_url(region: str) -> str:
     """Return the node that is saved, or that `dwcp up` started, under a region's name.
 
@@ -25,11 +46,11 @@ def named_url(region: str) -> str:
         ConfigError: There is none.
     """
     from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
-    from dwcp.local import local_urls  # noqa: PLC0415
 
     contexts = Contexts()
     saved = {name: one.url for name, one in contexts.saved.items()}
-    known = saved if contexts.current else local_urls()
+    known = saved if contexts.current else dict(_local_nodes())
+    region = region if region in known else _region_of_alias(region)
     if region not in known:
         names = ", ".join(known) or "none: `dwcp up` or `dwcp context add` first"
         raise ConfigError("region", region, f"known are {names}; or give --url")
@@ -39,12 +60,11 @@ def named_url(region: str) -> str:
 def default_urls() -> list[str]:
     """Return the nodes that commands ask: the context's, or those that `dwcp up` started."""
     from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
-    from dwcp.local import local_urls  # noqa: PLC0415
 
     contexts = Contexts()
     if contexts.current:
         return [contexts.get(contexts.current).url]
-    return [*local_urls().values()] or [URL]
+    return [url for _, url in _local_nodes()] or [URL]
 
 
 def node_options(add_url: Decorator, region_flag: str = "--region") -> Decorator:

@@ -9,6 +9,7 @@ from rich.table import Table
 
 from dwcp.cli.client import access_options, node_options
 from dwcp.cli.literal import styled, visible
+from dwcp.cli.mirror_run import import_config
 from dwcp.cli.output import ERROR, FAILED, console, emit_json, json_option, progress_console
 
 if TYPE_CHECKING:
@@ -24,10 +25,14 @@ Examples:
   dwcp config show eu-west.yaml --json
   dwcp config diff eu-west.yaml us-east.yaml
   dwcp config diff eu-west.yaml --url http://127.0.0.1:6066
+  dwcp config import mm2.properties
 """
 )
 def config() -> None:
-    """Show, check or compare configurations of regions."""
+    """Show, check, compare or import configurations of regions."""
+
+
+config.add_command(import_config)
 
 
 @config.command()

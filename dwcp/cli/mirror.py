@@ -8,6 +8,7 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import (
+    accept_aliases,
     access_options,
     region_url,
     region_url_option,
@@ -15,6 +16,7 @@ from dwcp.cli.client import (
 )
 from dwcp.cli.literal import styled
 from dwcp.cli.mirror_groups import GROUP_COMMANDS, exclude_option, regex_option
+from dwcp.cli.mirror_run import run
 from dwcp.cli.mirror_status import join_ends, show_rows
 from dwcp.cli.mirror_verify import verify
 from dwcp.cli.output import console, emit_json, json_option, report_silent
@@ -27,6 +29,7 @@ to_option = click.option("--to", "target", required=True, help="Region of the mi
 @click.group(
     epilog="""\b
 Examples:
+  dwcp mirror run mm2.properties
   dwcp mirror add orders --from eu-west --to us-east
   dwcp mirror add 'payments.*' --from eu-west --to us-east
   dwcp mirror list
@@ -40,7 +43,7 @@ def mirror() -> None:
     """
 
 
-for _command in (verify, *GROUP_COMMANDS):
+for _command in (run, verify, *GROUP_COMMANDS):
     mirror.add_command(_command)
 
 
@@ -277,3 +280,6 @@ def _change(
 def _show_warnings(answer: dict[str, Any]) -> None:
     for warning in answer.get("warnings", ()):
         console.print(styled("warning:", "yellow"), warning)
+
+
+accept_aliases(mirror)

@@ -89,7 +89,7 @@ def start(  # noqa: PLR0913 - one for each option
 async def _node_until_signal(config: Any) -> dict[str, Any]:
     from dwcp.node.region_node import RegionNode  # noqa: PLC0415
 
-    stop = _stop_on_signal()
+    stop = stop_on_signal()
     node = RegionNode(config)
     await node.run(stop)
     return node.status()
@@ -106,7 +106,7 @@ async def _workers_until_signal(config: Any, count: int, options: list[str]) -> 
         Worker(worker_config(config, index).node_name, [*command, f"--worker-index={index}"])
         for index in range(count)
     ]
-    await supervise(workers, _stop_on_signal())
+    await supervise(workers, stop_on_signal())
     for worker in workers:
         if worker.fatal_exit_code is not None:
             raise click.ClickException(
@@ -116,7 +116,8 @@ async def _workers_until_signal(config: Any, count: int, options: list[str]) -> 
     return {"workers": [{"node": worker.node, "restarts": worker.restarts} for worker in workers]}
 
 
-def _stop_on_signal() -> asyncio.Event:
+def stop_on_signal() -> asyncio.Event:
+    """Return an event that SIGTERM and SIGINT set."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

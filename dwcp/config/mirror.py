@@ -39,6 +39,7 @@ class MirroredTopic(Section):
     limit_mib_s: float = 0.0
     follow_settings: bool = False
     follow_acls: bool = False
+    acls_optional: bool = False
     schema_ids: bool = False
     keep_retention: bool = False
     regex: bool = False

@@ -23,12 +23,18 @@ def read_properties(option: str, path: str | Path) -> dict[str, str]:
     settings: dict[str, str] = {}
     first_lines: dict[str, int] = {}
     with reading(option, path):
-        for number, line in _logical_lines(read_text(option, path)):
-            key, value = (_unescaped(part, number) for part in _ENTRY.findall(line)[0])
+        for number, key, value in property_entries(read_text(option, path)):
             first_line = first_lines.setdefault(key, number)
-            if settings.setdefault(key, value.strip()) != value.strip():
+            if settings.setdefault(key, value) != value:
                 raise TextError(number, f"{key[:80]!r} is also set on line {first_line}; keep one")
     return settings
+
+
+def property_entries(text: str) -> Iterator[tuple[int, str, str]]:
+    """Yield line number, key and trimmed value, repeated keys too; raises `TextError`."""
+    for number, line in _logical_lines(text):
+        key, value = (_unescaped(part, number) for part in _ENTRY.findall(line)[0])
+        yield number, key, value.strip()
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:

@@ -39,6 +39,7 @@ class Cause(StrEnum):
     RECORDS_SKIPPED = "RecordsSkipped"
     SETTING_CORRECTED = "SettingCorrected"
     SETTING_REFUSED = "SettingRefused"
+    ACLS_NOT_COPIED = "AclsNotCopied"
     SHORTER_RETENTION = "ShorterRetention"
     TARGET_TRIMMED = "TargetTrimmed"
     TIERED_SOURCE = "TieredSource"

@@ -54,6 +54,7 @@ _FIELDS: Final[Mapping[str, type | tuple[type, ...]]] = {
     "schema_ids": bool,
     "paused": bool,
     "keep_retention": bool,
+    "acls_optional": bool,
     "regex": bool,
     "exclude": (list, tuple),
     "at": (str, int),
@@ -117,6 +118,7 @@ class Rule:
             that is too large; `again` or empty: where they ended.
         resumed_ms: When that was said.
         keep_retention: A mirror topic may keep records for a shorter time than its source.
+        acls_optional: If `follow_acls` fails, that is a warning, and copying goes on.
         regex: `topic` and `exclude` are regular expressions.
         exclude: Topics that this rule leaves out.
         at: Where an empty mirror partition begins: `earliest`, `latest` or an ISO 8601 time.
@@ -138,6 +140,7 @@ class Rule:
     resume_at: str = ""
     resumed_ms: int = 0
     keep_retention: bool = False
+    acls_optional: bool = False
     regex: bool = False
     exclude: tuple[str, ...] = ()
     at: str = AT_EARLIEST

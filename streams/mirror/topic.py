@@ -54,6 +54,7 @@ class MirroredTopic:
         blocker: Why nothing may be written to the mirror topic.
         check_error: Why the last inspection failed; copying goes on meanwhile.
         refused_settings: Kafka's reason by setting and value, until `retry_settings_s`.
+        acl_error: Why its optional ACLs could not be set.
     """
 
     rule: Rule
@@ -66,6 +67,7 @@ class MirroredTopic:
     warnings: tuple[str, ...] = ()
     refused_settings: dict[tuple[str, str | None], str] = field(default_factory=dict)
     retry_settings_s: float = 0.0
+    acl_error: str = ""
 
     @property
     def name(self) -> str:
@@ -83,9 +85,14 @@ class MirroredTopic:
         return "" if self.target is None else self.target.topic_id
 
     @property
+    def needs_acls(self) -> bool:
+        """Whether it must not be copied without its ACLs."""
+        return self.rule.follow_acls and not self.rule.acls_optional
+
+    @property
     def refusal(self) -> Problem | None:
         """Why the source cannot serve it as the rule demands."""
-        if self.source.refusal is None and self.rule.follow_acls and self.source.acl_error:
+        if self.source.refusal is None and self.needs_acls and self.source.acl_error:
             return Problem(Cause.REFUSED, self.source.acl_error)
         return self.source.refusal
 
@@ -182,6 +189,8 @@ def topic_warnings(topic: MirroredTopic, target: Settings) -> tuple[str, ...]:
             f"{source.partition_count}, so producers here would send keys to other partitions"
         )
         problems.append(Problem(Cause.PARTITION_COUNT_DIFFERS, text))
+    if topic.rule.follow_acls and (why := topic.source.acl_error or topic.acl_error):
+        problems.append(Problem(Cause.ACLS_NOT_COPIED, why))
     tiering = "remote.storage.enable"
     if source.settings.get(tiering) == "true" and target.get(tiering) != "true" and not expiring:
         text = (

@@ -74,10 +74,10 @@ class GroupSync:
         self._log = log_
         self._translator = translator
         self._carrier = GroupCarrier(region, log_, translator)
-        self._states: dict[str, tuple[str, str]] = {}  # home and sync state, by group
+        self._states: dict[tuple[str, str], str] = {}  # by group and home
         self._last_results: list[_Result] = []
         self._last_round_s: float | None = None
-        self._settled: dict[str, _Settled] = {}
+        self._settled: dict[tuple[str, str], _Settled] = {}
         self._rotation = Rotation()
         self._syncing = asyncio.Lock()
         self._rounds = Rounds(self._sync_now)
@@ -102,7 +102,7 @@ class GroupSync:
 
     def last_rows(self) -> list[Row]:
         """Describe all groups as of the last round, without a request to Kafka or a peer."""
-        results = [r for r in self._last_results if self.homes.region_of(r.group) == r.home]
+        results = [r for r in self._last_results if self.homes.is_from(r.group, r.home)]
         if not self.is_current:
             results = [result._replace(error="the offset sync is stalled") for result in results]
         return self._rows(results, "*")
@@ -121,7 +121,7 @@ class GroupSync:
 
     def state_counts(self) -> list[Row]:
         """Count the groups of other regions by their sync state in the last round."""
-        counts = Counter(self._states.values())
+        counts = Counter((home, state) for (_, home), state in self._states.items())
         return [{"home": home, "state": state, "groups": n} for (home, state), n in counts.items()]
 
     async def hear(self, region: str, slots: Collection[int], said: Record) -> None:
@@ -164,12 +164,12 @@ class GroupSync:
         try:
             results = await self._sync(["*"], is_fresh=False)
         except LogError:
-            self._states = {name: (home, "failed") for name, (home, _) in self._states.items()}
+            self._states = dict.fromkeys(self._states, "failed")
             raise
         self._last_results, self._last_round_s = results, now_s()
-        self._states = {result.group: (result.home, result.state) for result in results}
-        self._settled = {name: s for name, s in self._settled.items() if name in self._states}
-        self._carrier.keep_only(self._states)
+        self._states = {(result.group, result.home): result.state for result in results}
+        self._settled = {key: s for key, s in self._settled.items() if key in self._states}
+        self._carrier.keep_only({name for name, _ in self._states})
 
     async def _sync_now(self, patterns: list[str]) -> list[_Result]:
         await self._translator.slots.refresh()
@@ -184,7 +184,7 @@ class GroupSync:
                 (name, region): group
                 for region, fetched in zip(regions, await asyncio.gather(*fetches), strict=True)
                 for name, group in fetched.items()
-                if self.homes.region_of(name) == region and name != group_of(self._region)
+                if self.homes.is_from(name, region) and name != group_of(self._region)
             }
             return await self._carry(groups, is_fresh=is_fresh) if groups else []
 
@@ -208,14 +208,14 @@ class GroupSync:
             )
             results.append(result)
             if result.state == "synced" and not is_fresh:
-                self._settled[name] = _Settled(before, result)
+                self._settled[key] = _Settled(before, result)
 
         async with self._log.consumer_groups() as kafka:
             active, changed = await kafka.active(), []
             for name, home in groups:
-                settled = self._settled.pop(name, None)
+                settled = self._settled.pop((name, home), None)
                 if settled and name not in due and settled.inputs == inputs(name, home):
-                    self._settled[name] = settled
+                    self._settled[name, home] = settled
                     results.append(settled.result)
                 else:
                     changed.append((name, home))
@@ -241,7 +241,7 @@ class GroupSync:
         name, home = key
 
         def may_commit() -> bool:  # a command may have moved it meanwhile
-            return not is_active and self.homes.region_of(name) == home
+            return not is_active and self.homes.is_from(name, home)
 
         partitions, error = [], group.error
         try:

@@ -154,7 +154,7 @@ class HomeGroups:
         return zlib.crc32(group.encode()) % share.total == share.number
 
     def _is_at_home(self, group: str) -> bool:
-        return self._homes.region_of(group) == self._region and group != group_of(self._region)
+        return self._homes.is_from(group, self._region) and group != group_of(self._region)
 
     def _untranslated(self, commits: Commits, topics: Topics) -> dict[Origin, HomePosition]:
         """Return every partition of the topics in which a group has committed."""

@@ -79,7 +79,9 @@ class Provisioner:
         wanted = {
             topic.target_name: topic.source.acls
             for topic in topics
-            if topic.rule.follow_acls and topic.source.acls is not None and not topic.refusal
+            if topic.rule.follow_acls
+            and topic.source.acls is not None
+            and not (topic.refusal or topic.source.acl_error)
         }
         changed = {
             name: acls for name, acls in wanted.items() if self._followed_acls.get(name) != acls
@@ -91,8 +93,12 @@ class Provisioner:
             for topic in topics:
                 if topic.target_name in changed:
                     self._followed_acls.pop(topic.target_name, None)
-                    self._fail(topic, error)
-            return [topic for topic in topics if topic.target_name not in changed]
+                    topic.acl_error = str(error)
+                    if topic.needs_acls:
+                        self._fail(topic, error)
+            return [t for t in topics if not (t.needs_acls and t.target_name in changed)]
+        for topic in topics:
+            topic.acl_error = ""
         self._followed_acls = wanted
         return [*topics]
 
@@ -222,7 +228,7 @@ class Provisioner:
         specs: dict[MirroredTopic, TopicSpec] = {}
         for topic in topics:
             source, name = topic.source.info, topic.target_name
-            if topic.rule.follow_acls and name not in self._followed_acls:
+            if topic.needs_acls and name not in self._followed_acls:
                 self._fail(
                     topic,
                     KafkaAccessError(f"{name} is created once a link says who may read the topic"),

@@ -1,0 +1,172 @@
+"""`dwcp mirror run` and `dwcp config import`: MirrorMaker 2 configurations as they are."""
+# ruff: noqa: PLC0415 - `dwcp --help` stays fast
+
+from collections import defaultdict
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from dwcp.cli.literal import styled, visible
+from dwcp.cli.output import ERROR, emit_json, json_option, progress_console
+from dwcp.mirrormaker.model import Verdict
+
+if TYPE_CHECKING:
+    from dwcp.mirrormaker.translation import Translation
+
+
+def _aliases(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> list[str]:
+    return " ".join(values).replace(",", " ").split()
+
+
+def _region_names(_: click.Context, __: click.Parameter, values: tuple[str, ...]) -> dict[str, str]:
+    if not all("=" in value for value in values):
+        raise click.BadParameter("write ALIAS=NAME")
+    return dict(value.split("=", 1) for value in values)
+
+
+def _file_options(command: Callable[..., None]) -> Callable[..., None]:
+    command = click.option(
+        "--region",
+        "regions",
+        multiple=True,
+        metavar="ALIAS=NAME",
+        callback=_region_names,
+        help="A cluster's region name, if it has one already. Default: its alias in lower case.",
+    )(command)
+    command = click.option(
+        "--clusters",
+        "targets",
+        multiple=True,
+        metavar="ALIAS[,ALIAS]",
+        callback=_aliases,
+        help="Only the flows into these clusters, as in MirrorMaker.",
+    )(command)
+    return click.argument("file", type=click.Path(path_type=Path, dir_okay=False))(command)
+
+
+@click.command(
+    epilog="""\b
+Examples:
+  dwcp mirror run mm2.properties
+  dwcp mirror run mm2.properties --clusters backup --port 8080
+
+Exit code 3: a key was refused, or no target cluster can be used."""
+)
+@_file_options
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65_535),
+    help="Web port of the first target; further ones count up. Default: the first free from 6066.",
+)
+@click.option(
+    "--config",
+    "config_path",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="YAML with further node settings, such as `web`; it overrides FILE.",
+)
+@click.option("--log-json", is_flag=True, help="Log JSON lines.")
+@json_option
+def run(
+    file: Path, targets: list[str], regions: dict[str, str], *, as_json: bool, **options: Any
+) -> None:
+    """Run a MirrorMaker 2 configuration until SIGTERM or SIGINT.
+
+    Stop MirrorMaker first: DWCP continues from its offsets. Nothing is written to a source
+    cluster. Processes that run the same FILE share the work.
+    """
+    import structlog
+
+    from dwcp.cli.start import stop_on_signal
+    from dwcp.mirrormaker.runner import node_configs, read_overrides, run_nodes
+    from dwcp.mirrormaker.translation import translate
+    from dwcp.node.logs import configure_logs
+    from transport.aio import loop
+
+    configure_logs(as_json=options["log_json"])
+    log = structlog.get_logger(__name__)
+    translation = translate(file, targets, regions, needs_secrets=True)
+    _exit_if_refused(translation, as_json=as_json)
+    for setting in translation.settings:
+        if setting.is_warning:
+            log.warning("config.warning", key=setting.key, text=setting.note)
+    if keys := [setting.key for setting in translation.having(Verdict.NOT_NEEDED)]:
+        log.info("config.not_needed", keys=keys, text="`dwcp config import` says why")
+    overrides = read_overrides(options["config_path"]) if options["config_path"] else {}
+    with node_configs(translation, overrides, options["port"]) as configs:
+        for config in configs.values():
+            flows = [f"{source}->{config.region}" for source in config.mirror.sources]
+            log.info("mirror.starting", flows=flows, console=config.web_url)
+
+        async def until_signal() -> list[Any]:
+            return await run_nodes(configs, stop_on_signal())
+
+        statuses = loop.run(until_signal())
+    if as_json:
+        emit_json({"nodes": statuses})
+
+
+@click.command(
+    name="import",
+    epilog="""\b
+Examples:
+  dwcp config import mm2.properties --clusters backup > backup.yaml
+  kubectl get kafkamirrormaker2 my-mirror -o yaml | dwcp config import -
+
+Exit code 3: a key was refused.""",
+)
+@_file_options
+@json_option
+def import_config(
+    file: Path, targets: list[str], regions: dict[str, str], *, as_json: bool
+) -> None:
+    """Print the node configuration for a MirrorMaker 2 or Strimzi FILE.
+
+    There is one YAML document for each target cluster. Comments say what became of each key.
+    Secrets are not printed, and no cluster is contacted.
+    """
+    import yaml
+
+    from dwcp.mirrormaker.translation import translate
+
+    translation = translate(file, targets, regions)
+    _exit_if_refused(translation, as_json=as_json)
+    for setting in translation.settings:
+        if setting.is_warning:
+            text = visible(f"{setting.key}: {setting.note}")
+            progress_console.print(styled("warning:", "yellow"), text)
+    configs = [*translation.configs.values()]
+    variables = {name: secret.key for name, secret in translation.secrets.items()}
+    if as_json:
+        emit_json({"configs": configs, "keys": _key_rows(translation), "variables": variables})
+        return
+    if len(configs) > 1:
+        progress_console.print("each node needs a file of its own: choose one with --clusters")
+    click.echo(yaml.safe_dump_all(configs, sort_keys=False), nl=False)
+    comments: dict[str, list[str]] = defaultdict(list)
+    for name, key in variables.items():
+        comments["set these environment variables"].append(f"{name}: from {key}")
+    for setting in (*translation.having(Verdict.USED), *translation.having(Verdict.NOT_NEEDED)):
+        comments[": ".join(filter(None, (setting.verdict, setting.note)))].append(setting.key)
+    for heading, lines in comments.items():
+        click.echo("\n".join([f"\n# {visible(heading)}", *(f"#   {visible(x)}" for x in lines)]))
+
+
+def _key_rows(translation: "Translation") -> list[dict[str, Any]]:
+    return [
+        {"key": s.key, "verdict": s.verdict.value, "note": s.note, "warning": s.is_warning}
+        for s in translation.settings
+    ]
+
+
+def _exit_if_refused(translation: "Translation", *, as_json: bool) -> None:
+    texts = [f"{setting.key}: {setting.note}" for setting in translation.having(Verdict.REFUSED)]
+    if not texts:
+        return
+    for text in texts:
+        progress_console.print(styled("refused:", "bold red"), visible(text))
+    if as_json:
+        error = {"reason": "Config", "message": "; ".join(texts)}
+        emit_json({"error": error, "keys": _key_rows(translation)})
+    raise SystemExit(ERROR)

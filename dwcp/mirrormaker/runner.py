@@ -1,0 +1,117 @@
+"""Runs a translated configuration: one node for each target cluster, all in this process."""
+
+import asyncio
+import contextlib
+import os
+import socket
+import tempfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import structlog
+
+from dwcp.config.region import RegionConfig, parse_config
+from dwcp.inputs.files import read_text, reading
+from dwcp.mirrormaker.processes import announce, reserved_port
+from dwcp.mirrormaker.translation import Translation
+from dwcp.node.region_node import RegionNode
+from schemas.errors import ConfigError, DwcpError, LogUnavailableError
+from schemas.text.decoding import TextError
+from schemas.text.strict_yaml import parse_yaml
+
+log = structlog.get_logger(__name__)
+
+RETRY_S: Final = 5.0
+
+
+def read_overrides(path: Path) -> dict[str, Any]:
+    """Read node settings that MirrorMaker's file cannot express; raises ConfigError."""
+    with reading("--config", path):
+        content, repeated_keys = parse_yaml(read_text("--config", path))
+        if repeated_keys:
+            raise repeated_keys[0]
+        if not isinstance(content, dict):
+            raise TextError(None, "write sections of a node's configuration, such as `web:`")
+    return content
+
+
+@contextlib.contextmanager
+def node_configs(
+    translation: Translation, overrides: Mapping[str, Any], first_port: int | None
+) -> Iterator[dict[str, RegionConfig]]:
+    """Yield each target's configuration, with a port, a name and a folder; raises ConfigError."""
+    os.environ.update({name: secret.value for name, secret in translation.secrets.items()})
+    with contextlib.ExitStack() as stack:
+        configs = {}
+        for index, (alias, translated) in enumerate(translation.configs.items()):
+            content = _merged(translated, overrides)
+            config = parse_config(content)
+            if index and (config.is_linked or config.web.advertise or "region" in overrides):
+                remedy = "region, link and web.advertise describe one node: choose its target"
+                raise ConfigError("--clusters", None, remedy)
+            if "port" in config.web.model_fields_set:
+                first_port = first_port or config.web.port
+            port = stack.enter_context(reserved_port(first_port and first_port + index))
+            defaults = {
+                "node": f"{socket.gethostname()}-{port}",
+                "data_dir": stack.enter_context(tempfile.TemporaryDirectory(prefix="dwcp-")),
+            }
+            config = parse_config(_merged(defaults | content, {"web": {"port": port}}))
+            announce(port, config.region, config.web_url, translation.regions)
+            configs[alias] = config
+        yield configs
+
+
+def _merged(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    merged = dict(base)
+    for name, value in overrides.items():
+        is_section = isinstance(value, dict) and isinstance(base.get(name), dict)
+        if value is not None:
+            merged[name] = _merged(base[name], value) if is_section else value
+    return merged
+
+
+async def run_nodes(configs: Mapping[str, RegionConfig], stop: asyncio.Event) -> list[Any]:
+    """Run until `stop` is set, and return each node's last status.
+
+    A target that is down is tried again while another one works: after losing a cluster, the
+    surviving direction is needed for the failover.
+
+    Raises:
+        DwcpError: A node failed, or no target can be reached. The others were stopped in order.
+    """
+    nodes: dict[str, RegionNode] = {}
+    unreachable: set[str] = set()
+
+    async def keep_running(alias: str) -> None:
+        try:
+            while not stop.is_set():
+                nodes[alias] = RegionNode(configs[alias])
+                try:
+                    await nodes[alias].run(stop)
+                except LogUnavailableError as error:
+                    unreachable.add(alias)
+                    others = (node for name, node in nodes.items() if name != alias)
+                    if unreachable == {*configs} and not any(node.is_ready for node in others):
+                        raise
+                    log.warning("mirror.target_down", cluster=alias, error=str(error))
+                    with contextlib.suppress(TimeoutError):
+                        await asyncio.wait_for(stop.wait(), RETRY_S)
+        except DwcpError as error:
+            raise _in_terms_of_the_file(error, alias) from None
+        finally:
+            stop.set()
+
+    for error in await asyncio.gather(*map(keep_running, configs), return_exceptions=True):
+        if error is not None:
+            raise error
+    return [node.status() for node in nodes.values()]
+
+
+def _in_terms_of_the_file(error: DwcpError, alias: str) -> DwcpError:
+    if isinstance(error, ConfigError) and error.field == "region":
+        owner = error.remedy.partition(":")[0]
+        return ConfigError("clusters", alias, f"{owner}: add --region {alias}={owner.split()[-1]}")
+    error.args = (f"target {alias}: {error}",)
+    return error

@@ -1,0 +1,106 @@
+"""Sources that have no node. In virtual time."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from connectors.log import NewRecord, TopicAcl, TopicSpec
+from connectors.memory import MemoryCluster, MemoryLog
+from schemas.access_errors import KafkaAccessError
+from streams.mirror.groups import Home
+from streams.mirror.io.direct import DirectSource
+from streams.mirror.rules import Rule
+from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
+from tests.support.waiting import pause_s
+
+
+@contextlib.asynccontextmanager
+async def reading(mirror, source, cluster, groups="*"):
+    mirror.homes.learn(Home(groups, source))
+    prefix = f"{mirror.inspector.region}."
+    task = asyncio.create_task(DirectSource(mirror, source, MemoryLog(cluster), prefix).run())
+    try:
+        yield
+    finally:
+        task.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await task
+
+
+@with_pair
+async def test_a_node_added_at_the_source_takes_over_and_hands_back(pair):
+    await pair.stop(pair.source)
+    async with reading(pair.target, "east", pair.east):
+        assert (await pair.mirror("a b"))["state"] == "up"
+        pair.source = pair.start("east")
+        pair.link(pair.source, pair.target)
+        pair.write("c")
+        assert await pair.verdict() == ("up", "")
+        assert [u.node.is_direct for u in pair.target._task("east").router.upstreams] == [False]
+        await pair.stop(pair.source)
+        pair.write("d")
+        assert ((await pair.settled())["state"], pair.copied()) == ("up", "a b c d")
+
+
+@with_pair
+async def test_flows_both_ways_neither_loop_nor_undo_an_offset_reset(pair):
+    await pair.stop(pair.source, pair.target)
+    async with reading(pair.target, "east", pair.east), reading(pair.source, "west", pair.west):
+        await pair.source.change("west", "*", Rule("west", "*"))
+        await pair.mirror("a b c", "*")
+        for offset in (3, 1):
+            pair.east.group_offsets["g"] = {SOURCE: offset}
+            await pause_s(30)
+            assert pair.east.group_offsets["g"] == {SOURCE: offset}
+            assert pair.west.group_offsets["g"] == {COPY: offset}
+        assert await pair.source.groups() == []
+        assert "west.east.t" not in await MemoryLog(pair.east).list_topics()
+
+
+@with_pair
+async def test_a_same_named_copy_is_not_copied_back(pair):
+    await pair.stop(pair.source, pair.target)
+    async with reading(pair.target, "east", pair.east), reading(pair.source, "west", pair.west):
+        await pair.source.change("west", "*", Rule("west", "*", same_name=True))
+        await pair.mirror("", same_name=True)
+        pair.write("a")
+        await pause_s(30)
+        assert pair.copied(SOURCE) == "a"
+        assert "copy" in pair.row(node=pair.source)["reason"]
+
+
+@with_pair
+async def test_a_group_of_the_same_name_is_carried_from_each_source(pair):
+    await pair.stop(pair.source)
+    north = MemoryCluster(lambda: 0)
+    north.create(TopicSpec("t", 1))
+    north.append(*SOURCE, NewRecord(b"k", b"n"))
+    north.group_offsets["g"], pair.east.group_offsets["g"] = {SOURCE: 1}, {SOURCE: 2}
+    async with reading(pair.target, "east", pair.east), reading(pair.target, "north", north, "g*"):
+        await pair.target.change("north", "t", Rule("north", "t"))
+        await pair.mirror("a b")
+        assert pair.west.group_offsets["g"] == {COPY: 2, ("north.t", 0): 1}
+        assert await MemoryLog(north).list_topics() == ["t"]
+
+
+@pytest.mark.parametrize("denied", ["topic_acls", "change_topic_acls"])
+@with_pair
+async def test_optional_acls_warn_until_they_can_be_copied(pair, denied, monkeypatch):
+    async def deny(*_):
+        raise KafkaAccessError("not allowed")
+
+    await pair.stop(pair.source)
+    pair.east.acls.add(
+        acl := TopicAcl(
+            "t", is_prefix=False, principal="User:x", host="*", operation="READ", is_allowed=True
+        )
+    )
+    monkeypatch.setattr(MemoryLog, denied, deny)
+    async with reading(pair.target, "east", pair.east):
+        row = await pair.mirror("a", follow_acls=True, acls_optional=True)
+        assert (row["state"], pair.copied()) == ("up", "a")
+        assert "not allowed" in str(row["warnings"])
+        monkeypatch.undo()
+        assert not (await pair.settled())["warnings"]
+        assert pair.west.acls == {acl._replace(topic="east.t")}
