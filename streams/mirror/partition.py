@@ -25,6 +25,7 @@ from schemas.errors import MalformedMessageError
 from streams.mirror.positions import Place, Position
 from streams.mirror.problems import BAD_RECORD, Cause, Problem
 from streams.mirror.rules import BATCH_BYTES_MAX
+from streams.mirror.seams import Seam
 from streams.mirror.topic import MirroredTopic
 from streams.mirror.units import EARLIEST, LATEST, NO_EPOCH, Range
 
@@ -83,7 +84,7 @@ class Partition:
 
     Attributes:
         request: What the source was asked for, while it is COPYING.
-        decision: Where an operator wants it to continue, until that is stored.
+        decision: Where an operator or `begin_at` wants it to continue, until that is stored.
         problem: What holds it up; kept during a retry, until the retry has worked.
         position: What is stored in `dwcp.mirror`.
         queue: Ranges that wait for a transaction.
@@ -126,6 +127,7 @@ class Partition:
         self.generation = transitions.note(self)
         self._next_offset: int | None = None
         self._failures = 0
+        self._new_seam: Seam | None = None  # of the decision
         self._accepts_any_end = False  # the decision was about what the mirror partition holds
         self._caught_up_ms = 0  # all that the source had at this time is copied
         self._goal: tuple[int, int] | None = None  # a high watermark, and when it was seen
@@ -189,6 +191,12 @@ class Partition:
         )
         self.target_checked_s, self.target_problem = now_s, None
 
+    def begin_at(self, seam: Seam, now_s: float) -> None:
+        """Make a seam its first position, whatever the mirror partition holds."""
+        self.restart(now_s)
+        self.decision = Start(seam.source, self.topic.source.info.topic_id)
+        self._new_seam, self._accepts_any_end, self._caught_up_ms = seam, True, 0
+
     def rewind(self) -> None:
         """Drop what is in flight, and continue from the stored position as soon as possible."""
         self._enter(Phase.STOPPED if self.phase is Phase.STOPPED else Phase.IDLE)
@@ -197,7 +205,7 @@ class Partition:
     def restart(self, now_s: float) -> None:
         """Forget problems and evidence, and check everything again."""
         self._enter(Phase.IDLE)
-        self.problem = self.target_problem = self.decision = None
+        self.problem = self.target_problem = self.decision = self._new_seam = None
         self.report = self.source_checked_s = self.target_checked_s = None
         self.retry_s, self._failures, self.active_s = 0.0, 0, now_s
 
@@ -213,6 +221,8 @@ class Partition:
     def resume(self, at: str, now_s: float) -> None:
         """Carry out `dwcp mirror resume`; without a choice that applies, it only tries again."""
         problem = self.problem if self.phase is Phase.STOPPED else None
+        if problem is None and self._new_seam is not None:
+            self.decision = None  # the seam is looked for again
         decision = self.decision if problem is None else self._decide(problem, at)
         self._accepts_any_end = (self.decision is not None and self._accepts_any_end) or (
             problem is not None
@@ -307,6 +317,7 @@ class Partition:
         room = bytes_max - parts[0].size_bytes
         while (
             self.queue
+            and self._new_seam is None  # stored alone, so that the offset map begins with it
             and not parts[-1].too_large_bytes
             and (room := room - self.queue[0].size_bytes) >= 0
         ):
@@ -322,6 +333,7 @@ class Partition:
             target_end=self.target_end,
             caught_up_ms=self._caught_up_ms,
             warnings=self.warnings,
+            seam=self._new_seam or self._stored_seam(self.request),
         )
 
     def note_commit(self, part: Range, written: Written, position: Position, now_s: float) -> None:
@@ -331,7 +343,7 @@ class Partition:
         if part.generation != self.generation:
             self.load(position, now_s)
             return
-        self.position, self.decision = position, None
+        self.position, self.decision, self._new_seam = position, None, None
         self.problem, self._failures = None, 0
         self.queue.popleft()
         if written.end is not None and written.offsets:
@@ -349,6 +361,13 @@ class Partition:
                 f"{part.too_large_bytes:,} bytes, more than a link carries ({BATCH_BYTES_MAX:,})"
             )
             self.fail(Problem(Cause.RECORD_TOO_LARGE, text, part.to_offset + 1), now_s)
+
+    def _stored_seam(self, request: Start) -> Seam | None:
+        """Keep the seam unless a decision goes back before it, or to another topic."""
+        position = self.valid_position
+        if position is None or position.seam is None or position.topic_id != request.topic_id:
+            return None
+        return position.seam if self.queue[0].from_offset >= position.seam.source else None
 
     def _enter(self, phase: Phase) -> None:
         self.phase, self.request, self._goal = phase, None, None

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import EpochOffset, Headers, LogRecord, NewRecord
 from streams.mirror.offsets import OffsetMap
+from streams.mirror.seams import Seam
 
 _OFFSETS: Final = "offsets"
 _HEADER: Final = "dwcp.position"
@@ -41,6 +42,7 @@ class Position(NamedTuple):
         target_end: The end of the copy after our last write to it, if known.
         caught_up_ms: When the copy last had no lag; 0 if unknown.
         warnings: What status keeps reporting about the copy.
+        seam: Where mirroring began, unless at the start of both partitions.
     """
 
     offset: int
@@ -50,6 +52,7 @@ class Position(NamedTuple):
     target_end: EpochOffset | None = None
     caught_up_ms: int = 0
     warnings: tuple[str, ...] = ()
+    seam: Seam | None = None
 
     @property
     def ids(self) -> tuple[str, str]:
@@ -64,7 +67,7 @@ def claim_key(source: str) -> bytes:
 
 def position_record(source: str, place: Place, position: Position) -> NewRecord:
     """Encode a position."""
-    offset, topic_id, target_id, epoch, end, caught_up_ms, warnings = position
+    offset, topic_id, target_id, epoch, end, caught_up_ms, warnings, seam = position
     # Formatted by hand: with thin traffic, this runs once for each mirrored record.
     value = b'{"offset": %d, "topic_id": %b, "target_id": %b}' % (
         offset,
@@ -77,6 +80,8 @@ def position_record(source: str, place: Place, position: Position) -> NewRecord:
         caught_up_ms,
         _constant(warnings),
     )
+    if seam is not None:
+        header = b'%b, "seam": [%b, %d, %d]}' % (header[:-1], _constant(seam.before), *seam[1:])
     key = b"[%b, %b, %d]" % (_constant(source), _constant(place[0]), place[1])
     is_plain = position == Position(offset, topic_id, target_id)
     return NewRecord(key, value, () if is_plain else ((_HEADER, header),))
@@ -127,6 +132,8 @@ def read_positions(
 def _decode_position(value: bytes, headers: Headers) -> Position:
     fields = json.loads(dict(headers).get(_HEADER, b"{}")) | json.loads(value)
     fields["warnings"] = tuple(fields.get("warnings", ()))
+    if fields.get("seam"):
+        fields["seam"] = Seam(*fields["seam"])
     if fields.get("target_end"):
         fields["target_end"] = EpochOffset(*fields["target_end"])
     return Position(**{name: fields[name] for name in Position._fields if name in fields})

@@ -29,6 +29,7 @@ from streams.mirror.io.timing import wall_ms
 from streams.mirror.rules import Rule, is_control, make_rule, target_name
 from streams.mirror.status import joined_rows, legacy_row
 from streams.web.checksums import add_checksum_routes
+from streams.web.cutover import add_cutover_routes
 from streams.web.groups import GroupRoutes
 from streams.web.server.body import read_fields
 from streams.web.server.forwarding import FORWARDED, KNOWN_S, SILENCE_S, Forwarder
@@ -104,6 +105,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     app.router.add_post("/mirror/pause", pause)
     app.router.add_post("/mirror/resume", resume)
     GroupRoutes(mirror, region, forwarder).add_to(app)
+    add_cutover_routes(app, mirror, lambda request: _copies(request, mirror, forwarder))
     add_checksum_routes(app, mirror, forwarder)
 
 

@@ -181,6 +181,12 @@ class GroupCarrier:
             copy, home.offset, in_copy=False, is_final=is_final
         )
         carried.translated = max(start, offset)
+        if left_out := await self._translator.left_out(copy, home.offset, is_final=is_final):
+            carried.skipped = left_out
+            carried.error = (
+                f"{left_out:,} records would be skipped: the group has not read up to where "
+                f"{carried.target} begins (--at)"
+            )
         passed = max(start, carried.commit.offset if carried.commit else 0)
         foreign = await self._translator.first_foreign(copy, passed, carried.translated)
         carried.wanted = carried.translated if foreign is None else foreign

@@ -21,6 +21,7 @@ from streams.mirror.io.outlook import MirrorOutlook
 from streams.mirror.io.peer_lags import PeerLags
 from streams.mirror.io.queries import Queries
 from streams.mirror.io.registry import Registry
+from streams.mirror.io.reversal import Reverser
 from streams.mirror.io.schemas import KnownIds, SchemaTranslator
 from streams.mirror.io.slots import Slots
 from streams.mirror.io.source import Link, MirrorSource, SourceSettings
@@ -123,6 +124,7 @@ class Mirror:
         self.inspector = Inspector(settings.region, log_, Queries(), self._refusal)
         translator = Translator(log_, self._slots, self.inspector, self._copies, self._origin_of)
         self.group_sync = GroupSync(settings.region, log_, self.homes, translator)
+        self.reverser = Reverser(log_, self._rules, translator)
         self._lags = PeerLags(log_, self._slots)
         self._outlook = MirrorOutlook(settings.region, log_, self._rows)
         self._trim_check = TrimCheck(log_, self._slots, self.inspector, self._tasks)

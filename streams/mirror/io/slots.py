@@ -309,7 +309,9 @@ class Slot:
 
 def _is_anew(before: Position | None, now: Position) -> bool:
     """Tell whether the offsets mean other records: of another topic, or of a log that was cut."""
-    return before is None or before.ids != now.ids or now.offset < before.offset
+    if before is None or now.seam not in (None, before.seam):
+        return True
+    return before.ids != now.ids or now.offset < before.offset
 
 
 class Slots:

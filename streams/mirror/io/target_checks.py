@@ -39,6 +39,9 @@ class TargetChecks:
         slots: Hold the offset maps.
         provisioner: Knows which same-named topics are mirror topics.
         check_topics: Has the mirror topics inspected soon, because one seems to be gone.
+
+    Attributes:
+        defers: Tells whether a partition's first offset has to be found before it starts.
     """
 
     def __init__(
@@ -50,6 +53,7 @@ class TargetChecks:
         check_topics: Callable[[], None],
     ) -> None:
         self.check_topics = check_topics
+        self.defers: Callable[[Partition, PartitionOffsets], bool] = lambda *_: False
         self._log = log_
         self._id_prefix = f"{group_of(region)}-mirror-"
         self._slots = slots
@@ -233,6 +237,8 @@ class TargetChecks:
     async def _start(self, partition: Partition, bounds: PartitionOffsets | LogError) -> bool:
         if isinstance(bounds, LogError):
             raise bounds
+        if self.defers(partition, bounds):
+            return True
         generation = partition.generation
         if partition.valid_position is None and partition.decision is None:
             first = await self._first_record(

@@ -18,6 +18,7 @@ from streams.mirror.io.missing_topics import find_missing_topics
 from streams.mirror.io.provisioner import Provisioner
 from streams.mirror.io.router import Router
 from streams.mirror.io.slots import Slots
+from streams.mirror.io.start_finder import StartFinder
 from streams.mirror.io.target_checks import TargetChecks
 from streams.mirror.io.timing import Wakeup, now_s
 from streams.mirror.io.upstream import Upstream
@@ -92,6 +93,15 @@ class MirrorTask:
         self._checks = TargetChecks(
             context.log, context.region, context.slots, self._provisioner, self._provisioning.set
         )
+        self._finder = StartFinder(
+            context.log,
+            context.rules,
+            context.inspector,
+            self._provisioner,
+            lambda partition: self._writer(partition).starting.set(),
+            lambda: {upstream.gives_evidence for upstream in self.router.upstreams} == {False},
+        )
+        self._checks.defers = self._finder.defers
         self._writers = [
             SlotWriter(
                 partial(context.slots.get, source, number),
@@ -113,6 +123,7 @@ class MirrorTask:
         async with asyncio.TaskGroup() as tasks:
             for writer in self._writers:
                 tasks.create_task(writer.run())
+            tasks.create_task(self._finder.run())
             tasks.create_task(self._keep_provisioning())
             tasks.create_task(self._keep_watching())
             tasks.create_task(self._keep_finding_missing())

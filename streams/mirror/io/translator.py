@@ -17,6 +17,7 @@ from streams.mirror.io.slots import Slots
 from streams.mirror.offsets import Hole, OffsetMap
 from streams.mirror.positions import Place, Position, read_positions
 from streams.mirror.problems import Cause
+from streams.mirror.seams import Before, Seam
 from streams.mirror.status import CopyStatus
 
 HOLE_MAX: Final = 5_000_000  # offsets that are looked through at most
@@ -28,6 +29,10 @@ Topics = Mapping[str, TopicDescription | LogError]
 
 class NotTranslatableError(LogError):
     """The offset map was not made for the topics that exist now."""
+
+
+class NothingMirroredError(NotTranslatableError):
+    """The partition has no stored position."""
 
 
 class Copy(NamedTuple):
@@ -108,7 +113,7 @@ class Translator:
         else:
             position, offset_map = await self._stored(origin)
         if position is None:
-            raise NotTranslatableError(f"nothing has been mirrored to {name} yet")
+            raise NothingMirroredError(f"nothing has been mirrored to {name} yet")
         if position.target_id != topic.info.topic_id:
             raise NotTranslatableError(f"{name} was recreated and has not been refilled yet")
         status = self.status(origin)
@@ -127,6 +132,17 @@ class Translator:
         """
         coarse = _translated(copy.map, offset, in_copy=in_copy)
         hole = copy.map.hole_at(offset, copy.position.offset, in_copy=in_copy)
+        if (seam := copy.position.seam) is not None:
+            this, other = (seam.target, seam.source) if in_copy else (seam.source, seam.target)
+            if offset < this and seam.before != Before.LEFT_OUT:
+                return (
+                    await self._before_seam(copy, seam, offset, in_copy=in_copy) if is_final else 0
+                )
+            coarse = max(coarse, other)
+            if hole is not None and hole.source < seam.source:
+                hole = (
+                    hole._replace(source=seam.source, target=seam.target) if offset > this else None
+                )
         if not is_final or hole is None or hole.source_end - hole.source > HOLE_MAX:
             return coarse
 
@@ -146,6 +162,43 @@ class Translator:
             with contextlib.suppress(QueryError):  # the coarse offset skips nothing either
                 exact = await self._remembered(copy, (hole, offset, in_copy), by_content)
         return coarse if exact is None else exact
+
+    async def left_out(self, copy: Copy, offset: int, *, is_final: bool) -> int:
+        """Return about how many source records from an offset on the rule's `at` has left out."""
+        seam = copy.position.seam
+        if seam is None or seam.before != Before.LEFT_OUT or offset >= seam.source:
+            return 0
+
+        async def count() -> int:  # the offsets may hold only markers, or have expired
+            unread = LogRange(*copy.origin[1:], offset, seam.source)
+            window = await self.inspector.window(copy.origin.region, unread, OVERLAP)
+            return len(window.records) + window.unread_offsets
+
+        if is_final or seam.source - offset <= OVERLAP:
+            with contextlib.suppress(QueryError):
+                return await self._remembered(copy, offset, count) or 0
+        return seam.source - offset
+
+    async def _before_seam(self, copy: Copy, seam: Seam, offset: int, *, in_copy: bool) -> int:
+        """Translate by content where no map exists; 0, which skips nothing, if that fails."""
+        # The other side may need more offsets for the same records: markers, or repeats.
+        distance = (seam.target if in_copy else seam.source) - offset
+
+        async def by_content() -> int | None:
+            for reach in (distance + OVERLAP, 3 * distance + 30 * OVERLAP):
+                past = Hole(seam.source - reach, seam.source, seam.target - reach, seam.target)
+                source = await self.inspector.window(copy.origin.region, copy.at_source(past))
+                target = await self.inspector.window(self.inspector.region, copy.here(past))
+                if source.unread_offsets or target.unread_offsets:
+                    return None
+                this, other = (target, source) if in_copy else (source, target)
+                if (aligned := align(this, offset, other)) is not None:
+                    return aligned
+            return None
+
+        with contextlib.suppress(QueryError):
+            return await self._remembered(copy, (seam, offset, in_copy), by_content) or 0
+        return 0
 
     async def first_foreign(self, copy: Copy, start: int, end: int) -> int | None:
         """Return the first offset in [start, end) whose record other producers may have written.
@@ -182,6 +235,8 @@ class Translator:
         if not copy.map.spans or start >= copy.map.spans[0].target:
             return None
         source_end, _, target_end, _ = copy.map.spans[0]
+        if (seam := copy.position.seam) is not None:
+            return Hole(seam.source, source_end, seam.target, target_end)
         last = Hole(source_end - OVERLAP, source_end, target_end - OVERLAP, target_end)
 
         async def after_shared() -> int | None:

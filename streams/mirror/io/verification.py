@@ -1,17 +1,18 @@
 """What one node contributes to `dwcp mirror verify`."""
 
 from collections.abc import Mapping
-from fnmatch import fnmatchcase
 from typing import Final
 
 from connectors.log import Log, TopicDescription
 from streams.mirror.io.queries import Json
 from streams.mirror.io.slots import Slots
 from streams.mirror.positions import Place
-from streams.mirror.rules import Rules, rule_for
+from streams.mirror.problems import Cause
+from streams.mirror.rules import Rules, rule_for, selection
 from streams.mirror.status import CopyStatus
 
 RANGES: Final = 16  # per partition
+_DIFFERENCES: Final = (Cause.UNREPLICATED_RECORDS, Cause.RECORDS_SKIPPED)  # may precede all ranges
 _BOUNDS: Final = ("from_offset", "to_offset", "target_from", "target_to")
 
 
@@ -32,11 +33,12 @@ async def verification_plan(
     source_rules = rules.of(source)
     if rule_for(source_rules, pattern) is None:
         rules.get(source, pattern)  # refuses, and names what is mirrored
+    selected = selection(source_rules, pattern)
     ours = [
         (place, status, rule)
         for (region, place), status in statuses.items()
         if region == source
-        and fnmatchcase(place[0], pattern)
+        and selected.matches(place[0])
         and (rule := rule_for(source_rules, place[0]))
     ]
     targets = sorted({status.target for _, status, _ in ours})
@@ -56,7 +58,14 @@ async def verification_plan(
         if position is None or position.target_id not in target_ids:
             plan["partitions"].append(names | progress | {"copied_to": None, "topic_id": None})
             continue
-        reached = {"copied_to": position.offset, "topic_id": position.topic_id}
+        reached = {
+            "copied_to": position.offset,
+            "topic_id": position.topic_id,
+            "before": position.seam and position.seam.before,
+            "known_differences": [text for text in status.warnings if text.startswith(_DIFFERENCES)]
+            if position.seam
+            else [],
+        }
         plan["partitions"].append(names | progress | reached)
         plan["ranges"] += [
             names | {"schema_ids": rule.schema_ids, **dict(zip(_BOUNDS, bounds, strict=True))}

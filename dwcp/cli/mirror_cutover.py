@@ -1,0 +1,137 @@
+"""`dwcp mirror promote` and `reverse`: move a same-named topic to another region, and back."""
+
+import asyncio
+import time
+from collections.abc import Mapping
+from typing import Any, Final
+
+import click
+from rich.table import Table
+
+from dwcp.cli.client import access_options, region_url, region_url_option
+from dwcp.cli.literal import styled
+from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
+from dwcp.client.http import post_json
+
+POLL_S: Final = 1.0
+
+Report = dict[str, Any]
+
+dry_run_option = click.option("--dry-run", is_flag=True, help="Only check; change nothing.")
+
+
+@click.command(
+    epilog="""\b
+Examples:
+  dwcp mirror promote orders --from eu-west --to us-east
+  dwcp mirror promote '*' --from eu-west --to us-east --force
+
+Exit code 1, unless forced: the mirror topic may lack records."""
+)
+@click.argument("topic")
+@click.option("--from", "source", required=True, help="Source region.")
+@click.option("--to", "target", required=True, help="Region of the mirror topic.")
+@dry_run_option
+@click.option("--force", is_flag=True, help="Promote despite lag, or a source that is lost.")
+@click.option(
+    "--wait",
+    "wait_s",
+    type=click.FloatRange(min=0),
+    default=30.0,
+    show_default=True,
+    help="Seconds to wait for the lag to reach 0.",
+)
+@region_url_option
+@access_options
+@json_option
+def promote(**options: Any) -> None:
+    """Make the --same-name mirror of TOPIC a normal topic, once its lag is 0.
+
+    Stop the producers at the source first, and start them in the --to region afterwards.
+    """
+    deadline_s = time.monotonic() + (0 if options["dry_run"] else options["wait_s"])
+    shown = None
+    while not (report := _ask("promote", options))["promoted"] and time.monotonic() < deadline_s:
+        if report["problems"][0] != shown:
+            shown = report["problems"][0]
+            progress_console.print(f"waiting: {shown}")
+        time.sleep(POLL_S)
+    if report["promoted"]:
+        outcome = f"promoted: start the producers in {report['to']}"
+        if report["problems"]:
+            outcome += f"; `dwcp mirror reverse` will list what stayed in {report['from']}"
+    else:
+        outcome = "not promoted; --force accepts this" if report["problems"] else "can be promoted"
+    _finish(report, outcome, options)
+
+
+@click.command(
+    epilog="""\b
+Example, after `dwcp mirror promote orders --from eu-west --to us-east`:
+  dwcp mirror reverse orders --from us-east --to eu-west
+
+Exit code 1, unless forced: some records of the promoted topic would not be mirrored."""
+)
+@click.argument("topic")
+@click.option("--from", "source", required=True, help="New source: where it was promoted.")
+@click.option("--to", "target", required=True, help="New target: where it came from.")
+@dry_run_option
+@click.option("--force", is_flag=True, help="Reverse even if some records would not come back.")
+@region_url_option
+@access_options
+@json_option
+def reverse(**options: Any) -> None:
+    """Mirror a promoted TOPIC back to its original region, without repeating history.
+
+    Lists the records there that were never mirrored. They stay where they are.
+    """
+    report = _ask("reverse", options)
+    if not options["as_json"]:
+        _show_unreplicated(report)
+    if report["reversed"]:
+        outcome = f"now mirrored from {report['from']} to {report['to']}"
+    else:
+        outcome = "not reversed; --force accepts this" if report["problems"] else "can be reversed"
+    _finish(report, outcome, options)
+
+
+def _ask(action: str, options: Mapping[str, Any]) -> Report:
+    path = f"/mirror/{action}" + "?dry_run=true" * options["dry_run"]
+    fields = {
+        "topic": options["topic"],
+        "from": options["source"],
+        "to": options["target"],
+        "force": options["force"],
+    }
+    url = region_url(options["target"], options["url"])
+    return asyncio.run(post_json(url, path, fields, options["access"]))
+
+
+def _show_unreplicated(report: Report) -> None:
+    if not report["unreplicated"]:
+        console.print(f"no record stayed behind in {report['to']}")
+        return
+    console.print(f"These records of {report['to']} never reached {report['from']}:")
+    table = Table("topic", box=None)
+    for heading in ("partition", "first offset", "last offset", "records"):
+        table.add_column(heading, justify="right")
+    for row in report["unreplicated"]:
+        numbers = (row["partition"], row["from_offset"], row["to_offset"] - 1, row["records"])
+        table.add_row(row["topic"], *map(str, numbers))
+    console.print(table)
+
+
+def _finish(report: Report, outcome: str, options: Mapping[str, Any]) -> None:
+    if options["as_json"]:
+        emit_json(report)
+    else:
+        for problem in report["problems"]:
+            console.print(problem)
+        for warning in report["warnings"]:
+            console.print(styled("warning:", "yellow"), warning)
+        console.print(f"{', '.join(report['topics'])}: {outcome}")
+    if report["problems"] and not options["force"]:
+        raise SystemExit(FAILED)
+
+
+CUTOVER_COMMANDS: Final = (promote, reverse)

@@ -1,0 +1,125 @@
+"""Carries out `dwcp mirror promote` and `dwcp mirror reverse`."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from schemas.errors import InvalidChangeError
+from streams.mirror.io.mirror import Mirror
+from streams.mirror.io.queries import Json, QueryError
+from streams.mirror.promotion import SourceEnds, promotion_report
+from streams.mirror.rules import match_rules
+from streams.mirror.status import PAUSED, Row
+
+QUIET_S: Final = 2.0  # for which the source must not have grown
+SETTLE_S: Final = 2.0  # for all nodes to read a rule and end their transactions
+SETTLE_TRIES: Final = 5
+ANSWER_S: Final = 8.0  # a lost region must not hold up a forced promotion for long
+
+
+class Order(NamedTuple):
+    """What the operator asked for; `topic` is a name, a glob, or the pattern of a rule."""
+
+    source: str
+    topic: str
+    force: bool = False
+    dry_run: bool = False
+
+    def goes_ahead(self, problems: Sequence[str]) -> bool:
+        """Tell whether anything is to be changed."""
+        return not self.dry_run and (self.force or not problems)
+
+
+async def promote(mirror: Mirror, order: Order, status: Callable[[], Awaitable[list[Row]]]) -> Json:
+    """Stop mirroring same-named topics for good; `status` returns the rows of all nodes.
+
+    Raises:
+        InvalidChangeError: There is no such mirror topic.
+        LogError: This region's Kafka is unavailable.
+    """
+    source = order.source
+    names = await mirror.reverser.same_named(source, order.topic)
+    rules = match_rules(mirror.rules_of(source), names)
+    topics = [name for name, rule in rules.items() if rule.same_name]
+    if not topics:
+        remedy = (
+            f"no such topic is mirrored from {source} with --same-name; "
+            "other mirror topics need no promotion: use `dwcp mirror remove`"
+        )
+        raise InvalidChangeError("topic", order.topic, remedy)
+    mirror.require_current_nodes("topic", order.topic)
+    earlier = await _source_ends(mirror, source, topics)
+
+    async def our_rows() -> list[Row]:
+        return [row for row in await status() if row["from"] == source and row["topic"] in topics]
+
+    async def report() -> Json:
+        rows = await our_rows()
+        ends = await _source_ends(mirror, source, topics) if earlier else {}
+        return promotion_report(topics, rows, earlier, ends)
+
+    await asyncio.sleep(QUIET_S if earlier else 0)
+    result = await report()
+    pending = [name for name in topics if not rules[name].promoted]
+    if pending and order.goes_ahead(result["problems"]):
+        for name in pending:
+            rule = replace(mirror.covering_rule(source, name), paused=True, promoted=True)
+            await mirror.change(source, name, rule)
+        for _ in range(SETTLE_TRIES):
+            await asyncio.sleep(SETTLE_S)
+            entries = [entry for row in await our_rows() for entry in row["partitions"].values()]
+            if all(entry["state"] == PAUSED for entry in entries):
+                break
+        result, pending = await report(), []  # a late producer may have written meanwhile
+    return result | {"topics": topics, "promoted": not pending}
+
+
+async def reverse(mirror: Mirror, order: Order) -> Json:
+    """Mirror topics that were promoted in another region back into their originals here.
+
+    Raises:
+        InvalidChangeError: They are not promoted, or share no past with the topics here.
+        LogError: A Kafka is unavailable, or there is no link.
+    """
+    source, reverser = order.source, mirror.reverser
+    mirror.require_current_nodes("topic", order.topic)
+    if source in mirror.source_logs and not mirror.is_linked(source):
+        raise InvalidChangeError(
+            "from", source, "reversing needs a link with a node of that region"
+        )
+    topics = await reverser.promoted_topics(source, order.topic)
+    done = {name: plan for name in topics if (plan := reverser.stored(source, name))}
+    pending = [await reverser.plan(source, name) for name in topics if name not in done]
+    problems = [text for plan in pending for text in plan.problems]
+    for plan in pending if order.goes_ahead(problems) else ():
+        await reverser.save(plan)
+        await mirror.change(source, plan.rule.topic, plan.rule)
+    unreplicated = [
+        {
+            "topic": plan.rule.topic,
+            "partition": number,
+            "from_offset": partition.target,
+            "to_offset": partition.target_end,
+            "records": partition.unreplicated,
+        }
+        for plan in (*done.values(), *pending)
+        for number, partition in enumerate(plan.reversal.partitions if plan.reversal else ())
+        if partition.unreplicated
+    ]
+    return {
+        "topics": topics,
+        "problems": problems,
+        "warnings": [f"{name} is mirrored from {source} already" for name in done],
+        "unreplicated": unreplicated,
+        "reversed": not pending or order.goes_ahead(problems),
+    }
+
+
+async def _source_ends(mirror: Mirror, source: str, topics: Sequence[str]) -> SourceEnds:
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            rows = await mirror.inspector.partitions(source, topics)
+    except (QueryError, TimeoutError):
+        return {}
+    return {(row["topic"], row["partition"]): row["high_watermark"] for row in rows}

@@ -1,0 +1,242 @@
+"""Plans the way home of a promoted topic, so that the shared history is not mirrored again.
+
+The promoted region still has its last positions, which pair an offset of each log. The home region
+asks for them, checks them against the records, and mirrors from there.
+"""
+
+import asyncio
+import contextlib
+from collections import Counter
+from typing import Final, NamedTuple
+
+from connectors.errors import LogDivergedError
+from connectors.log import EpochOffset, Log, TopicDescription
+from connectors.record_batch import read_header
+from schemas.errors import InvalidChangeError, ResidencyError
+from streams.mirror.groups import Origin
+from streams.mirror.io.inspector import LogRange
+from streams.mirror.io.queries import Json
+from streams.mirror.io.translator import (
+    NothingMirroredError,
+    NotTranslatableError,
+    Translator,
+    described,
+    is_compacted,
+)
+from streams.mirror.rules import REVERSED, Rule, Rules, make_rule, rule_for, selection
+from streams.mirror.seams import Reversal, ReversedPartition
+from streams.settings_topic import save_setting
+
+REACHES: Final = (100, 50_000)  # offsets before a position in which both logs are compared
+CONCURRENCY: Final = 4
+_KEPT_OPTIONS: Final = ("priority", "limit_mib_s", "schema_ids", "keep_retention")
+
+
+class Handover(NamedTuple):
+    """The last position of a promoted partition.
+
+    Attributes:
+        promoted_end: Offset after the last mirrored record, in the promoted topic.
+        home_end: The same at home, in the topic `home_id`, with the epoch of its last batch.
+        foreign: First offset before `promoted_end` that another producer may have written.
+    """
+
+    promoted_end: int
+    home_end: int = 0
+    leader_epoch: int = -1
+    home_id: str = ""
+    foreign: int | None = None
+
+
+class ReversalPlan(NamedTuple):
+    """The rule to add; `reversal` is None if the topic here is gone or empty.
+
+    Attributes:
+        problems: Records of the promoted topic that would not come home.
+    """
+
+    rule: Rule
+    reversal: Reversal | None
+    problems: list[str]
+
+
+class Reverser:
+    """Plans at home, and answers in the promoted region. All coroutines raise `LogError`."""
+
+    def __init__(self, log_: Log, rules: Rules, translator: Translator) -> None:
+        self._log = log_
+        self._rules = rules
+        self._translator = translator
+        self._inspector = translator.inspector
+        self._inspector.queries.handlers |= {
+            "promoted": self._answer_promoted,
+            "handover": self._answer_handover,
+        }
+
+    async def same_named(self, source: str, text: str) -> list[str]:
+        """Return the topics of a name, glob or rule that were mirrored here under their names."""
+        selected = selection(self._rules.of(source), text)
+        marks = (mark.partition("/") for mark in self._rules.same_named)
+        names = {name for region, _, name in marks if region == source and selected.matches(name)}
+        return sorted(names.intersection(await self._log.list_topics()))
+
+    async def promoted_topics(self, source: str, text: str) -> list[str]:
+        """Ask a region which of our topics it has promoted.
+
+        Raises:
+            InvalidChangeError: None, or it still mirrors one of them.
+        """
+        region = self._inspector.region
+        reply = await self._inspector.queries.ask(source, "promoted", {"pattern": text})
+        if reply["mirrored"]:
+            name = reply["mirrored"][0]
+            command = f"dwcp mirror promote {name} --from {region} --to {source}"
+            raise InvalidChangeError("topic", name, f"{source} still mirrors it: run `{command}`")
+        if not reply["topics"]:
+            remedy = (
+                f"{source} has not mirrored it from {region} under the same name; "
+                "--from is the region where it was promoted, --to the one it came from"
+            )
+            raise InvalidChangeError("topic", text, remedy)
+        return [*map(str, reply["topics"])]
+
+    async def plan(self, source: str, topic: str) -> ReversalPlan:
+        """Find where a topic's partitions continue.
+
+        Raises:
+            InvalidChangeError: The two topics do not share the past that the positions claim.
+        """
+        reply = await self._inspector.queries.ask(source, "handover", {"topic": topic})
+        options = {name: reply["options"][name] for name in _KEPT_OPTIONS}
+        fields = options | {"from": source, "topic": topic, "same_name": True}
+        rule = make_rule(self._inspector.region, fields)
+        descriptions = await self._log.inspect_topics([topic])
+        if not descriptions or not any((await self._log.end_offsets(topic)).values()):
+            return ReversalPlan(rule, None, [])
+        home = described(descriptions, topic)
+        handovers = [Handover(*row) for row in reply["partitions"]]
+        if {handover.home_id for handover in handovers} - {""} != {home.info.topic_id}:
+            raise _unrelated(
+                topic, f"{source} has no position for it: one of the two was recreated"
+            )
+        turns = asyncio.Semaphore(CONCURRENCY)
+
+        async def plan_partition(number: int) -> ReversedPartition:
+            handover = handovers[number] if number < len(handovers) else Handover(0)
+            async with turns:
+                return await self._plan_partition(source, home, number, handover)
+
+        partitions = await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
+        problems = [
+            f"{topic}/{number}: producers wrote to {source} while it was still mirroring; their "
+            f"records between offsets {handover.foreign} and {handover.promoted_end} stay there"
+            for number, handover in enumerate(handovers)
+            if handover.foreign is not None
+        ]
+        reversal = Reversal(reply["topic_id"], home.info.topic_id, partitions)
+        return ReversalPlan(rule, reversal, problems)
+
+    async def save(self, plan: ReversalPlan) -> None:
+        """Store where the partitions continue; this must come before the rule."""
+        if plan.reversal is not None:
+            await save_setting(self._log, REVERSED + plan.rule.key, plan.reversal._asdict())
+
+    def stored(self, source: str, topic: str) -> ReversalPlan | None:
+        """Return the plan of a topic that is mirrored from that region by now."""
+        if self._rules.source_of(topic) != source:
+            return None
+        rule = self._rules.covering(source, topic)
+        return ReversalPlan(rule, self._rules.reversals.get(rule.key), [])
+
+    async def _plan_partition(
+        self, source: str, home: TopicDescription, number: int, handover: Handover
+    ) -> ReversedPartition:
+        inspector, tp = self._inspector, (home.info.name, number)
+        bounds = await inspector.bounds(inspector.region, *tp)
+        end = bounds.high_watermark
+        if bounds.last_stable_offset < end:
+            remedy = f"a transaction is open in partition {number}: stop its producers here"
+            raise InvalidChangeError("topic", tp[0], remedy)
+        theirs, ours = handover[:2]
+        if handover.home_id:
+            theirs, ours = await self._shared_end(source, home, number, handover, end)
+        rest = LogRange(*tp, max(ours, bounds.start_offset), end)
+        async with contextlib.aclosing(inspector.batches(rest)) as batches:
+            count = sum([read_header(batch).record_count async for batch in batches])
+        return ReversedPartition(
+            theirs, rest.start if count else ours, end, count, handover.foreign
+        )
+
+    async def _shared_end(
+        self, source: str, home: TopicDescription, number: int, handover: Handover, end: int
+    ) -> tuple[int, int]:
+        """Return the offsets there and here after the last record that both logs have.
+
+        The outage may have cost our log records that had been mirrored; those come back.
+        """
+        inspector, tp = self._inspector, (home.info.name, number)
+        theirs, ours = handover.promoted_end, min(handover.home_end, end)
+        if handover.leader_epoch >= 0:
+            position = EpochOffset(handover.home_end, handover.leader_epoch)
+            error = (await self._log.check_positions({tp: position})).get(tp)
+            if isinstance(error, LogDivergedError):
+                ours = min(ours, error.diverged_at)
+            elif error is not None:
+                raise error
+        is_intact = ours == handover.home_end
+        for reach in REACHES:
+            there = await inspector.window(source, LogRange(*tp, theirs - reach, theirs))
+            here = await inspector.window(inspector.region, LogRange(*tp, ours - reach, ours))
+            if there.unread_offsets or here.unread_offsets:
+                break
+            last = {window.records[-1].content for window in (there, here) if window.records}
+            if is_intact and (len(last) < 2 or is_compacted(home)):  # noqa: PLR2004 - both sides
+                return theirs, ours
+            if not ours:
+                return (await inspector.bounds(source, *tp)).start_offset, 0
+            offsets = {record.content: record.offset for record in there.records}
+            counts = Counter(record.content for record in there.records)
+            shared = next((r for r in reversed(here.records) if r.content in offsets), None)
+            if shared is not None and counts[shared.content] == 1:
+                return offsets[shared.content] + 1, shared.offset + 1
+        text = f"partition {number} has lost records, and its last one is not found in {source}"
+        raise _unrelated(tp[0], text)
+
+    async def _answer_promoted(self, peer: str, query: Json) -> Json:
+        topics = await self.same_named(peer, str(query["pattern"]))
+        return {"topics": topics, "mirrored": [*filter(self._rules.source_of, topics)]}
+
+    async def _answer_handover(self, peer: str, query: Json) -> Json:
+        name = str(query["topic"])
+        if refusal := self._inspector.refusal(name, peer):
+            raise ResidencyError(refusal)
+        topic = described(await self._log.inspect_topics([name]), name)
+        rule = rule_for(self._rules.of(peer), name) or Rule(peer, name)
+        origins = [Origin(peer, name, number) for number in range(topic.info.partition_count)]
+        return {
+            "topic_id": topic.info.topic_id,
+            "options": {option: getattr(rule, option) for option in _KEPT_OPTIONS},
+            "partitions": [await self._handover(origin, topic) for origin in origins],
+        }
+
+    async def _handover(self, origin: Origin, topic: TopicDescription) -> Handover:
+        try:
+            copy = await self._translator.copy(origin, topic)
+        except NothingMirroredError:  # a partition that was added after the promotion
+            bounds = await self._inspector.bounds(self._inspector.region, *origin[1:])
+            return Handover(bounds.start_offset)
+        position, end = copy.position, copy.end
+        if end is None and position.caught_up_ms:  # no record was ever written with it
+            end = position.seam.target if position.seam else copy.map.to_target(position.offset)
+        if end is None:
+            raise NotTranslatableError(f"the end of what was mirrored to {copy.name} is not stored")
+        # `ForeignRecords` usually means the records after the promotion, which do come home.
+        unwarned = copy._replace(position=position._replace(warnings=()))
+        start = copy.map.spans[0].target if copy.map.spans else 0
+        foreign = await self._translator.first_foreign(unwarned, start, end)
+        return Handover(end, position.offset, position.leader_epoch, position.topic_id, foreign)
+
+
+def _unrelated(topic: str, cause: str) -> InvalidChangeError:
+    remedy = f"{cause}; save what you need of the topic here, delete it, and reverse again"
+    return InvalidChangeError("topic", topic, remedy)

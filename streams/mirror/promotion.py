@@ -1,0 +1,58 @@
+"""Whether a same-named mirror topic holds all of its source, and may be promoted. Pure."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from streams.mirror.positions import Place
+from streams.mirror.problems import OFFSETS_INCOMPARABLE
+from streams.mirror.status import Row
+
+SourceEnds = Mapping[Place, int]
+"""The high watermark of each source partition that answered."""
+
+
+def promotion_report(
+    topics: Sequence[str], rows: Sequence[Row], earlier: SourceEnds, ends: SourceEnds
+) -> dict[str, Any]:
+    """Return the `problems`, `warnings` and offsets `not_copied`, as JSON values.
+
+    Args:
+        topics: Those to promote.
+        rows: Their status on all nodes.
+        earlier: The source's ends a moment ago; lag 0 means little while producers write.
+        ends: Its ends now.
+    """
+    entries = {
+        (row["topic"], int(number)): entry
+        for row in rows
+        for number, entry in row["partitions"].items()
+    }
+    problems, not_copied = [], []
+    for place in sorted({*entries, *ends, *((topic, 0) for topic in topics)}):
+        entry, end = entries.get(place, {}), ends.get(place)
+        offset = entry.get("offset")
+        if problem := next(_problems(entry, earlier.get(place), end), None):
+            problems.append(f"{place[0]}/{place[1]}: {problem}")
+        if offset is None or offset != end:
+            count = None if offset is None or end is None or end < offset else end - offset
+            not_copied.append(
+                {"topic": place[0], "partition": place[1], "from_offset": offset, "offsets": count}
+            )
+    warnings = [text for row in rows for text in row.get("warnings", ())]
+    return {"problems": problems, "warnings": warnings, "not_copied": not_copied}
+
+
+def _problems(entry: Row, earlier: int | None, end: int | None) -> Iterator[str]:
+    offset = entry.get("offset")
+    status = ": ".join(
+        filter(None, (entry.get("state", "no node reports it"), entry.get("reason")))
+    )
+    if end is None:
+        rest = "its latest records" if offset is None else f"any records from offset {offset} on"
+        yield f"the source does not answer, so {rest} may be missing"
+    elif offset is None or offset > end or entry.get("cause") in OFFSETS_INCOMPARABLE:
+        yield f"its lag is unknown ({status})"
+    elif end != earlier:
+        yield "producers still write to the source: stop them first"
+    elif offset < end:
+        yield f"source offsets {offset} to {end - 1} are not mirrored ({status})"

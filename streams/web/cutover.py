@@ -1,0 +1,58 @@
+"""HTTP routes that move a same-named topic to another region, and back.
+
+============================  ==========================================================
+route                         answer
+============================  ==========================================================
+POST /mirror/promote          makes a mirror topic here a normal topic, if its lag is 0
+POST /mirror/reverse          mirrors a topic that "from" has promoted back to here
+============================  ==========================================================
+
+Both take {"from": "eu-west", "topic": "orders"}, "force": true and ?dry_run=true.
+"""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from aiohttp import web
+
+from schemas.errors import InvalidChangeError
+from streams.mirror.io.cutover import Order, promote, reverse
+from streams.mirror.io.mirror import Mirror
+from streams.mirror.io.queries import Json
+from streams.mirror.status import Row
+from streams.web.server.body import is_dry_run, read_fields
+
+
+def add_cutover_routes(
+    app: web.Application, mirror: Mirror, status: Callable[[web.Request], Awaitable[list[Row]]]
+) -> None:
+    """Add the routes; `status` returns the mirror's rows on all nodes of the region."""
+    region = mirror.inspector.region
+
+    async def read_order(request: web.Request) -> Order:
+        fields: Json = {"force": False} | await read_fields(request, region)
+        types = {"from": str, "topic": str, "force": bool}
+        for name in (*types, *fields):
+            if not isinstance(fields.get(name), types.get(name, ())):
+                remedy = "give from and topic as text, and optionally force as true or false"
+                raise InvalidChangeError(name, fields.get(name), remedy)
+        return Order(fields["from"], fields["topic"], fields["force"], is_dry_run(request))
+
+    def answer(order: Order, report: Json) -> web.Response:
+        return web.json_response(
+            {"topic": order.topic, "from": order.source, "to": region} | report
+        )
+
+    async def on_promote(request: web.Request) -> web.Response:
+        order = await read_order(request)
+        return answer(order, await promote(mirror, order, partial(status, request)))
+
+    async def on_reverse(request: web.Request) -> web.Response:
+        order, peers = await read_order(request), sorted(mirror.regions - {region})
+        if order.source not in peers:
+            remedy = f"name a linked region: {', '.join(peers) or 'there is none'}"
+            raise InvalidChangeError("from", order.source, remedy)
+        return answer(order, await reverse(mirror, order))
+
+    app.router.add_post("/mirror/promote", on_promote)
+    app.router.add_post("/mirror/reverse", on_reverse)
