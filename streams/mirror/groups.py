@@ -112,9 +112,10 @@ class Homes:
 
     def regions(self, *patterns: str) -> set[str]:
         """Return the regions in which groups of these names or patterns may be at home."""
+        regions = {home.region for home in self._homes.values()} - {""}
         if any(map(is_pattern, patterns)):
-            return {home.region for home in self._homes.values()} - {""}
-        return {*map(self.region_of, patterns)} - {""}
+            return regions
+        return {region for region in regions for name in patterns if self.is_from(name, region)}
 
     def require(self, group: str) -> Home:
         """Return as `of`.

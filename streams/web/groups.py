@@ -134,9 +134,11 @@ class GroupRoutes:
         rows = [
             row
             for row in survey["groups"]
-            if row["home"] == home.region and homes.is_covered(row["group"], meant)
+            if homes.is_from(row["group"], row["home"]) and homes.is_covered(row["group"], meant)
         ]
-        report = move_report(rows, group, home.region, self._region)
+        # The patterns of several sources may cover one group.
+        source = next((row["home"] for row in rows if row["group"] == group), home.region)
+        report = move_report(rows, group, source, self._region)
         # A region without state has no such partitions.
         if survey["slots"] and (missing := self._mirror.slot_count - len(survey["slots"])):
             report["exact"] = False
@@ -146,9 +148,9 @@ class GroupRoutes:
         report["moved"] = not is_dry_run(request) and (fields["force"] or not report["problems"])
         if report["moved"]:
             for one in meant:
-                moved = homes.moved(one, self._region, home.region)
+                moved = homes.moved(one, self._region, source)
                 await self._mirror.move(moved, report if one == group else None)
-            log.info("mirror.group_moved", group=group, source=home.region)
+            log.info("mirror.group_moved", group=group, source=source)
         return web.json_response(report)
 
     async def _moves(self, _: web.Request) -> web.Response:

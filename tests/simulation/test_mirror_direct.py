@@ -81,6 +81,7 @@ async def test_a_group_of_the_same_name_is_carried_from_each_source(pair):
         await pair.target.change("north", "t", Rule("north", "t"))
         await pair.mirror("a b")
         assert pair.west.group_offsets["g"] == {COPY: 2, ("north.t", 0): 1}
+        assert {row["home"] for row in await pair.target.groups("g")} == {"east", "north"}
         assert await MemoryLog(north).list_topics() == ["t"]
 
 

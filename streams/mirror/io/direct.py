@@ -25,7 +25,7 @@ from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.queries import Json, Queries, QueryClient, QueryServer
 from streams.mirror.io.stored_slots import StoredSlots
 from streams.mirror.io.translator import Translator
-from streams.mirror.rules import SAME_NAMED, Rule, Rules, is_internal, match_rules
+from streams.mirror.rules import RULES, SAME_NAMED, Rule, Rules, is_internal, match_rules
 from streams.settings_topic import follow_settings
 
 log = structlog.get_logger(__name__)
@@ -111,6 +111,8 @@ class DirectSource:
     def _on_setting(self, key: str, value: Any) -> None:
         if key.startswith(SAME_NAMED):
             self._source_rules.same_named.add(key.removeprefix(SAME_NAMED))
+        elif key.startswith(RULES) and key.partition("/")[2].startswith(f"{self._target}/"):
+            self._source_rules.load(key.removeprefix(RULES), value)  # a promoted topic is no copy
         elif key.startswith(HOMES) and (home := Home(**value)).before:
             self._moves[home.group] = home
 
