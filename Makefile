@@ -77,6 +77,9 @@ kills: $(VENV)/.dev ## Kill nodes and brokers under load: ARGS="--kills 100 --se
 mirror-faults: $(VENV)/.dev ## What operators do to mirrored topics, on real Kafka: ARGS="--sequences 200 --json".
 	@$(BIN)/python -m tests.mirror_faults $(ARGS)
 
+takeover: $(VENV)/.dev ## Take over from a stopped and a killed MirrorMaker 2 at 500 records/s: ARGS=--json.
+	@$(BIN)/python -m tests.mirror_faults.takeover $(ARGS)
+
 kills-counts: $(VENV)/.dev ## Counters and sets of three regions under faults: ARGS="--kills 20 --json".
 	@$(BIN)/python -m tests.kills.counts $(ARGS)
 

@@ -15,6 +15,7 @@ from dwcp.cli.client import (
     urls_option,
 )
 from dwcp.cli.literal import styled
+from dwcp.cli.mirror_cutover import CUTOVER_COMMANDS
 from dwcp.cli.mirror_groups import GROUP_COMMANDS, exclude_option, regex_option
 from dwcp.cli.mirror_run import run
 from dwcp.cli.mirror_status import join_ends, show_rows
@@ -43,7 +44,7 @@ def mirror() -> None:
     """
 
 
-for _command in (run, verify, *GROUP_COMMANDS):
+for _command in (run, verify, *CUTOVER_COMMANDS, *GROUP_COMMANDS):
     mirror.add_command(_command)
 
 

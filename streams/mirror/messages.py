@@ -49,7 +49,8 @@ class Listing(NamedTuple):
 
     def covers(self, rule: Rule) -> bool:
         """Tell whether the source had been asked for a rule's topics, as far as it says."""
-        return self.patterns is None or self.patterns.issuperset(rule.pattern.globs)
+        asked = self.patterns
+        return asked is None or str(rule.pattern) in asked or asked.issuperset(rule.pattern.globs)
 
 
 def request(**fields: Any) -> Record:

@@ -3,14 +3,13 @@
 import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
-from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import KEPT_AS_SHIPPED
 from schemas.errors import InvalidChangeError
 from schemas.ids import check_region
-from streams.mirror.patterns import Pattern
+from streams.mirror.patterns import Pattern, parse
 from streams.mirror.patterns import is_pattern as is_pattern  # noqa: PLC0414 - public here
 from streams.mirror.patterns import most_specific as most_specific  # noqa: PLC0414
 from streams.mirror.patterns import regex_hint as regex_hint  # noqa: PLC0414
@@ -307,7 +306,7 @@ def wanted_topics(
     from where they were written.
     """
     named = {*patterns}
-    wildcards = [pattern for pattern in named if is_pattern(pattern)]
+    wildcards = [parse(pattern) for pattern in named if is_pattern(pattern)]
     hidden = (*RESERVED, *(f"{region}." for region in regions))
     return sorted(
         topic
@@ -316,7 +315,7 @@ def wanted_topics(
         or (
             not topic.startswith(hidden)
             and not topic.endswith(CONTROL_COPIES)
-            and any(fnmatchcase(topic, pattern) for pattern in wildcards)
+            and any(pattern.matches(topic) for pattern in wildcards)
         )
     )
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Collection
-from fnmatch import fnmatchcase
 from typing import Final
 
 import structlog
@@ -14,6 +13,7 @@ from schemas.registry import Record
 from streams.mirror.io.acls import readers
 from streams.mirror.io.marks import load_marks
 from streams.mirror.io.timing import Wakeup
+from streams.mirror.patterns import parse
 from streams.mirror.problems import Problem
 from streams.mirror.rules import Rules, left_out_topics, wanted_topics
 from streams.mirror.topic import COMPACTION_DEFAULTS
@@ -116,7 +116,7 @@ class Catalog:
                 elif not info.topic_id:
                     continue  # most likely so new that not every broker knows it
             topics[name] = info
-            has_acls = any(fnmatchcase(name, pattern) for pattern in acl_patterns)
+            has_acls = any(parse(pattern).matches(name) for pattern in acl_patterns)
             records.append(
                 info._asdict()
                 | {

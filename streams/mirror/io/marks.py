@@ -53,8 +53,11 @@ def check_name(rules: Rules, topic: MirroredTopic) -> None:
         )
     # A source that is read without its nodes does not hide its own mirror topics.
     if topic.rule.rename and not topic.rule.pattern.is_name:
-        ours = "".join(topic.name[1:].partition(topic.rule.rename[:-1])[1:])
-        if ours in rules.renamed:
+        prefix = topic.rule.rename[:-1]
+        head, _, rest = topic.name.rpartition(prefix)
+        ours = prefix + rest
+        is_prefixed = head.endswith((".", "_", "-")) or prefix in head
+        if is_prefixed and ours in rules.renamed:
             raise TopicMismatchError(
                 f"{topic.name} looks like a copy of this region's mirror topic {ours}, which "
                 "would be a loop: exclude it, or add it by name"

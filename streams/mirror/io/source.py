@@ -176,7 +176,9 @@ class MirrorSource:
         return chain_refusal(topic, self._target, federation, settings.residency)
 
     def _on_listing(self, listing: Record) -> None:
-        self._reporter.keep_only(self._catalog.topics)
+        is_reversed = self._settings.own_rules.source_of  # the target lacks nothing of those
+        topics = self._catalog.topics
+        self._reporter.keep_only({name: topics[name] for name in topics if not is_reversed(name)})
         self._send(answer(**listing, kafka_error=""))
 
     async def _serve(self, request: Record) -> None:

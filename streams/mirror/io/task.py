@@ -212,10 +212,13 @@ class MirrorTask:
         return [self.partitions[place] for place in places if place in self.partitions]
 
     def _ask_for_topics(self, upstream: Upstream) -> None:
-        acls = {glob for rule in self._rules if rule.follow_acls for glob in rule.pattern.globs}
+        def lines(rule: Rule) -> list[str]:
+            return [str(rule.pattern)] if upstream.gives_evidence else rule.pattern.globs
+
+        acls = {line for rule in self._rules if rule.follow_acls for line in lines(rule)}
         # A fallback may not be allowed to see the source's ACLs; those that were set stay.
         upstream.ask(
-            topics=sorted({glob for rule in self._rules for glob in rule.pattern.globs}),
+            topics=sorted({line for rule in self._rules for line in lines(rule)}),
             acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
         )
 
