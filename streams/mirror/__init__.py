@@ -9,6 +9,7 @@ target begins where its last transaction ended.
 module              holds
 ==================  ================================================================
 `rules`             which topics are mirrored, and their names here
+`patterns`          globs, regular `expressions` and exclusions
 `commands`          what add, remove, pause and resume change
 `topic`             which settings of a mirror topic would drop or change records
 `partition`         the state machine of one partition
@@ -21,6 +22,8 @@ module              holds
 `io.task`           a node's partitions of one source region; outlives its upstreams
 `io.router`         which `io.upstream` (a link, or the source's Kafka) feeds each
 `io.provisioner`    creates and checks mirror topics; `io.target_checks`: their ends
+`io.start_finder`   first offsets (`seams`) for `at`, `io.takeover` and `io.reversal`
+`io.cutover`        the commands promote and reverse
 `io.writer`         transactions, on the writers and positions of `io.slots`
 `io.source`         serves one session: `io.catalog`, `io.shipper`, `io.lag_reporter`
 `io.group_sync`     group offsets: `io.home_groups` reads, `io.group_carrier` commits

@@ -84,9 +84,11 @@ def find_resume_offset(
     end = last.offset + 1
     latest = {record.key: record.offset for record in source} if is_compacted else {}
     counts = Counter(record.content for record in source)
-    if counts[last.content] > 1 and not _is_only_fit(source, tail, last):
-        contents = {record.content for record in tail}
-        if stored is None or any(r.offset >= stored and r.content in contents for r in source):
+    contents = {record.content for record in tail}
+    last_equal = max(record.offset for record in source if record.content in contents)
+    is_distinct = counts[last.content] == 1 and last_equal < end
+    if not is_distinct and not _is_only_fit(source, tail, last):
+        if stored is None or last_equal >= stored:
             raise AmbiguousError(
                 "its last records occur several times in the source, timestamps included", stored
             )
@@ -103,7 +105,9 @@ def find_resume_offset(
                 f"it lacks the record at source offset {record.offset}, which MirrorMaker passed",
                 record.offset,
             )
-    if tail[-1].content not in counts and latest.get(tail[-1].key, 0) < end:
+    # By default MirrorMaker copies aborted records too; its offset may account for them.
+    unknown = next(n for n, record in enumerate(reversed(tail)) if record.content in counts)
+    if unknown > max(0, (stored or 0) - end) and latest.get(tail[-1].key, 0) < end:
         raise AmbiguousError(
             f"its record at offset {tail[-1].offset} is not committed in the source: another "
             "producer wrote it, or MirrorMaker copied an aborted transaction",

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from schemas.errors import InvalidChangeError
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.queries import Json, QueryError
+from streams.mirror.io.timing import wall_ms
 from streams.mirror.promotion import SourceEnds, promotion_report
 from streams.mirror.rules import match_rules
 from streams.mirror.status import PAUSED, Row
@@ -84,17 +85,15 @@ async def reverse(mirror: Mirror, order: Order) -> Json:
     """
     source, reverser = order.source, mirror.reverser
     mirror.require_current_nodes("topic", order.topic)
-    if source in mirror.source_logs and not mirror.is_linked(source):
-        raise InvalidChangeError(
-            "from", source, "reversing needs a link with a node of that region"
-        )
     topics = await reverser.promoted_topics(source, order.topic)
     done = {name: plan for name in topics if (plan := reverser.stored(source, name))}
     pending = [await reverser.plan(source, name) for name in topics if name not in done]
     problems = [text for plan in pending for text in plan.problems]
     for plan in pending if order.goes_ahead(problems) else ():
         await reverser.save(plan)
-        await mirror.change(source, plan.rule.topic, plan.rule)
+        # A rule that was added earlier has stopped, because the topic holds records.
+        rule = replace(plan.rule, resume_at="again", resumed_ms=wall_ms())
+        await mirror.change(source, rule.topic, rule)
     unreplicated = [
         {
             "topic": plan.rule.topic,

@@ -23,6 +23,7 @@ from streams.mirror.io.home_groups import HomeGroups
 from streams.mirror.io.inspector import Inspector
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.queries import Json, Queries, QueryClient, QueryServer
+from streams.mirror.io.reversal import Reverser
 from streams.mirror.io.stored_slots import StoredSlots
 from streams.mirror.io.translator import Translator
 from streams.mirror.rules import RULES, SAME_NAMED, Rule, Rules, is_internal, match_rules
@@ -58,6 +59,7 @@ class DirectSource:
         inspector = Inspector(source, source_log, self._queries, self._refusal)
         translator = Translator(source_log, self._slots, inspector, {}, self._origin_of)
         self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
+        self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
         self._all_groups = self._queries.handlers["groups"]
         self._queries.handlers["groups"] = self._answer_groups
         self._moves: dict[str, Home] = {}
