@@ -162,6 +162,12 @@ class Site:
         )
         self.source_from_b = f"{A_ADDRESS}:{wide}" if wan else self.source.bootstrap
 
+    @property
+    def kafka_pids(self) -> list[int]:
+        """Of the single brokers that run."""
+        brokers = [kafka for kafka in (self.source, self.target) if isinstance(kafka, KafkaBroker)]
+        return [broker.pid for broker in brokers if broker.pid is not None]
+
     def inside(self, side: Side) -> contextlib.AbstractContextManager[None]:
         """Let sockets, threads and processes that are made in the block belong to a region."""
         return self.wan.inside(side) if self.wan else contextlib.nullcontext()
@@ -454,10 +460,8 @@ async def _turn(
                 await b.start(config | {"mirror": mirror})
             stack.callback(_forget_region, site)
             pids = [a.process.pid, b.process.pid]
-        brokers = [kafka for kafka in (site.source, site.target) if isinstance(kafka, KafkaBroker)]
-        kafka_pids = [broker.pid for broker in brokers if broker.pid is not None]
         copy = REPLICA if rival == STATE else f"{region}.{topic}"
-        yield Turn(rival, pids, kafka_pids, topic, copy)
+        yield Turn(rival, pids, site.kafka_pids, topic, copy)
 
 
 def _forget_region(site: Site, sides: Sequence[Side] = ("a", "b")) -> None:

@@ -100,7 +100,7 @@ class MirrorMaker:
         self.processes = [await mm2.start_mm2(folder, "--clusters", "b")]
 
 
-REPLICATORS: Final = {"DWCP": Dwcp, "MM2": MirrorMaker}
+REPLICATORS: Final[dict[str, type[Dwcp | MirrorMaker]]] = {"DWCP": Dwcp, "MM2": MirrorMaker}
 
 
 class Turn:
@@ -165,7 +165,7 @@ class Turn:
         await asyncio.sleep(seconds)
         pids = [process.pid for process in self._replicator.processes]
         _say(f"{phase}: pids {' '.join(map(str, pids))}")
-        turn = mm2.Turn("", pids, [self._site.source.pid, self._site.target.pid], "", "")
+        turn = mm2.Turn("", pids, self._site.kafka_pids, "", "")
         before, stored = turn.mark(), self._traffic.stored_count
         await asyncio.sleep(seconds)
         after = turn.mark()
@@ -239,10 +239,9 @@ async def _turn(name: str, partition_count: int, options: argparse.Namespace) ->
             return row
         finally:
             await _kill(replicator.processes)
-            for broker in (site.source, site.target):
-                if broker.pid is not None:
-                    psutil.Process(broker.pid).kill()  # an orderly stop flushes every partition
-                await broker.stop()
+            for pid in site.kafka_pids:
+                psutil.Process(pid).kill()  # an orderly stop flushes every partition
+            await asyncio.gather(site.source.stop(), site.target.stop())
 
 
 async def _kill(processes: Sequence[GuardedProcess]) -> None:

@@ -192,4 +192,5 @@ class Traffic:
             for partition in range(PER_TOPIC)
         ]
         request = ConsumerGroupTopicPartitions(f"app-{group:03d}", offsets)
-        return self._admin.alter_consumer_group_offsets([request])[request.group_id]
+        commits: dict[str, Future[Any]] = self._admin.alter_consumer_group_offsets([request])
+        return commits[request.group_id]
