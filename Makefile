@@ -28,6 +28,9 @@ $(VENV)/.runtime: pyproject.toml requirements.lock
 $(VENV)/.dev: $(VENV)/.runtime
 	@echo "installing test tools into $(VENV) ..."
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c requirements.lock --editable '.[dev]'
+	@# gssapi is built from source, quickest without optimising; its tests skip if it is missing.
+	@! command -v krb5-config >/dev/null || CFLAGS=-O0 $(BIN)/python -m pip install --quiet \
+		--disable-pip-version-check -c requirements.lock --editable '.[kerberos]' || true
 	@touch $@
 
 setup: $(VENV)/.dev ## Install everything into .venv; .venv/bin/dwcp is the command.

@@ -106,6 +106,7 @@ def build_app(
     app = faust.App(
         settings.group_id or group_of(settings.region),
         broker=[f"kafka://{address}" for address in settings.bootstrap.split(",")],
+        env={},  # Faust lets WEB_PORT and the like override what follows; Kubernetes sets them
         autodiscover=False,
         monitor=AgentMonitor(),
         datadir=settings.data_dir,

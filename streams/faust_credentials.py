@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any
 
 import faust
-from faust.auth import SASLCredentials, SSLCredentials
+from faust.auth import GSSAPICredentials, OAuthCredentials, SASLCredentials, SSLCredentials
 
 
 def use_credentials(app: faust.App, client: Mapping[str, Any]) -> None:
@@ -15,11 +15,20 @@ def use_credentials(app: faust.App, client: Mapping[str, Any]) -> None:
         client: aiokafka's settings, as `KafkaLog` takes them.
     """
     protocol, context = client.get("security_protocol", "PLAINTEXT"), client.get("ssl_context")
-    if protocol.startswith("SASL"):
+    mechanism = client["sasl_mechanism"] if protocol.startswith("SASL") else None
+    if mechanism == "OAUTHBEARER":
+        app.conf.broker_credentials = OAuthCredentials(
+            oauth_cb=client["sasl_oauth_token_provider"], ssl_context=context
+        )
+    elif mechanism == "GSSAPI":
+        app.conf.broker_credentials = GSSAPICredentials(
+            kerberos_service_name=client["sasl_kerberos_service_name"], ssl_context=context
+        )
+    elif mechanism is not None:
         app.conf.broker_credentials = SASLCredentials(
             username=client["sasl_plain_username"],
             password=client["sasl_plain_password"],
-            mechanism=client["sasl_mechanism"],
+            mechanism=mechanism,
             ssl_context=context,
         )
     elif protocol == "SSL":

@@ -39,7 +39,7 @@ from connectors.kafka.consumers import FETCH_WAIT_MS
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
 from connectors.kafka.lost_markers import restore_commit
-from connectors.kafka.producers import start_producer, stop_producer
+from connectors.kafka.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.quotas import quotas, set_quota
 from connectors.kafka.topic_ids import TopicQuestion
 from connectors.kafka.topic_settings import (
@@ -85,7 +85,7 @@ class KafkaLog:
 
     Args:
         client: aiokafka's connection settings: `bootstrap_servers`, and `security_protocol`,
-            `ssl_context`, `sasl_*` where the cluster wants them.
+            `ssl_context`, `sasl_*` where the cluster wants them; `compression_type` if not zstd.
         append_timeout_s: How long an append goes on trying.
         transaction_timeout_ms: After how long the broker aborts a writer's open transaction.
     """
@@ -167,7 +167,10 @@ class KafkaLog:
                 await producer.close()
                 raise
         return KafkaWriter(
-            producer, self._append_timeout_s, self._size_limits.setdefault(name, SizeLimit())
+            producer,
+            self._append_timeout_s,
+            self._size_limits.setdefault(name, SizeLimit()),
+            codec_id=codec_id_of(self._client),
         )
 
     async def open_batches(self) -> KafkaBatchReader:

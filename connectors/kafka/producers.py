@@ -10,15 +10,21 @@ from connectors.kafka.batches import BATCH_BYTES
 from connectors.kafka.errors import mapped
 
 STOP_S: Final = 2.0
+DEFAULT_COMPRESSION: Final = "zstd"
+_CODECS: Final = (None, "gzip", "snappy", "lz4", "zstd")  # by their id in a record batch
+
+
+def codec_id_of(client: Mapping[str, Any]) -> int:
+    """Return the codec of the batches that a client builds, as their attributes name it."""
+    return _CODECS.index(client.get("compression_type", DEFAULT_COMPRESSION))
 
 
 async def start_producer(client: Mapping[str, Any]) -> AIOKafkaProducer:
     """Start an idempotent producer; raises aiokafka's errors and `TimeoutError`."""
     producer = AIOKafkaProducer(
-        **client,
+        **{"compression_type": DEFAULT_COMPRESSION, **client},
         acks="all",
         enable_idempotence=True,
-        compression_type="zstd",
         max_batch_size=BATCH_BYTES,
     )
     try:

@@ -70,11 +70,13 @@ spec:
       labels: {app: dwcp}
       annotations: {prometheus.io/scrape: "true", prometheus.io/port: "6066"}
     spec:
+      enableServiceLinks: false # no variables such as WEB_PORT for each Service
       terminationGracePeriodSeconds: 60 # a node hands its partitions over
       securityContext: {runAsNonRoot: true, runAsUser: 1001, fsGroup: 1001}
       containers:
         - name: node
           image: dwcp-node
+          imagePullPolicy: IfNotPresent # without a tag, a locally built image would not be used
           command: [/bin/sh, -c]
           args: # each node has a name and an address of its own
             - |

@@ -4,7 +4,8 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
-from dwcp.config.access import KafkaClientConfig, Section
+from dwcp.config.access import Section
+from dwcp.config.kafka_client import KafkaClientConfig
 from streams.federation.peers import check_address
 
 

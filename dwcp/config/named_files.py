@@ -1,26 +1,36 @@
 """Opens the certificates, keys and secrets that a configuration names, as a node would."""
 
+import importlib
+import os
 import ssl
 from collections.abc import Collection, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from dwcp.config.access import raised_by, sections_of
+from dwcp.config.access import SecretConfig, raised_by, sections_of
 from dwcp.config.encryption import read_master_keys
+from dwcp.config.kafka_client import KafkaClientConfig, OAuthConfig
+from dwcp.config.key_stores import broker_context, tls_inputs, trusting_context
 from dwcp.inputs.files import read_bytes
 from schemas.errors import ConfigError
 from transport.aio.tls import LinkTls, TlsFiles
+
+# The module that a mechanism needs, and the extra that installs it.
+_EXTRAS: Final = {
+    "AWS_MSK_IAM": ("aws_msk_iam_sasl_signer", "aws"),
+    "GSSAPI": ("gssapi", "kerberos"),
+}
 
 
 def file_problems(config: Any, invalid_fields: Collection[str]) -> Iterator[ConfigError]:
     """Yield what is wrong with the files of a `RegionConfig`.
 
-    Secrets in environment variables are not read: the node may run in another environment.
+    Environment variables may be missing: the node may run in another environment.
     """
     for prefix, section in sections_of(config):
         paths = {
@@ -33,12 +43,38 @@ def file_problems(config: Any, invalid_fields: Collection[str]) -> Iterator[Conf
             for name, path in paths.items()
             for problem in raised_by(_check_file, config, section, prefix + name, path)
         ]
-        if not problems and paths.keys() >= {"cert", "key"}:
+        if isinstance(section, KafkaClientConfig | OAuthConfig):
+            problems = problems or [*_login_problems(prefix.removesuffix("."), section)]
+        elif not problems and paths.keys() >= {"cert", "key"}:
             problems += raised_by(_check_pair, f"{prefix}key", paths["cert"], paths["key"])
             is_link = prefix == "link.tls." and "ca" in paths
             if is_link and not problems and not {"region", "cluster"} & {*invalid_fields}:
                 problems += raised_by(LinkTls, TlsFiles(**paths), config.cluster, config.region)
         yield from problems
+
+
+def check_login_extra(name: str, client: KafkaClientConfig) -> None:
+    """Raise ConfigError if a login's library is not installed; `name` is the section's."""
+    if client.sasl_mechanism in _EXTRAS:
+        module, extra = _EXTRAS[client.sasl_mechanism]
+        try:
+            importlib.import_module(module)
+        except ImportError as error:
+            remedy = f"install the extra `{extra}`: pip install '.[{extra}]' ({error})"
+            raise ConfigError(f"{name}.sasl_mechanism", client.sasl_mechanism, remedy) from error
+
+
+def _login_problems(name: str, section: KafkaClientConfig | OAuthConfig) -> Iterator[ConfigError]:
+    if isinstance(section, KafkaClientConfig):
+        yield from raised_by(check_login_extra, name, section)
+    inputs = tls_inputs(section)
+    secrets = [part for part in inputs if isinstance(part, SecretConfig)]
+    paths = [part for part in inputs if isinstance(part, Path)]
+    paths += (secret.file for secret in secrets if secret.file)
+    # A missing file is reported by its own section.
+    if all(map(os.path.exists, paths)) and all(s.env in os.environ for s in secrets if s.env):
+        make = broker_context if isinstance(section, KafkaClientConfig) else trusting_context
+        yield from raised_by(make, name, section)
 
 
 def _check_file(config: Any, section: Any, field: str, path: Path) -> None:
@@ -52,6 +88,8 @@ def _check_file(config: Any, section: Any, field: str, path: Path) -> None:
             _check_validity(field, path, _certificates(field, path))
         case [*_, "cert"]:
             _check_validity(field, path, _certificates(field, path)[:1])
+        case [*_, "client", "key"] if section.key_password.is_given:
+            pass  # opened together with its certificate
         case [*_, "key"]:
             _check_private_key(field, path)
         case ["forecast", "model_path"]:

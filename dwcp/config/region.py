@@ -18,12 +18,13 @@ from pydantic import (
 )
 
 from dwcp.config import loading
-from dwcp.config.access import KafkaClientConfig, Section, TlsConfig, WebConfig, raised_by
+from dwcp.config.access import Section, TlsConfig, WebConfig, raised_by
 from dwcp.config.baselines import BaselineConfig
 from dwcp.config.compliance import check_settings
 from dwcp.config.consensus import ConsensusConfig
 from dwcp.config.encryption import EncryptionConfig
 from dwcp.config.group import GroupConfig
+from dwcp.config.kafka_client import KafkaClientConfig
 from dwcp.config.mirror import MirrorConfig
 from dwcp.config.mirror_sources import Addresses
 from dwcp.config.modules import ForecastConfig, PlacementConfig

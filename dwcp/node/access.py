@@ -6,9 +6,10 @@ from typing import Any, Final, Literal
 
 import structlog
 
-from connectors.kafka.credentials import RotatingContext, RotatingPassword
-from dwcp.config.access import KafkaClientConfig, WebConfig
+from connectors.kafka.producers import DEFAULT_COMPRESSION
+from dwcp.config.access import WebConfig
 from dwcp.config.region import KafkaConfig, RegionConfig
+from dwcp.node.kafka_login import rotating_context, sasl_settings
 from schemas.errors import ConfigError
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
@@ -48,54 +49,26 @@ def link_tls(config: RegionConfig) -> LinkTls | None:
     return None
 
 
-def kafka_client(kafka: KafkaConfig) -> dict[str, Any]:
-    """Return aiokafka's settings of a region's Kafka.
+def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
+    """Return aiokafka's settings of a Kafka cluster; `name` is its section, for errors.
 
     Raises:
-        ConfigError: A file or the password cannot be used.
+        ConfigError: A file or a secret cannot be used, or an extra is not installed.
     """
-    client = kafka.client
+    client, bootstrap = kafka.client, kafka.bootstrap or f"127.0.0.1:{kafka.port}"
     settings: dict[str, Any] = {
-        "bootstrap_servers": kafka.bootstrap or f"127.0.0.1:{kafka.port}",
+        "bootstrap_servers": bootstrap,
         "security_protocol": client.security_protocol,
     }
     if client.is_encrypted:
-        settings["ssl_context"] = _rotating_context(client)
+        settings["ssl_context"] = rotating_context(f"{name}.client", client)
     if client.is_sasl:
-        settings |= {
-            "sasl_mechanism": client.sasl_mechanism,
-            "sasl_plain_username": client.username,
-            "sasl_plain_password": _rotating_password(client),
-        }
+        settings |= sasl_settings(f"{name}.client", client, bootstrap)
+    if client.compression != DEFAULT_COMPRESSION:
+        settings["compression_type"] = None if client.compression == "none" else client.compression
     if not client.is_encrypted and client.is_sasl:
         log.warning("kafka.PLAIN", text="name and records travel unencrypted: SASL_SSL")
     return settings
-
-
-def _rotating_password(client: KafkaClientConfig) -> RotatingPassword:
-    name, secret = "kafka.client.password", client.password
-    paths = [secret.file] if secret.file else []
-    return RotatingPassword.of(Reloaded(name, paths, lambda: secret.read(name)).get)
-
-
-def _rotating_context(client: KafkaClientConfig) -> RotatingContext:
-    paths = [path for path in (client.ca, client.cert, client.key) if path]
-    context = RotatingContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = client.check_hostname
-    context.current = Reloaded("kafka.client", paths, lambda: _kafka_context(client)).get
-    return context
-
-
-def _kafka_context(client: KafkaClientConfig) -> ssl.SSLContext:
-    try:
-        context = ssl.create_default_context(cafile=client.ca)
-        context.check_hostname = client.check_hostname
-        if client.cert is not None:
-            context.load_cert_chain(client.cert, client.key, password=lambda: "")
-    except (OSError, ValueError) as error:
-        shown = ", ".join(str(path) for path in (client.ca, client.cert, client.key) if path)
-        raise ConfigError("kafka.client.ca", shown, f"give readable PEM files ({error})") from error
-    return context
 
 
 def web_guard(config: RegionConfig) -> Guard:

@@ -29,7 +29,7 @@ class Fallbacks:
         self._mirror = mirror if config.mirror.enabled else None
         self._settings = settings
         self._logs = {
-            peer: KafkaLog(kafka_client(kafka))
+            peer: KafkaLog(kafka_client(kafka, f"fallback.kafka.{peer}"))
             for peer, kafka in config.fallback.kafka.items()
             if peer != config.region
         }
@@ -38,7 +38,7 @@ class Fallbacks:
         self._sources: list[DirectSource] = []
         for name, source in config.mirror.sources.items():
             kafka = KafkaConfig(bootstrap=source.bootstrap, client=source.client)
-            self._source_logs.append(log := KafkaLog(kafka_client(kafka)))
+            self._source_logs.append(log := KafkaLog(kafka_client(kafka, f"mirror.sources.{name}")))
             prefix = f"{config.region}." if source.reverse_prefix is None else source.reverse_prefix
             self._sources.append(DirectSource(mirror, name, log, prefix))
 

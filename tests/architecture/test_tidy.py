@@ -42,6 +42,7 @@ HOSTS: Final = {
     "127.0.0.1": "this machine",
     "www.apache.org": "the licence",
     "compute.example.com": "an example",
+    "login.example.com": "an example",
     "10.0.0.1": "an example",
     "10.0.0.2": "an example",
     "www.w3.org": "the name space of SVG",

@@ -1,0 +1,170 @@
+"""Makes TLS contexts of the trust stores and key stores in `kafka.client`."""
+
+import contextlib
+import re
+import secrets
+import ssl
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat, pkcs12
+
+from dwcp.config.access import SecretConfig
+from dwcp.config.kafka_client import KafkaClientConfig, OAuthConfig, StoreConfig
+from dwcp.inputs import jks
+from dwcp.inputs.files import read_bytes
+from schemas.errors import ConfigError
+
+_JCEKS: Final = b"\xce\xce\xce\xce"
+_PEM_KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
+_PEM_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
+
+
+def broker_context(name: str, client: KafkaClientConfig) -> ssl.SSLContext:
+    """Return the context for brokers; `name` is the section's. Raises ConfigError."""
+    context = trusting_context(name, client)
+    context.check_hostname = client.check_hostname
+    password = _optional(f"{name}.key_password", client.key_password)
+    if client.cert is not None:
+        try:
+            context.load_cert_chain(client.cert, client.key, password=lambda: password or "")
+        except (OSError, ValueError) as error:
+            remedy = f"give readable PEM files: the key of {client.cert}, and key_password if it "
+            remedy += f"is encrypted ({error})"
+            raise ConfigError(f"{name}.key", str(client.key), remedy) from error
+    elif client.keystore.is_given:
+        with _opened(f"{name}.keystore", client.keystore) as (content, store_password):
+            _present(context, *_identity(content, store_password, password))
+    return context
+
+
+def trusting_context(name: str, section: KafkaClientConfig | OAuthConfig) -> ssl.SSLContext:
+    """Return a context that trusts `ca` and `truststore`, or else the system's authorities."""
+    trusted = None
+    if section.truststore.is_given:
+        with _opened(f"{name}.truststore", section.truststore) as (content, password):
+            trusted = b"".join(
+                certificate.public_bytes(Encoding.DER)
+                for certificate in _trusted(content, password)
+            )
+            if not trusted:  # OpenSSL would fall back to the system's
+                raise ValueError("it holds no certificate")
+    try:
+        context = ssl.create_default_context(cafile=section.ca, cadata=trusted)
+    except (OSError, ValueError) as error:
+        remedy = f"give readable PEM files ({error})"
+        raise ConfigError(f"{name}.ca", str(section.ca), remedy) from error
+    if trusted:  # Java also accepts an intermediate authority, or the broker's own certificate
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    return context
+
+
+def tls_inputs(section: KafkaClientConfig | OAuthConfig) -> list[Path | SecretConfig]:
+    """Return the files and secrets that a section's context is made of."""
+    stores = [section.truststore]
+    inputs: list[Path | SecretConfig | None] = [section.ca]
+    if isinstance(section, KafkaClientConfig):
+        stores.append(section.keystore)
+        inputs += (section.cert, section.key, section.key_password)
+    inputs += (part for store in stores for part in (store.path, store.password, store.pem))
+    return [part for part in inputs if part is not None]
+
+
+def _optional(name: str, secret: SecretConfig) -> str | None:
+    return secret.read(name) if secret.is_given else None
+
+
+@contextlib.contextmanager
+def _opened(name: str, store: StoreConfig) -> Iterator[tuple[bytes, str | None]]:
+    """Yield a store's content and password, and report trouble with them as the setting's."""
+    if store.path is not None:
+        field, source = f"{name}.path", str(store.path)
+        content = read_bytes(field, store.path)
+    else:
+        field, source = f"{name}.pem", str(store.pem.env or store.pem.file)
+        content = store.pem.read(field).encode()
+    if content.startswith(_JCEKS):
+        remedy = "JCEKS is not read: convert it with keytool -importkeystore -deststoretype PKCS12"
+        raise ConfigError(field, source, remedy)
+    try:
+        yield content, _optional(f"{name}.password", store.password)
+    except (OSError, TypeError, ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
+        remedy = f"give a JKS, PKCS12 or PEM store with its password ({error})"
+        raise ConfigError(field, source, remedy) from error
+
+
+def _is_pem(content: bytes) -> bool:
+    return b"-----BEGIN " in content
+
+
+def _trusted(content: bytes, password: str | None) -> list[x509.Certificate]:
+    if content.startswith(jks.MAGIC):
+        # Of a key's chain, Java trusts the first certificate.
+        firsts = (der for e in jks.jks_entries(content, password) for der in e.certificates[:1])
+        return [*map(x509.load_der_x509_certificate, firsts)]
+    if _is_pem(content):
+        return x509.load_pem_x509_certificates(content) if _PEM_CERTIFICATE in content else []
+    _, own, others = pkcs12.load_key_and_certificates(content, _encoded(password))
+    return [own, *others] if own else others
+
+
+def _identity(
+    content: bytes, store_password: str | None, key_password: str | None
+) -> tuple[PrivateKeyTypes, list[x509.Certificate]]:
+    """Return a key store's private key and its chain."""
+    password = key_password or store_password
+    if content.startswith(jks.MAGIC):
+        entries = jks.jks_entries(content, store_password)
+        keys = [(e.protected_key, e.certificates) for e in entries if e.protected_key]
+        if len(keys) != 1:
+            raise ValueError(f"it holds {len(keys)} private keys; it needs exactly one")
+        der = jks.unprotected_key(keys[0][0], password or "")
+        chain = [*map(x509.load_der_x509_certificate, keys[0][1])]
+        return serialization.load_der_private_key(der, None), chain
+    if _is_pem(content):
+        if not (found := _PEM_KEY.search(content)) or _PEM_CERTIFICATE not in content:
+            raise ValueError("it needs a private key and its certificate")
+        is_encrypted = b"ENCRYPTED" in found[0]
+        if is_encrypted and not password:
+            raise ValueError("the key is encrypted: set key_password")
+        key = serialization.load_pem_private_key(
+            found[0], _encoded(password) if is_encrypted else None
+        )
+        return key, x509.load_pem_x509_certificates(content.replace(found[0], b""))
+    stored, own, others = pkcs12.load_key_and_certificates(
+        content, _encoded(store_password or key_password)
+    )
+    if stored is None or own is None:
+        raise ValueError("it needs a private key and its certificate")
+    return stored, _chain(own, others)
+
+
+def _chain(own: x509.Certificate, others: list[x509.Certificate]) -> list[x509.Certificate]:
+    """PKCS12 keeps no order, and mixes trusted certificates in; Java's TLS wants a clean chain."""
+    chain = [own]
+    by_subject = {certificate.subject: certificate for certificate in others}
+    while chain[-1].issuer != chain[-1].subject and chain[-1].issuer in by_subject:
+        chain.append(by_subject.pop(chain[-1].issuer))
+    return chain
+
+
+def _encoded(password: str | None) -> bytes | None:
+    return password.encode() if password else None
+
+
+def _present(context: ssl.SSLContext, key: PrivateKeyTypes, chain: list[x509.Certificate]) -> None:
+    """`ssl` loads keys only from files, so this one is encrypted with a password kept nowhere."""
+    password = secrets.token_hex(32).encode()
+    encryption = serialization.BestAvailableEncryption(password)
+    parts = [key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption)]
+    parts += (certificate.public_bytes(Encoding.PEM) for certificate in chain)
+    with tempfile.TemporaryDirectory(prefix="dwcp-") as folder:
+        path = Path(folder, "identity.pem")
+        path.write_bytes(b"".join(parts))
+        context.load_cert_chain(path, password=password)
