@@ -88,8 +88,12 @@ class Traffic:
             for created in self._admin.create_topics(topics).values():
                 created.result(TIMEOUT_S)
         self.mark()
+        deadline_s = time.monotonic() + TIMEOUT_S
         for group in range(GROUPS):
-            self._commit(group).result(TIMEOUT_S)
+            # The admin client does not repeat a request that finds no coordinator yet.
+            while error := self._commit(group).exception(TIMEOUT_S):
+                if time.monotonic() > deadline_s:
+                    raise error
 
     def mark(self) -> int:
         """Write a record to every partition; returns a time after that of all earlier records."""
@@ -192,5 +196,7 @@ class Traffic:
             for partition in range(PER_TOPIC)
         ]
         request = ConsumerGroupTopicPartitions(f"app-{group:03d}", offsets)
-        commits: dict[str, Future[Any]] = self._admin.alter_consumer_group_offsets([request])
+        commits: dict[str, Future[Any]] = self._admin.alter_consumer_group_offsets(
+            [request], request_timeout=COMMIT_S
+        )
         return commits[request.group_id]
