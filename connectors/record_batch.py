@@ -455,6 +455,28 @@ def payloads(plain: bytearray) -> Iterator[tuple[int, int, bool]]:
                 at += size
 
 
+def header_values(plain: bytearray) -> Iterator[tuple[bytes, int, int, list[int]]]:
+    """Yield each header's name, where its value begins, its size, and where key and value begin."""
+    end = HEADER_BYTES
+    for _ in range(read_header(plain).record_count):
+        length, start = decode_varint(plain, end)
+        end = start + length
+        _, at = decode_varint(plain, start + 1)  # behind the attributes: its time
+        _, at = decode_varint(plain, at)  # its offset
+        payloads_at = []
+        for _ in ("key", "value"):
+            size, at = decode_varint(plain, at)
+            payloads_at.append(at)
+            at += max(size, 0)
+        count, at = decode_varint(plain, at)
+        for _ in range(count):
+            name_size, name_at = decode_varint(plain, at)
+            size, at = decode_varint(plain, name_at + name_size)
+            if size >= 0:  # else it is null
+                yield bytes(plain[name_at : name_at + name_size]), at, size, payloads_at
+                at += size
+
+
 def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> bytes:
     """Return a batch as this transactional producer sends it."""
     header = read_header(batch)

@@ -8,7 +8,7 @@ from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from schemas.errors import OffsetOutOfRangeError
 from streams.mirror.alignment import Digest
-from streams.mirror.schema_ids import without_id
+from streams.mirror.schema_ids import header_without_id, without_id
 
 _NONE: Final = b"-"
 
@@ -62,4 +62,4 @@ def _parts(record: LogRecord, part: Callable[[bytes], bytes]) -> Iterator[bytes]
         yield _NONE if one is None else b"+" + part(one)
     for name, content in record.headers:
         yield name.encode()
-        yield content or b""
+        yield header_without_id(name, content or b"") if part is without_id else content or b""

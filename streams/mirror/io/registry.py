@@ -1,12 +1,14 @@
 """A region's Schema Registry: Confluent's, or one that speaks its REST API."""
 
 import json
+import re
 import ssl
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote
+from uuid import UUID
 
 import aiohttp
 from yarl import URL
@@ -18,7 +20,8 @@ TEXT_MAX: Final = 200  # of an error: it may quote whole schemas
 _UNKNOWN_SUBJECT: Final = 40401
 _UNKNOWN_ID: Final = 40403
 _INCOMPATIBLE: Final = 409
-_WRITTEN: Final = ("schema", "schemaType")  # schemaType is missing where it is Avro
+_WRITTEN: Final = ("schema", "schemaType", "metadata", "ruleSet")  # all but the first are optional
+_DEFAULT_CONTEXT: Final = "."
 
 
 @dataclass(frozen=True)
@@ -26,7 +29,7 @@ class Registry:
     """How to reach it; ids never change, so every question opens a connection of its own.
 
     Attributes:
-        url: What stands before `/subjects`.
+        url: What stands before `/subjects`; it may end in `/contexts/NAME`.
         auth: Name and password, if it asks.
         context: How to encrypt; None: as the system does.
     """
@@ -46,13 +49,26 @@ class Registry:
         """
         path = f"/schemas/ids/{number}/versions?deleted=true"
         used = await self._ask("GET", path, but=_UNKNOWN_ID) or ()
-        version = next((one["version"] for one in used if one["subject"] == subject), None)
+        own = (self._subject_context, subject)
+        version = next(
+            (one["version"] for one in used if _split(one["subject"], own[0]) == own), None
+        )
         if version is None:
             path = f"/subjects/{_quoted(subject)}/versions?deleted=true"
             return None if await self._ask("GET", path, but=_UNKNOWN_SUBJECT) is None else []
         found: dict[tuple[str, int], str] = {}
-        await self._gather(subject, version, found)
+        await self._gather(own, version, found)
         return [*found.values()]
+
+    async def read_by_guid(self, subject: str, guid: str) -> list[str]:
+        """As `read`. A registry that is older than GUIDs knows none."""
+        ids = await self._ask(
+            "GET", f"/schemas/guids/{_quoted(guid)}/ids", but=HTTPStatus.NOT_FOUND
+        )
+        for one in ids or ():
+            if _context_name(one["context"]) == self._subject_context:
+                return await self.read(subject, one["id"]) or []
+        return []
 
     async def write(self, versions: Iterable[str], rename: Callable[[str], str]) -> int:
         """Register what another region's registry gave to `read`.
@@ -67,11 +83,28 @@ class Registry:
         Raises:
             SchemaRegistryError: It does not take it.
         """
+        return int((await self._write(versions, rename))["id"])
+
+    async def write_for_guid(self, versions: Iterable[str], rename: Callable[[str], str]) -> str:
+        """As `write`, but return the GUID of the last one."""
+        written = await self._write(versions, rename)
+        try:
+            return str(UUID(str(written.get("guid"))))
+        except ValueError:
+            remedy = "record headers name schemas by GUID, but this registry gives none: upgrade it"
+            raise SchemaRegistryError(f"{self.url}: {remedy}") from None
+
+    @property
+    def _subject_context(self) -> str:
+        found = re.search(r"/contexts/([^/]+)/*$", self.url)
+        return _context_name(unquote(found[1])) if found else _DEFAULT_CONTEXT
+
+    async def _write(self, versions: Iterable[str], rename: Callable[[str], str]) -> dict[str, Any]:
         known: dict[tuple[str, int], int] = {}
-        number = 0
+        written = {"id": 0}
         for one in map(json.loads, versions):
             subject = rename(one["subject"])
-            body = {name: one[name] for name in _WRITTEN if name in one}
+            body = {name: one[name] for name in _WRITTEN if one.get(name)}
             if one.get("references"):
                 body["references"] = [
                     {
@@ -84,7 +117,11 @@ class Registry:
             number = await self._register(subject, body, is_copy=subject != one["subject"])
             there = await self._ask("POST", f"/subjects/{_quoted(subject)}", body)
             known[one["subject"], one["version"]] = there["version"]
-        return number
+            if _has_rules(body) and not _has_rules(there):  # encrypted fields would be unreadable
+                remedy = "this registry drops the schema's ruleSet: turn its rules on"
+                raise SchemaRegistryError(f"{self.url}: {subject}: {remedy}")
+            written = {**there, "id": number}
+        return written
 
     async def _register(self, subject: str, body: Mapping[str, Any], *, is_copy: bool) -> int:
         path = f"/subjects/{_quoted(subject)}/versions"
@@ -96,14 +133,28 @@ class Registry:
             answer = await self._ask("POST", path, body)
         return int(answer["id"])
 
-    async def _gather(self, subject: str, version: int, found: dict[tuple[str, int], str]) -> None:
+    async def _gather(
+        self, subject: tuple[str, str], version: int, found: dict[tuple[str, int], str]
+    ) -> None:
+        context, name = subject
+        qualified = name if context == self._subject_context else f":{context}:{name}"
         one = await self._ask(
-            "GET", f"/subjects/{_quoted(subject)}/versions/{version}?deleted=true"
+            "GET", f"/subjects/{_quoted(qualified)}/versions/{version}?deleted=true"
         )
         for each in one.get("references") or ():
+            referred = _split(each["subject"], context)
+            each["subject"] = self._without_context(referred)
             if (each["subject"], each["version"]) not in found:
-                await self._gather(each["subject"], each["version"], found)
-        found[subject, version] = json.dumps(one)
+                await self._gather(referred, each["version"], found)
+        one["subject"] = self._without_context(subject)
+        found[one["subject"], version] = json.dumps(one)
+
+    def _without_context(self, subject: tuple[str, str]) -> str:
+        """The target has one context for all; `:.shared:money` becomes `shared.money`."""
+        context, name = subject
+        if context == self._subject_context:
+            return name
+        return f"{context.removeprefix('.') or 'default'}.{name}"
 
     async def _ask(
         self, method: str, path: str, body: Mapping[str, Any] | None = None, but: int = 0
@@ -131,3 +182,18 @@ class Registry:
 
 def _quoted(subject: str) -> str:
     return quote(subject, safe="")
+
+
+def _context_name(written: str) -> str:
+    """A context is written `x`, `.x` or `:.x:`."""
+    return "." + written.strip(":").removeprefix(".")
+
+
+def _split(subject: str, context: str) -> tuple[str, str]:
+    """Return a subject's context, which is `context` unless it names one, and its bare name."""
+    found = re.fullmatch(r":(\.[^:]*):(.*)", subject)
+    return (found[1], found[2]) if found else (context, subject)
+
+
+def _has_rules(schema: Mapping[str, Any]) -> bool:
+    return any((schema.get("ruleSet") or {}).values())

@@ -1,0 +1,200 @@
+"""Contexts, rule sets and GUIDs, between two mocks of Confluent's REST API."""
+
+import asyncio
+import hashlib
+import json
+import uuid
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from connectors.log import NewRecord
+from connectors.record_batch import ZSTD, build_batch, read_records
+from schemas.errors import SchemaRegistryError
+from streams.mirror.io.checksums import digest
+from streams.mirror.io.registry import Registry
+from streams.mirror.io.schemas import SchemaTranslator, describe_schema
+from streams.mirror.rules import Rule
+
+RULES = {"domainRules": [{"name": "encrypt", "kind": "TRANSFORM", "type": "ENCRYPT"}]}
+LOOKS_FRAMED = b"\0\0\0\0\x01 but is plain Avro"
+
+
+class MockRegistry:
+    """Each context counts its own ids; answers qualify subjects outside the default context."""
+
+    def __init__(self, first_id):
+        self.first_id = first_id
+        self.schemas = []
+        self.hidden_fields = ()
+        self.url = ""
+
+    def add(self, subject, **body):
+        context = self.context_of(subject)
+        guid = hashlib.sha256(json.dumps(body, sort_keys=True).encode()).digest()[:16]
+        body |= {"subject": subject, "guid": str(uuid.UUID(bytes=guid))}
+        body["version"] = 1 + sum(each["subject"] == subject for each in self.schemas)
+        body["id"] = self.first_id + len(self.within(context))
+        self.schemas.append(body)
+        return body
+
+    @staticmethod
+    def context_of(subject):
+        return subject.split(":")[1] if subject.startswith(":") else "."
+
+    def within(self, context):
+        return [each for each in self.schemas if self.context_of(each["subject"]) == context]
+
+    def of_subject(self, context, subject):
+        qualified = subject if subject.startswith(":") else f":{context}:{subject}"
+        subject = qualified.removeprefix(":.:")
+        return subject, [each for each in self.schemas if each["subject"] == subject]
+
+    async def handle(self, request):
+        parts, context = request.path.split("/")[1:], "."
+        if parts[0] == "contexts":
+            _, context, *parts = parts
+        match request.method, *parts:
+            case "GET", "schemas", "ids", number, "versions":
+                answer = [each for each in self.within(context) if each["id"] == int(number)]
+            case "GET", "schemas", "guids", guid, "ids":
+                found = (each for each in self.schemas if each["guid"] == guid)
+                answer = [{"context": self.context_of(s["subject"]), "id": s["id"]} for s in found]
+            case "GET", "subjects", subject, "versions":
+                answer = [each["version"] for each in self.of_subject(context, subject)[1]]
+            case "GET", "subjects", subject, "versions", version:
+                answer = self.of_subject(context, subject)[1][int(version) - 1]
+            case "POST", "subjects", subject, "versions":
+                subject, body = self.of_subject(context, subject)[0], await request.json()
+                answer = {"id": self.add(subject, **body)["id"]}
+            case "POST", "subjects", subject:
+                last = self.of_subject(context, subject)[1][-1]
+                answer = {name: last[name] for name in last.keys() - self.hidden_fields}
+        return web.json_response(answer)
+
+
+@pytest.fixture
+async def registries():
+    mocks, servers = (MockRegistry(1), MockRegistry(100)), []
+    for mock in mocks:
+        app = web.Application()
+        app.router.add_route("*", "/{path:.*}", mock.handle)
+        servers.append(server := TestServer(app))
+        await server.start_server()
+        mock.url = str(server.make_url(""))
+    yield mocks
+    for server in servers:
+        await server.close()
+
+
+async def mirrored(source_url, target_url, *records, knows_guids=True):
+    async def answer(asked):
+        if not knows_guids:
+            del asked["guid"]
+        translator.hear([await describe_schema(Registry(source_url), asked)])
+
+    def ask(request):
+        answers.extend(asyncio.ensure_future(answer(asked)) for asked in request["schemas"])
+
+    answers = []
+    translator = SchemaTranslator("east", Registry(target_url), {}, ask)
+    batch = build_batch(records, ZSTD)
+    [translated] = await translator.translated(Rule("east", "orders"), "orders", [batch])
+    assert [*map(digest, read_records(translated))] == [*map(digest, read_records(batch))]
+    return read_records(translated)
+
+
+def framed(schema):
+    return b"\0" + schema["id"].to_bytes(4) + b"data"
+
+
+def guid_header(schema, name="__value_schema_id"):
+    return name, b"\1" + uuid.UUID(schema["guid"]).bytes + b"\0"  # with Protobuf's message index
+
+
+def reference(subject):
+    return {"name": subject, "subject": subject, "version": 1}
+
+
+@pytest.mark.parametrize("target_context", ["", ".copies"])
+async def test_subjects_of_a_context_arrive_with_their_references(registries, target_context):
+    source, target = registries
+    source.add("orders-value", schema="of the default context, with the same id")
+    source.add("note", schema="note")
+    source.add(":.shared:unit", schema="unit")
+    source.add(":.shared:money", schema="money", references=[reference("unit")])
+    source.add(":.live:item", schema="item")
+    references = [*map(reference, ("item", ":.shared:money", ":.:note"))]
+    order = source.add(":.live:orders-value", schema="order", references=references)
+    target_url = f"{target.url}/contexts/{target_context}" if target_context else target.url
+
+    [copy] = await mirrored(
+        f"{source.url}/contexts/.live", target_url, NewRecord(None, framed(order))
+    )
+
+    names = ["east.item", "east.shared.unit", "east.shared.money", "east.default.note"]
+    prefix = f":{target_context}:" if target_context else ""
+    assert [each["subject"] for each in target.schemas] == [
+        prefix + name for name in (*names, "east.orders-value")
+    ]
+    assert [each["subject"] for each in target.schemas[-1]["references"]] == [names[0], *names[2:]]
+    assert copy.value == framed(target.schemas[-1])
+
+
+async def test_metadata_and_rules_arrive(registries):
+    source, target = registries
+    contract = {"metadata": {"tags": {"Order.card": ["PII"]}}, "ruleSet": RULES}
+    order = source.add("orders-value", schema="order", **contract)
+
+    await mirrored(source.url, target.url, NewRecord(None, framed(order)))
+
+    assert contract.items() <= target.schemas[0].items()
+
+
+async def test_guids_in_headers_become_the_target_s(registries):
+    source, target = registries
+    source.add("orders-value", schema="has the id that the value seems to begin with")
+    source.add("item", schema="item")
+    order = source.add("orders-value", schema="order", references=[reference("item")])
+    key = source.add("orders-key", schema="key")
+    headers = (("trace", None), guid_header(order), guid_header(key, "__key_schema_id"))
+
+    by_guid, by_id, mixed = await mirrored(
+        source.url,
+        target.url,
+        NewRecord(LOOKS_FRAMED, LOOKS_FRAMED, headers),
+        NewRecord(None, b"x", (("__value_schema_id", framed(order)), ("other", framed(order)))),
+        NewRecord(framed(key), None, (guid_header(order),)),
+    )
+
+    copies = {(each["subject"], each["id"]): each for each in target.schemas}
+    order_copy = next(each for each in copies.values() if each["schema"] == "order")
+    assert order_copy["guid"] != order["guid"]
+    assert by_guid.headers == (headers[0], guid_header(order_copy), headers[2])
+    assert (by_guid.key, by_guid.value) == (LOOKS_FRAMED, LOOKS_FRAMED)
+    assert ("east.orders-value", int.from_bytes(by_id.headers[0][1][1:5])) in copies
+    assert by_id.headers[1] == ("other", framed(order))
+    assert ("east.orders-key", int.from_bytes(mixed.key[1:5])) in copies
+
+
+@pytest.mark.parametrize(("field", "cause"), [("guid", "gives none"), ("ruleSet", "drops")])
+async def test_a_target_that_cannot_hold_the_schema_is_named(registries, field, cause):
+    source, target = registries
+    order = source.add("orders-value", schema="order", ruleSet=RULES)
+    target.hidden_fields = (field,)
+
+    with pytest.raises(SchemaRegistryError, match=cause):
+        await mirrored(source.url, target.url, NewRecord(None, b"x", (guid_header(order),)))
+
+
+async def test_an_older_source_node_leaves_guids_as_they_are(registries, monkeypatch):
+    monkeypatch.setattr("streams.mirror.io.schemas.FOLLOWER_S", 0)
+    source, target = registries
+    headers = (guid_header(source.add("orders-value", schema="order")),)
+
+    [copy] = await mirrored(
+        source.url, target.url, NewRecord(None, b"x", headers), knows_guids=False
+    )
+
+    assert (copy.headers, target.schemas) == (headers, [])
