@@ -17,6 +17,7 @@ from dwcp.cli.client import (
 from dwcp.cli.literal import styled
 from dwcp.cli.mirror_cutover import CUTOVER_COMMANDS
 from dwcp.cli.mirror_groups import GROUP_COMMANDS, exclude_option, regex_option
+from dwcp.cli.mirror_readiness import readiness
 from dwcp.cli.mirror_run import run
 from dwcp.cli.mirror_status import join_ends, show_rows
 from dwcp.cli.mirror_verify import verify
@@ -44,7 +45,7 @@ def mirror() -> None:
     """
 
 
-for _command in (run, verify, *CUTOVER_COMMANDS, *GROUP_COMMANDS):
+for _command in (run, readiness, verify, *CUTOVER_COMMANDS, *GROUP_COMMANDS):
     mirror.add_command(_command)
 
 

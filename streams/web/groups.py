@@ -34,6 +34,20 @@ from streams.web.server.forwarding import FORWARDED, Forwarder
 log = structlog.get_logger(__name__)
 
 
+def surveyed_groups(
+    answers: list[list[dict[str, Any]]], silent: list[str], region: str
+) -> list[dict[str, Any]]:
+    """Join the rows of a region's nodes and add each group's state; `silent` nodes gave none."""
+    rows = joined_groups(answers)
+    for row in rows:
+        if silent:
+            row["error"] = f"node {', '.join(silent)} of {region} does not answer"
+        elif row.get("partition_count", 0) > len(row["partitions"]):
+            row["error"] = row["error"] or "a rebalance is moving its partitions: try again"
+        row.update(sync_state(row, region))
+    return rows
+
+
 class GroupRoutes:
     """The routes.
 
@@ -74,13 +88,9 @@ class GroupRoutes:
         query = urlencode({"group": pattern, "check": str(check).lower()})
         others = self._forwarder.ask_mirrors(f"/mirror/groups?{query}")
         own_rows, (answers, silent) = await asyncio.gather(ours, others)
-        rows = joined_groups([own_rows, *(answer["groups"] for answer in answers)])
-        for row in rows:
-            if silent:
-                row["error"] = f"node {', '.join(silent)} of {self._region} does not answer"
-            elif row.get("partition_count", 0) > len(row["partitions"]):
-                row["error"] = row["error"] or "a rebalance is moving its partitions: try again"
-            row.update(sync_state(row, self._region))
+        rows = surveyed_groups(
+            [own_rows, *(one["groups"] for one in answers)], silent, self._region
+        )
         slots = self._mirror.slots.union(*(answer.get("slots", ()) for answer in answers))
         return {"groups": rows, "slots": sorted(slots), "silent": silent}
 

@@ -5,6 +5,7 @@ route                         answer
 ============================  ==========================================================
 GET  /mirror                  every copied topic: state, lag, records and bytes; the region's rules;
                               and what must not leave it
+GET  /mirror/rules            only the rules of topics and groups, and the possible sources
 POST /mirror                  copies a topic: {"from": "eu-west", "topic": "orders"}
 POST /mirror/remove           copies it no more; what was copied stays
 POST /mirror/pause            stops for a while
@@ -48,17 +49,20 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     async def show(request: web.Request) -> web.Response:
         kept = mirror.residency.to_json()
         copies = await _copies(request, mirror, forwarder, within_s=KNOWN_S)
-        rules = [
-            rule.to_fields() | {"to": region, "promoted": rule.promoted}
-            for rule in mirror.all_rules()
-        ]
         found = {
             "topics": copies,
-            "rules": rules,
+            "rules": _rules(mirror, region),
             "residency": {region: kept},
             "left_out": mirror.left_out(),
         }
         return web.json_response(found)
+
+    async def show_rules(_: web.Request) -> web.Response:
+        homes = [home.to_json() for home in mirror.homes.all() if home.region]
+        sources = sorted(mirror.regions - {region})
+        return web.json_response(
+            {"rules": _rules(mirror, region), "homes": homes, "sources": sources}
+        )
 
     async def add(request: web.Request) -> web.Response:
         rule = make_rule(region, await read_fields(request, region))
@@ -100,6 +104,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         return _answer(named, region, notes)
 
     app.router.add_get("/mirror", show)
+    app.router.add_get("/mirror/rules", show_rules)
     app.router.add_post("/mirror", add)
     app.router.add_post("/mirror/remove", remove)
     app.router.add_post("/mirror/pause", pause)
@@ -120,6 +125,11 @@ async def _copies(
     return joined_rows(
         [mirror.to_json(), *(answer["topics"] for answer in others)], mirror.expected_rows()
     )
+
+
+def _rules(mirror: Mirror, region: str) -> list[dict[str, Any]]:
+    rules = mirror.all_rules()
+    return [rule.to_fields() | {"to": region, "promoted": rule.promoted} for rule in rules]
 
 
 def _answer(rule: Rule, region: str, notes: dict[str, Any]) -> web.Response:

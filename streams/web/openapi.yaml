@@ -148,6 +148,39 @@ paths:
       summary: Mirror a topic into this region
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /mirror/rules:
+    get:
+      summary: The rules of topics and consumer groups, and the regions to mirror from
+      responses: {"200": {$ref: "#/components/responses/Object"}}
+  /mirror/readiness:
+    get:
+      summary: Records, seconds and consumer groups at risk if a region is lost, the worst first; unknown is null
+      parameters:
+        - {name: limit, in: query, description: The most topics and groups to list; totals count all, schema: {type: integer}}
+        - {name: scope, in: query, description: "Return the unjudged input instead: of all regions that answer, of this region, or this node's groups", schema: {type: string, enum: [views, region, node]}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /mirror/topic:
+    get:
+      summary: One mirrored topic with offsets at both ends, differing settings, and the ways out of a stop
+      parameters:
+        - {name: from, in: query, required: true, description: Source region, schema: {type: string}}
+        - {name: to, in: query, required: true, description: Target region, schema: {type: string}}
+        - {name: topic, in: query, required: true, schema: {type: string}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /mirror/history:
+    get:
+      summary: Lag and throughput of one mirrored topic over time, in columns
+      parameters:
+        - {name: from, in: query, required: true, description: Source region, schema: {type: string}}
+        - {name: to, in: query, required: true, description: Target region, schema: {type: string}}
+        - {name: topic, in: query, required: true, schema: {type: string}}
+        - {name: span_s, in: query, schema: {type: integer, default: 900, maximum: 3600}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /mirror/consumer-lag:
+    get:
+      summary: The lag of each synced consumer group in each region
+      parameters: [{name: group, in: query, description: Only this group and with its partitions, schema: {type: string}}]
+      responses: {"200": {$ref: "#/components/responses/Object"}}
   /mirror/remove:
     post:
       summary: Remove a mirror rule; the mirror topic stays

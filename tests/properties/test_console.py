@@ -86,7 +86,7 @@ def test_a_cut_link_goes_down_says_why_and_what_waits_and_comes_back() -> None:
     titles = [event["title"] for event in reversed(recorder.view()["events"])]
 
     assert states[10:12] == ["up", "down"], "one second without a session is no link that is down"
-    assert titles == ["went down", "is back and catching up", "is up to date"]
+    assert titles == ["went down", "is back and catching up", "has caught up"]
     assert recorder.view()["events"][-1]["text"] == "Nothing came for 5 s."
     assert (link["state"], link["behind_records"], link["behind_s"]) == ("up", 0, 0)
     assert recorder.view()["lacking"] == []

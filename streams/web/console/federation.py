@@ -26,10 +26,14 @@ class Federation:
     Args:
         neighbours: The region's other nodes, and what lets us read there.
         regions: Web address of a node of each other region.
+        answer_s: How long to wait for each answer.
     """
 
-    def __init__(self, neighbours: Neighbours, regions: Mapping[str, str]) -> None:
+    def __init__(
+        self, neighbours: Neighbours, regions: Mapping[str, str], answer_s: float = ANSWER_S
+    ) -> None:
         self.regions = regions
+        self._answer_s = answer_s
         self._neighbours = neighbours
         self._forwarder = Forwarder(neighbours)
         self._resting: dict[str, float] = {}
@@ -76,7 +80,7 @@ class Federation:
 
     async def _ask(self, url: str, target: str, *, is_ours: bool = True) -> Json | None:
         try:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(self._answer_s):
                 status, body = await self._forwarder.ask(url + target, is_ours=is_ours)
         except (NodeError, TimeoutError) as error:
             log.info("console.unheard", url=url, error=str(error))

@@ -144,14 +144,14 @@ class OutgoingLink:
             case _, "down":
                 return "alarm", "went down", self._reason
             case "down", "catching up":
-                text = f"It was down for {seconds:.0f} s; {records:,} records wait."
+                text = f"It was down for {seconds:.0f} s; the lag is {records:,} records."
                 return "info", "is back and catching up", text
             case "down", "up":
                 return "info", "is back", f"It was down for {seconds:.0f} s."
             case "catching up", "up":
-                return "info", "is up to date", f"That took {seconds:.0f} s."
+                return "info", "has caught up", f"That took {seconds:.0f} s."
             case "up", "catching up":
-                text = f"{records:,} records wait, the oldest for {oldest_s:.0f} s."
+                text = f"The lag is {records:,} records, or {oldest_s:.0f} s."
                 return "warning", "fell behind", text
         return None
 

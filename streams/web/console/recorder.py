@@ -37,6 +37,7 @@ class Recorder:
         self._last: Json = {}
         self._equal_ms: int | None = None
         self._lacking: list[Json] = []
+        self._mirrors: list[Json] | None = None
 
     def observe(
         self,
@@ -75,7 +76,16 @@ class Recorder:
         if peers and not self._lacking:
             self._equal_ms = now_ms
         self._note_changes(now_ms, status)
+        if "copies" in status:
+            self.observe_mirrors(now_ms, status["copies"])
         self._last_ms = now_ms
+
+    def observe_mirrors(self, now_ms: int, rows: Iterable[Json]) -> None:
+        """Take the mirror's status rows, which may come less often than the rest."""
+        before, self._mirrors = self._mirrors, brief_rows(rows)
+        incoming = [row for row in self._mirrors if row["to"] == self._region]
+        for event in () if before is None else state_changes(now_ms, before, incoming):
+            self.timeline.note(event)
 
     def view(self) -> Json:
         """Return what this node knows now: one piece of the overview."""
@@ -99,7 +109,7 @@ class Recorder:
                 for row in self._last.get("origins", ())
                 if row["state"] in ("up", "down")
             ],
-            "mirrors": brief_rows(self._last.get("copies", ())),
+            "mirrors": self._mirrors or [],
             "events": self.timeline.to_json(EVENTS_SHOWN),
         }
 
@@ -124,16 +134,13 @@ class Recorder:
         if not last:
             return
         for reason, count in _grown(last["deadletters"], status["deadletters"]):
-            text = f"{reason}: {count:,} since this node began."
-            self.timeline.note(Happening(now_ms, "warning", "Records were not handled", text))
+            text = f"{reason}: {count:,} since this node started."
+            self.timeline.note(Happening(now_ms, "warning", "Records were dead-lettered", text))
         for peer, _ in _grown(last["contradictions"], status["contradictions"]):
             text = f"{self._region} and {peer} saw the same writes and hold other state."
             self.timeline.note(
                 Happening(now_ms, "alarm", "Two regions contradict each other", text)
             )
-        incoming = [row for row in status.get("copies", ()) if row["to"] == self._region]
-        for event in state_changes(now_ms, last.get("copies", ()), incoming):
-            self.timeline.note(event)
         holds, troubles = status["ownership"]["holds"], status["ownership"]["troubles"]
         if last["ownership"]["holds"] != holds:
             text = f"{status['node']} now holds {', '.join(map(str, holds)) or 'none'}."

@@ -10,7 +10,7 @@ GET  /answers/{path}          what the other regions answer to `GET /{path}`, by
 ============================  ==========================================================
 
 Any node answers for all that it can ask (`streams.web.console.federation`). All viewers together
-cost one look a second.
+cost one look a second. The mirror's pages have their routes in `mirror_routes`.
 """
 
 import asyncio
@@ -34,10 +34,12 @@ from streams.web.console.demo import add_demo
 from streams.web.console.entities import add_entities
 from streams.web.console.federation import Federation
 from streams.web.console.merging import join_columns, join_nodes, join_regions, newest
+from streams.web.console.mirror_routes import REGIONS_S, DetailRoutes, ReadinessRoute
+from streams.web.console.mirror_survey import UNWATCHED_S, MirrorSurvey
 from streams.web.console.recorder import Recorder
 from streams.web.console.series import MINUTES_MAX
 from streams.web.console.site import add_site
-from streams.web.server.forwarding import Neighbours
+from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.paging import page_of, whole_number
 
 log = structlog.get_logger(__name__)
@@ -113,6 +115,11 @@ class Console:
         self._region = sources.replica.region
         self._recorder = Recorder(self._region, _now_ms(), settings.retention_s)
         self._federation = Federation(neighbours, settings.regions)
+        self._mirror_regions = Federation(neighbours, settings.regions, REGIONS_S)
+        self._forwarder = Forwarder(neighbours)
+        self._survey = sources.mirror and MirrorSurvey(
+            sources.mirror, self._forwarder, self._recorder.observe_mirrors
+        )
         self._delays_ms: dict[str, list[float]] = {}
         self._overview: asyncio.Future[Json] | None = None
         self._overview_s = 0.0
@@ -125,6 +132,11 @@ class Console:
         add_entities(app, sources.replica, self._federation)
         add_dead_letters(app, self._region, sources.log)
         add_agents(app, lambda: name | monitor_json(sources.app), self._federation)
+        ReadinessRoute(self._region, self._survey, self._forwarder, self._mirror_regions).add_to(
+            app
+        )
+        if self._survey is not None:
+            DetailRoutes(self._survey, self._forwarder, self._mirror_regions).add_to(app)
         if self._settings.demo:
             add_demo(app, self._settings.demo)
         app.router.add_get("/overview", self.get_overview)
@@ -135,6 +147,8 @@ class Console:
     async def get_overview(self, request: web.Request) -> web.Response:
         """Answer with what all nodes that can be asked see now."""
         scope = request.query.get("scope")
+        if self._survey is not None:
+            self._survey.sample()
         if scope == "node":
             return web.json_response(self._recorder.view())
         if scope == "region":
@@ -215,19 +229,22 @@ class Console:
         self._sources.replica.watchers.discard(self._note_delays)
         looking.cancel()
         await asyncio.gather(looking, return_exceptions=True)
-        await self._federation.close()
+        for client in (self._federation, self._mirror_regions, self._forwarder):
+            await client.close()
 
     async def _keep_looking(self) -> None:
         while True:
             await asyncio.sleep(LOOK_S)
             self._look()
+            if self._survey is not None:
+                self._survey.sample(UNWATCHED_S)
 
     def _look(self) -> None:
         sources, delays_ms = self._sources, self._delays_ms
         self._delays_ms = {}
         samples = {peer: one for each in sources.steerings for peer, one in each.newest().items()}
         status, peers = sources.status(), sources.gossip.peers
-        status["copies"] = sources.mirror.to_json() if sources.mirror else []
+        status.pop("copies", None)  # the survey samples them
         self._recorder.observe(_now_ms(), status, peers, samples, delays_ms)
 
     def _note_delays(self, entities: list[Entity]) -> None:

@@ -1,0 +1,111 @@
+"""`dwcp mirror readiness`: what would be lost if a region went now?"""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any, Final
+
+import click
+from rich.table import Table
+
+from dwcp.cli.client import access_options, urls_option
+from dwcp.cli.literal import styled, visible
+from dwcp.cli.output import FAILED, console, emit_json, json_option
+from dwcp.client.http import NodeAccess, get_from_all
+
+SHOWN: Final = 10  # topics, and groups
+_COLOURS: Final = {"ready": "green", "at risk": "red"}
+
+Json = dict[str, Any]
+
+
+@click.command(
+    epilog="""\b
+Examples:
+  dwcp mirror readiness
+  dwcp mirror readiness --region us-east --json
+  dwcp mirror readiness --url http://10.0.0.1:6066 --url http://10.0.0.2:6066
+
+A node also asks the regions in its web.regions. While a link is down, only the source knows the
+lag; only the target knows whether a group can move there.
+
+Exit code 1: something is at risk or unknown, a node did not answer, or nothing is mirrored."""
+)
+@urls_option
+@access_options
+@json_option
+def readiness(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
+    """Show what would be lost if a region went now, and which consumer groups could move."""
+    from streams.mirror import readiness as model  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    answers, silent = asyncio.run(get_from_all(urls, "/mirror/readiness?scope=views", access))
+    views = {view["region"]: view for answer in answers for view in answer["views"]}
+    unheard = {region for answer in answers for region in answer["silent"]} - views.keys()
+    result = model.readiness([*views.values()], [*unheard, *silent])
+    if as_json:
+        emit_json(result)
+    else:
+        _show(result)
+    if result["verdict"] != model.Verdict.READY:
+        raise SystemExit(FAILED)
+
+
+def _show(result: Json) -> None:
+    if result["directions"]:
+        console.print(_table(result["directions"]))
+    elif not result["silent"]:
+        console.print("nothing is mirrored: begin with `dwcp mirror add`")
+    for kind, notes in (("topics", [*_topic_notes(result)]), ("groups", [*_group_notes(result)])):
+        for note in notes[:SHOWN]:
+            console.print(note)
+        if len(notes) > SHOWN:
+            console.print(f"and {len(notes) - SHOWN:,} more {kind}: --json lists all")
+    if any(direction["groups"]["once_stopped"] for direction in result["directions"]):
+        console.print(
+            "groups with members move exactly once stopped; a sudden loss repeats records"
+        )
+    for name in result["silent"]:
+        console.print(f"no answer from {name}", style="bold red")
+
+
+def _table(directions: list[Json]) -> Table:
+    table = Table("if lost", "go on in", "verdict", box=None)
+    for name in ("records at risk", "seconds", "topics ready", "groups exact"):
+        table.add_column(name, justify="right")
+    for row in directions:
+        groups, ready = row["groups"], row["topics"] - row["topics_not_ready"]
+        at_risk = (
+            _records(row["records_at_risk"], row["known_records_at_risk"]),
+            "unknown" if row["seconds_at_risk"] is None else f"{row['seconds_at_risk']:.1f}",
+        )
+        table.add_row(
+            row["from"],
+            row["to"] or "-",
+            styled(str(row["verdict"]), _COLOURS.get(row["verdict"], "yellow")),
+            *(at_risk if row["topics"] else ("-", "-")),
+            f"{ready:,} of {row['topics']:,}",
+            f"{groups['exact'] + groups['once_stopped']:,} of {sum(groups.values()):,}",
+        )
+    return table
+
+
+def _records(total: int | None, known: int) -> str:
+    if total is None:
+        return f"at least {known:,}" if known else "unknown"
+    return f"{total:,}"
+
+
+def _topic_notes(result: Json) -> Iterator[str]:
+    for row in result["topics"]:
+        if row["verdict"] in ("at risk", "unknown"):
+            lag = _records(row["lag_records"], row["known_lag_records"])
+            text = f"topic {visible(row['topic'])}, {row['from']} to {row['to']}: {row['state']}"
+            yield f"{text}, lag {lag}: {row['reason']}".removesuffix(": ")
+
+
+def _group_notes(result: Json) -> Iterator[str]:
+    for group in result["groups"]:
+        for standby in group["standbys"]:
+            if standby["reason"]:
+                way = " to ".join(filter(None, (group["home"], standby["region"])))
+                text = f"{standby['move']}: {standby['reason']}"
+                yield f"group {visible(group['group'])}, {way}: {text}"

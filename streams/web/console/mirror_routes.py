@@ -1,0 +1,207 @@
+"""HTTP routes behind the console's mirror pages and `dwcp mirror readiness`.
+
+============================  ==========================================================
+route                         answer
+============================  ==========================================================
+GET  /mirror/readiness        what would be lost with each region; ?limit= cuts the lists
+GET  /mirror/topic            ?from=&to=&topic=: partitions, both ends, ways out of a stop
+GET  /mirror/history          the same query and ?span_s=: lag and throughput over time
+GET  /mirror/consumer-lag     of each group in each region; ?group= adds its partitions
+============================  ==========================================================
+
+With `scope=region` a node asks no other region, and with `scope=node` no other node.
+"""
+
+import asyncio
+from collections import defaultdict
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from aiohttp import web
+
+from schemas.errors import InvalidChangeError, LogError, NodeError
+from streams.mirror.io.timing import wall_ms
+from streams.mirror.readiness import readiness, region_view
+from streams.mirror.rules import rule_for
+from streams.mirror.status import Row
+from streams.web.console.consumer_lag import commits, joined_lags, lags
+from streams.web.console.federation import Federation
+from streams.web.console.mirror_survey import NODES_S, MirrorSurvey, Shared
+from streams.web.console.topic_detail import topic_detail
+from streams.web.console.topic_history import SPAN_S_MAX, Key, joined_columns, times
+from streams.web.server.forwarding import FORWARDED, Forwarder
+from streams.web.server.paging import whole_number
+
+KAFKA_S: Final = 1.5  # for offsets and settings, here or over the link
+REGIONS_S: Final = NODES_S + KAFKA_S + 0.5  # for another region, which waits for both itself
+_SPAN_S: Final = 900
+_NO_LIMIT: Final = 1_000_000
+
+Json = dict[str, Any]
+
+
+class ReadinessRoute:
+    """Served by every node, also by one that does not run the mirror (`survey` is None)."""
+
+    def __init__(
+        self, region: str, survey: MirrorSurvey | None, forwarder: Forwarder, others: Federation
+    ) -> None:
+        self._region = region
+        self._survey = survey
+        self._forwarder = forwarder
+        self._others = others
+        self._own = Shared(self._own_view)
+        self._all = Shared(self._all_views)
+
+    def add_to(self, app: web.Application) -> None:
+        """Add it to the node's web application."""
+        app.router.add_get("/mirror/readiness", self._show)
+
+    async def _show(self, request: web.Request) -> web.Response:
+        scope, limit = (
+            request.query.get("scope"),
+            whole_number(request, "limit", _NO_LIMIT, _NO_LIMIT),
+        )
+        if self._survey is None and (scope == "node" or FORWARDED in request.headers):
+            raise web.HTTPNotFound
+        if self._survey is not None and scope == "node":
+            return web.json_response(self._survey.own_groups())
+        if scope == "region":
+            return web.json_response(await self._own.get())
+        if scope not in (None, "views"):
+            raise InvalidChangeError("scope", scope, "leave it out, or choose views or region")
+        views, silent = await self._all.get()
+        if scope == "views":  # for a client that joins the answers of several regions
+            return web.json_response({"views": views, "silent": silent})
+        result = readiness(views, silent)
+        return web.json_response(
+            result | {key: result[key][:limit] for key in ("topics", "groups")}
+        )
+
+    async def _own_view(self) -> Json:
+        if self._survey is not None:
+            rows, groups = await asyncio.gather(
+                self._survey.topics.get(), self._survey.groups.get()
+            )
+            return region_view(self._region, rows, *groups)
+        path = "/mirror/readiness?scope=region"
+        views, silent = await self._forwarder.ask_mirrors(path, within_s=NODES_S + 1)
+        if silent and not views:
+            raise NodeError(f"no node that runs the mirror answers: {', '.join(silent)}")
+        return views[0] if views else region_view(self._region, (), (), (), "")
+
+    async def _all_views(self) -> tuple[list[Json], list[str]]:
+        own, others = await asyncio.gather(
+            self._own.get(), self._others.others("/mirror/readiness")
+        )
+        views = {view["region"]: view for view in (*others, own)}
+        return [*views.values()], sorted(self._others.regions.keys() - views.keys())
+
+
+class DetailRoutes:
+    """The routes of one topic, and of consumer lag."""
+
+    def __init__(self, survey: MirrorSurvey, forwarder: Forwarder, others: Federation) -> None:
+        self._survey = survey
+        self._inspector = survey.mirror.inspector
+        self._region = self._inspector.region
+        self._forwarder = forwarder
+        self._others = others
+
+    def add_to(self, app: web.Application) -> None:
+        """Add them to the node's web application."""
+        app.router.add_get("/mirror/topic", self._topic)
+        app.router.add_get("/mirror/history", self._history)
+        app.router.add_get("/mirror/consumer-lag", self._consumer_lag)
+
+    async def _topic(self, request: web.Request) -> web.Response:
+        if answer := await self._from_target(request):
+            return answer
+        row = await self._row(_key(request))
+        ends = await asyncio.gather(
+            self._describe(row["from"], row["topic"]), self._describe(row["to"], row["target"])
+        )
+        rules = self._survey.mirror.rules_of(row["from"]) if row["to"] == self._region else []
+        own = next((rule for rule in rules if rule.topic == row["topic"]), None)
+        rule = own or rule_for(rules, row["topic"])
+        return web.json_response(topic_detail(row, *ends) | {"rule": rule and rule.to_fields()})
+
+    async def _history(self, request: web.Request) -> web.Response:
+        key, span_s = _key(request), whole_number(request, "span_s", _SPAN_S, SPAN_S_MAX)
+        until_s = whole_number(request, "until_s", wall_ms() // 1_000 + 1, 1 << 40)
+        if answer := await self._from_target(request):
+            return answer
+        self._survey.sample()
+        times_s = times(until_s, span_s)
+        own = self._survey.history.columns(key, times_s)
+        if request.query.get("scope") == "node":
+            return web.json_response(own)
+        query = urlencode({**request.query, "until_s": until_s, "scope": "node"})
+        row, (others, _) = await asyncio.gather(
+            self._row(key), self._forwarder.ask_mirrors(f"{request.path}?{query}", within_s=NODES_S)
+        )
+        columns = joined_columns([own, *others], len(row["partitions"]))
+        return web.json_response({"at_s": times_s, **columns})
+
+    async def _consumer_lag(self, request: web.Request) -> web.Response:
+        name = request.query.get("group")
+        if "scope" in request.query:
+            return web.json_response({"lags": await self._own_lags(name)})
+        query: Json = {} if name is None else {"group": name}
+        own, others = await asyncio.gather(
+            self._own_lags(name), self._others.others(request.path, **query)
+        )
+        return web.json_response({"lags": joined_lags([own, *(one["lags"] for one in others)])})
+
+    async def _own_lags(self, name: str | None) -> list[Json]:
+        groups = await self._survey.groups.get()
+        known = [*commits((g for g in groups.rows if name in (None, g["group"])), self._region)]
+        topics: dict[str, set[str]] = defaultdict(set)
+        for commit in known:
+            topics[commit.region].update(filter(None, [commit.topic]))
+        answers = await asyncio.gather(*(self._ends(*wanted) for wanted in topics.items()))
+        ends = {place: end for answer in answers for place, end in answer.items()}
+        entries = lags(known, ends, with_partitions=name is not None)
+        return [entry | {"lag": None} for entry in entries] if groups.doubt else entries
+
+    async def _ends(self, region: str, topics: set[str]) -> dict[tuple[str, str, int], int]:
+        try:
+            async with asyncio.timeout(KAFKA_S):
+                rows = await self._inspector.partitions(region, sorted(topics)) if topics else []
+        except (LogError, TimeoutError):
+            return {}  # the lag is unknown; the group's sync state says why
+        return {(region, row["topic"], row["partition"]): row["high_watermark"] for row in rows}
+
+    async def _describe(self, region: str, topic: str) -> Json:
+        try:
+            async with asyncio.timeout(KAFKA_S):
+                return await self._inspector.describe(region, topic)
+        except LogError as error:
+            return {"error": str(error)}
+        except TimeoutError:
+            return {"error": f"{region} did not answer within {KAFKA_S:g} s"}
+
+    async def _from_target(self, request: web.Request) -> web.Response | None:
+        """Return the answer of the target region, which knows more, if that is another one."""
+        _, target, _ = _key(request)
+        if target == self._region or "scope" in request.query:
+            return None
+        query = {
+            n: request.query[n] for n in ("from", "to", "topic", "span_s") if n in request.query
+        }
+        answers = await self._others.others(request.path, (target,), **query)
+        return web.json_response(answers[0]) if answers else None
+
+    async def _row(self, key: Key) -> Row:
+        for row in await self._survey.topics.get():
+            if (row["from"], row["to"], row["topic"]) == key:
+                return row
+        remedy = f"it is not mirrored from {key[0]} to {key[1]}: see `dwcp mirror status`"
+        raise InvalidChangeError("topic", key[2], remedy)
+
+
+def _key(request: web.Request) -> Key:
+    for name in ("from", "to", "topic"):
+        if not request.query.get(name):
+            raise InvalidChangeError(name, "", "name from, to and topic in the query")
+    return request.query["from"], request.query["to"], request.query["topic"]

@@ -1,0 +1,102 @@
+"""Gathers the mirror's status from a region's nodes on demand, once for all viewers."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from streams.mirror.groups import unmatched_rules
+from streams.mirror.io.mirror import Mirror
+from streams.mirror.io.timing import now_s, wall_ms
+from streams.mirror.status import Row, joined_rows
+from streams.web.console.topic_history import TopicHistory
+from streams.web.groups import surveyed_groups
+from streams.web.server.forwarding import Forwarder
+
+WATCHED_S: Final = 2.0  # age up to which viewers share a sample
+UNWATCHED_S: Final = 60.0  # between samples without a viewer: only for charts and events
+SHARED_S: Final = 1.0
+NODES_S: Final = 2.0  # for the region's other nodes to answer
+
+T = TypeVar("T")
+Json = dict[str, Any]
+
+
+class Shared(Generic[T]):
+    """Runs `fetch` once for all who ask while it runs, or within `SHARED_S` of its start."""
+
+    def __init__(self, fetch: Callable[[], Awaitable[T]]) -> None:
+        self._fetch = fetch
+        self._result: asyncio.Future[T] | None = None
+        self._started_s = 0.0
+
+    async def get(self) -> T:
+        """Return the result, which callers must not change."""
+        if self._result is None or (self._result.done() and now_s() - self._started_s >= SHARED_S):
+            self._result, self._started_s = asyncio.ensure_future(self._fetch()), now_s()
+        return await asyncio.shield(self._result)
+
+
+class Groups(NamedTuple):
+    """See `readiness.region_view`."""
+
+    rows: list[Row]
+    unmatched: list[Row]
+    doubt: str
+
+
+class MirrorSurvey:
+    """Building status rows costs time for each partition, so it waits until somebody asks.
+
+    Args:
+        mirror: This node's.
+        forwarder: Asks the region's other nodes.
+        on_sample: Takes the time and this node's rows whenever they are built.
+
+    Attributes:
+        topics: The region's status rows.
+        groups: Its consumer groups as of the last round of the offset sync.
+    """
+
+    def __init__(
+        self, mirror: Mirror, forwarder: Forwarder, on_sample: Callable[[int, list[Row]], None]
+    ) -> None:
+        self.mirror = mirror
+        self.history = TopicHistory()
+        self.topics = Shared(self._topics)
+        self.groups = Shared(self._groups)
+        self._forwarder = forwarder
+        self._on_sample = on_sample
+        self._rows: list[Row] = []
+        self._sampled_s: float | None = None
+
+    def sample(self, max_age_s: float = WATCHED_S) -> list[Row]:
+        """Return this node's rows, built again if they are older."""
+        if self._sampled_s is None or now_s() - self._sampled_s >= max_age_s:
+            self._rows, self._sampled_s, at_ms = self.mirror.to_json(), now_s(), wall_ms()
+            self.history.add(at_ms / 1_000, self._rows)
+            self._on_sample(at_ms, self._rows)
+        return self._rows
+
+    def own_groups(self) -> Json:
+        """Return this node's part of `groups`."""
+        sync = self.mirror.group_sync
+        return {"groups": sync.last_rows(), "is_current": sync.is_current}
+
+    async def _topics(self) -> list[Row]:
+        others, _ = await self._forwarder.ask_mirrors("/mirror?rows=2", within_s=NODES_S)
+        # An older sample would show partitions that this node has just taken over as unreported.
+        answers = [self.sample(SHARED_S), *(answer["topics"] for answer in others)]
+        return joined_rows(answers, self.mirror.expected_rows())
+
+    async def _groups(self) -> Groups:
+        region, path = self.mirror.inspector.region, "/mirror/readiness?scope=node"
+        others, silent = await self._forwarder.ask_mirrors(path, within_s=NODES_S)
+        answers, doubt = [self.own_groups(), *others], ""
+        if silent:
+            doubt = f"node {', '.join(silent)} of {region} does not answer"
+        elif not all(answer["is_current"] for answer in answers):
+            doubt = f"the offset sync of {region} has not finished a round recently"
+        rows = surveyed_groups([answer["groups"] for answer in answers], silent, region)
+        homes = self.mirror.homes.all()
+        unheard = {home.region for home in homes} if doubt else self.mirror.group_sync.remote.silent
+        return Groups(rows, unmatched_rules(homes, rows, unheard), doubt)

@@ -1,0 +1,96 @@
+"""One mirror topic beside its source: offsets, differing settings, ways out of a stop. Pure."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from streams.mirror.problems import BAD_RECORD, POSITION_LOST, Cause
+from streams.mirror.readiness import brief_topic
+from streams.mirror.rules import SAFEGUARDS
+from streams.mirror.status import Row
+
+Json = dict[str, Any]
+
+_RETRY: Final = "Tries the same record again. Change the mirror topic's settings first."
+_EARLIEST: Final[Mapping[str, str]] = {
+    Cause.RETENTION_OVERRUN: "Continues with the oldest record left. The deleted ones are lost.",
+    Cause.TOPIC_RECREATED: "Appends the new topic after the existing records.",
+    Cause.LOG_TRUNCATED: "Appends the whole partition again, so consumers see duplicates.",
+    Cause.TARGET_TRUNCATED: "Continues at the first lost record, or earlier.",
+    Cause.UNKNOWN_POSITION: "Appends the whole partition, so consumers may see duplicates.",
+    Cause.RECORD_TOO_LARGE: _RETRY,
+    Cause.RECORD_REFUSED: _RETRY,
+    Cause.CORRUPT_BATCH: "Tries the same batch again.",
+}
+_LATEST: Final = "Skips everything written so far. Those records are never mirrored."
+
+
+def topic_detail(row: Row, source: Json, target: Json) -> Json:
+    """Join a status row with `Inspector.describe` of both ends; one that failed has `error`."""
+    return brief_topic(row) | {
+        "ends": {"source": _end(source), "target": _end(target)},
+        "partitions": [*_partitions(row, source, target)],
+        "settings": _differing_settings(source, target),
+        "ways_out": [*_ways_out(row)],
+    }
+
+
+def _end(description: Json) -> Json:
+    names = ("partition_count", "replication_factor", "under_replicated", "error")
+    return {name: description.get(name) for name in names}
+
+
+def _partitions(row: Row, source: Json, target: Json) -> Iterator[Json]:
+    bounds = {
+        name: {one["partition"]: one for one in description.get("partitions", ())}
+        for name, description in (("source", source), ("target", target))
+    }
+    for number, status in row["partitions"].items():
+        offsets = {
+            f"{end}_{name}": by_partition.get(int(number), {}).get(field)
+            for end, by_partition in bounds.items()
+            for name, field in (("start", "start_offset"), ("end", "high_watermark"))
+        }
+        yield {"partition": int(number), **status, **offsets}
+
+
+def _differing_settings(source: Json, target: Json) -> list[Json] | None:
+    """Return None unless both ends are known. Kafka versions differ in the settings they have."""
+    if "settings" not in source or "settings" not in target:
+        return None
+    there, here = source["settings"], target["settings"]
+    return [
+        {
+            "name": name,
+            "source": there[name],
+            "target": here[name],
+            "is_intended": SAFEGUARDS.get(name) == here[name],
+        }
+        for name in sorted(there.keys() & here.keys())
+        if there[name] != here[name]
+    ]
+
+
+def _ways_out(row: Row) -> Iterator[Json]:
+    """Yield each `at` of `resume` that would move a stopped partition, and what it would do."""
+    stops = {
+        int(number): status
+        for number, status in row["partitions"].items()
+        if status.get("cause") in POSITION_LOST | BAD_RECORD
+    }
+    effects = {
+        "earliest": {number: _EARLIEST[stop["cause"]] for number, stop in stops.items()},
+        "next": {number: text for number, stop in stops.items() if (text := _next(stop))},
+        "latest": dict.fromkeys(stops, _LATEST),
+    }
+    for at, by_partition in effects.items():
+        if by_partition:
+            effect = " ".join(dict.fromkeys(by_partition.values()))
+            yield {"at": at, "partitions": [*by_partition], "effect": effect}
+
+
+def _next(stop: Json) -> str:
+    if stop["cause"] in BAD_RECORD:
+        unit = "batch" if stop["cause"] == Cause.CORRUPT_BATCH else "record"
+        return f"Skips the {unit} that cannot be mirrored."
+    has_offset = stop.get("resume_offset") is not None
+    return "Continues at the offset that the partition's status names." if has_offset else ""
