@@ -12,7 +12,8 @@ pytestmark = [pytest.mark.broker, pytest.mark.slow, pytest.mark.timeout(300)]
 
 PAGES = {
     "Links": "Link, worst first",
-    "Topics": "copied",
+    "Topics": "Add a mirror",
+    "Consumer groups": "No consumer groups are synced yet",
     "State": "Last written in",
     "Locks": "Nobody holds a lock",
     "Placement": "No task graphs",

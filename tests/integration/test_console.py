@@ -101,10 +101,8 @@ async def test_the_frame_names_every_page_and_serves_no_other_file(node: Node) -
         async with node.client.get(path) as answer:
             assert answer.status == 404
 
-    assert (
-        'data-pages="agents consensus deadletters events links overview placement state topics"'
-        in text
-    )
+    pages = "agents consensus deadletters events groups links overview placement state topics"
+    assert f'data-pages="{pages}"' in text
 
 
 async def test_entities_are_found_page_by_page(node: Node) -> None:

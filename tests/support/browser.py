@@ -30,7 +30,8 @@ class Browser:
 
     async def click(self, text: str) -> None:
         """Click the link or button that reads so; a number may follow."""
-        found = f"//*[self::a or self::button][starts-with(normalize-space(), '{text}')]"
+        kinds = "self::a or self::label or self::button[not(@disabled)]"
+        found = f"//*[{kinds}][starts-with(normalize-space(), '{text}')]"
 
         async def is_there() -> bool:
             return bool(await asyncio.to_thread(self.driver.find_elements, "xpath", found))
@@ -39,14 +40,42 @@ class Browser:
         element = await asyncio.to_thread(self.driver.find_element, "xpath", found)
         await asyncio.to_thread(self.driver.execute_script, "arguments[0].click()", element)
 
+    async def fill(self, selector: str, text: str) -> None:
+        """Type into the input that a CSS selector finds."""
+
+        def type_in() -> bool:
+            for element in self.driver.find_elements("css selector", selector):
+                element.clear()
+                element.send_keys(text)
+                return True
+            return False
+
+        await until(lambda: asyncio.to_thread(type_in), SLOW_S, f"{selector} to fill")
+
+    async def text(self) -> str:
+        """Return what the page shows."""
+        script = "return document.body.innerText"
+        return str(await asyncio.to_thread(self.driver.execute_script, script))
+
     async def until_text(self, text: str) -> None:
         """Wait until the page shows a text."""
 
         async def is_there() -> bool:
-            script = "return document.body.innerText"
-            return text in await asyncio.to_thread(self.driver.execute_script, script)
+            return text in await self.text()
 
-        await until(is_there, SLOW_S, f"{text!r} on the page")
+        try:
+            await until(is_there, SLOW_S, f"{text!r} on the page")
+        except TimeoutError as error:
+            error.add_note(f"The page shows:\n{await self.text()}\n{self.errors()}")
+            raise
+
+    async def until_gone(self, text: str) -> None:
+        """Wait until the page no longer shows a text."""
+
+        async def is_gone() -> bool:
+            return text not in await self.text()
+
+        await until(is_gone, SLOW_S, f"{text!r} to leave the page")
 
     def errors(self) -> list[str]:
         """Return what the browser complained of, but for answers that are no JSON of ours."""

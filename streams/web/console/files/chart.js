@@ -172,7 +172,7 @@ function Key({ line, at, format }) {
   const kind = `${line.colour ?? "blue"} ${line.dash ? "dashed" : ""} ${line.fill ? "filled" : ""}`;
   const value = at == null ? null : line.values[at];
   return html`<span class="key">
-    <i class="swatch ${kind}"></i>${line.label}
+    ${line.label && html`<i class="swatch ${kind}"></i>${line.label}`}
     ${at != null && html` <b>${value == null ? "–" : format(value)}</b>`}
   </span>`;
 }

@@ -47,11 +47,11 @@ function Login({ right, onDone }) {
     const answer = await post("/login", { token: new FormData(event.target).get("token") });
     if (answer.error) setError(answer.error);
     else if (answer.data.rights.includes(right)) onDone();
-    else setError(`This token does not give the right to ${right}.`);
+    else setError(`This token has no ${right} permission.`);
   }
   return html`<form class="login" onSubmit=${submit}>
-    <h1>${right === "read" ? "Sign in" : "This changes something"}</h1>
-    <label for="token">Token that gives the right to ${right} (<code>web.${right}_token</code>)</label>
+    <h1>${right === "read" ? "Sign in" : "Write access needed"}</h1>
+    <label for="token">${right === "read" ? "Read" : "Write"} token (<code>web.${right}_token</code>)</label>
     <input id="token" name="token" type="password" autocomplete="current-password" required autofocus />
     <div><button class="main">Continue</button>
     ${right === "write" && html` <button type="button" onClick=${onDone}>Cancel</button>`}</div>
@@ -76,7 +76,7 @@ function Clock({ overview, atMs }) {
   const isSilent = silentS > SILENT_S;
   document.body.classList.toggle("silent", isSilent);
   if (!overview) return null;
-  const said = isSilent ? `no news for ${span(silentS)}` : `${clock(overview.now_ms)} UTC, live`;
+  const said = isSilent ? `no update for ${span(silentS)}` : `${clock(overview.now_ms)} UTC, live`;
   return html`<p class="seen">
     <span>Seen from <b>${overview.region}</b></span>
     <span class="time ${isSilent ? "bad" : ""}">${said}</span>
@@ -132,7 +132,7 @@ function Frame({ pages }) {
   const shown = pages.filter((one) => one.title);
   let body = html`<${Empty} title="There is no such page">Choose one above.<//>`;
   if (wanted === "read") body = login;
-  else if (!overview) body = html`<p class="note">${error || "Asking the node …"}</p>`;
+  else if (!overview) body = html`<p class="note">${error || "Loading …"}</p>`;
   else if (page)
     body = html`<${page.default} key=${page.name} overview=${overview} args=${address.args} />`;
   return html`

@@ -243,3 +243,29 @@ export function Action({ label, run, kind = "", disabled = false }) {
     ${error && html`<span role="alert" class="bad">${error}</span>`}
   </span>`;
 }
+
+/** A button for what is hard to undo: it first shows its children, and a second button `yes`. */
+export function Confirm({ label, yes, run, kind = "", children }) {
+  const [isAsking, setAsking] = useState(false);
+  if (!isAsking) return html`<button type="button" class=${kind} onClick=${() => setAsking(true)}>${label}</button>`;
+  const confirm = async () => {
+    const answer = await run();
+    if (!answer?.error) setAsking(false);
+    return answer;
+  };
+  return html`<span class="buttons confirm">
+    <span>${children}</span>
+    <${Action} kind="danger" label=${yes} run=${confirm} />
+    <button type="button" onClick=${() => setAsking(false)}>Cancel</button>
+  </span>`;
+}
+
+/** Quote text so that a shell passes it on as one word. */
+const shellWord = (text) =>
+  /^[\w@%+:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+
+/** A `dwcp` command to copy. `name` is the user's text, and must not be read as an option. */
+export function Command({ words, name }) {
+  const all = ["dwcp", ...words, ...(name.startsWith("-") ? ["--"] : []), name];
+  return html`<pre>${all.map(shellWord).join(" ")}</pre>`;
+}

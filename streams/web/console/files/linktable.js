@@ -50,7 +50,7 @@ const Row = ({ link, most, nowMs }) => html`<tr class=${link.state === "down" ? 
     </span>${" "}
     <span class="note">${link.reason}</span>
   </td>
-  <td class="number">${span(behind(link))}<span class="phone"> behind</span></td>
+  <td class="number">${span(behind(link))}<span class="phone"> lag</span></td>
   <td class="number less">${count(link.behind_records)}</td>
   <td class="wide"><${Picture} link=${link} /></td>
   <td class="number less">${mbit(link.sent_bytes_s)}</td>
@@ -66,10 +66,10 @@ export function LinkTable({ overview: { links, now_ms: nowMs } }) {
     <h2 class="phone">Links, worst first</h2>
     <table class="list">
       <thead><tr>
-        <th>Link, worst first</th><th>State</th><th class="number">Behind</th>
-        <th class="number">State records behind</th><th class="wide">Last 15 min</th>
+        <th>Link, worst first</th><th>State</th><th class="number">State lag, time</th>
+        <th class="number">State lag, records</th><th class="wide">Last 15 min</th>
         <th class="number">Mbit/s now</th><th class="number wide">Sent, 15 min</th>
-        <th class="wide">Beside the records’ own size</th><th class="number">Saved</th>
+        <th class="wide">Payload, 15 min</th><th class="number">Saved</th>
       </tr></thead>
       <tbody>
         ${links.map(

@@ -46,8 +46,8 @@ function Node({ node, rates }) {
     <div class="columns narrow">
       <table class="list">
         <thead><tr>
-          <th>Agent</th><th>Reads</th><th class="number">Records/s</th><th class="number">Waiting</th>
-          <th class="number">Records so far</th>
+          <th>Agent</th><th>Topics</th><th class="number">Records/s</th><th class="number">Queued</th>
+          <th class="number">Records since restart</th>
         </tr></thead>
         <tbody>
           ${node.agents.map(
@@ -64,11 +64,11 @@ function Node({ node, rates }) {
         </tbody>
       </table>
       <${Facts} rows=${[
-        ["Run time of an event", ms(node.run_time_s)],
-        ["Commit, half of them", ms(node.commit_s.p50)],
-        ["Commit, 99 of 100", ms(node.commit_s.p99)],
+        ["Processing time per event", ms(node.run_time_s)],
+        ["Commit latency, p50", ms(node.commit_s.p50)],
+        ["Commit latency, p99", ms(node.commit_s.p99)],
         ["Rebalances", `${count(node.rebalances)}${each}`],
-        ["Errors in sending", node.send_errors ? errors : "0"],
+        ["Produce errors", node.send_errors ? errors : "0"],
         ...Object.entries(node.tables).map(([name, table]) => [
           `Table ${name}`,
           `${count(table.keys_updated)} updates`,
@@ -81,7 +81,7 @@ function Node({ node, rates }) {
 export default function Agents() {
   const { data, error } = useLive("/stats", 2000);
   const rates = useRates(data);
-  if (!data) return html`<p class="note">${error || "Asking the nodes …"}</p>`;
+  if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
   const total = Object.values(rates).reduce((sum, rate) => sum + rate, 0);
   const agents = data.nodes.flatMap((node) => node.agents);
   const waiting = agents.reduce((sum, agent) => sum + agent.waiting, 0);
@@ -89,8 +89,8 @@ export default function Agents() {
     <div class="top ruled"><div>
       <h1>Agents</h1>
       <p class="verdict">
-        ${plural(data.nodes.length, "node")} read ${count(total)} records a second;${" "}
-        ${waiting ? plural(waiting, "record") : "none"} waiting.
+        ${plural(data.nodes.length, "node")} consuming ${count(total)} records a second;${" "}
+        ${waiting ? plural(waiting, "record") : "none"} queued.
       </p>
     </div></div>
     ${data.nodes.map((node) => html`<${Node} key=${node.node} node=${node} rates=${rates} />`)}`;

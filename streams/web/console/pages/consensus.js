@@ -12,7 +12,7 @@ function Group({ group }) {
     <td><b>${group.group}</b> <span class="note">${group.scope}</span></td>
     <td class="below">
       <${Mark} state=${state} />
-      ${group.trouble || (group.leader ? `${group.leader} leads` : "nobody leads")}
+      ${group.trouble || (group.leader ? `${group.leader} leads` : "no leader")}
     </td>
     <td class="number">${count(group.keys)}<span class="phone"> keys</span></td>
     <td class="number less">${ms(group.latency_ms?.p50)}</td>
@@ -23,12 +23,12 @@ function Group({ group }) {
 export default function Consensus() {
   const { data, status, error } = useLive("/consensus");
   if (status === 404) return html`<${Empty} title="No locks here">Consensus is switched off.<//>`;
-  if (!data) return html`<p class="note">${error || "Asking the node …"}</p>`;
+  if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
   const locks = data.groups.flatMap((group) => group.locks);
   const stuck = data.groups.filter((group) => group.trouble || !group.leader);
   const verdict = stuck.length
-    ? `${plural(stuck.length, "group")} cannot answer now.`
-    : `${plural(data.groups.length, "group")}, ${plural(locks.length, "lock")} held.`;
+    ? `${plural(stuck.length, "consensus group")} unavailable.`
+    : `${plural(data.groups.length, "consensus group")}, ${plural(locks.length, "lock")} held.`;
   return html`
     <div class="top"><div><h1>Locks and leaders</h1><p class="verdict">${verdict}</p></div></div>
     <section class="group">
@@ -36,7 +36,7 @@ export default function Consensus() {
       ${locks.length
         ? html`<table class="list">
             <thead><tr>
-              <th>Lock</th><th>Holder</th><th class="number">Token</th><th class="number">Lease ends in</th>
+              <th>Lock</th><th>Holder</th><th class="number">Fencing token</th><th class="number">Lease ends in</th>
             </tr></thead>
             <tbody>
               ${locks.map(
@@ -52,11 +52,11 @@ export default function Consensus() {
         : html`<p class="note">Nobody holds a lock. Try <code>dwcp lock run NAME -- COMMAND</code>.</p>`}
     </section>
     <section class="group">
-      <h2>Groups</h2>
+      <h2>Consensus groups</h2>
       <table class="list">
         <thead><tr>
           <th>Group</th><th>Leader</th><th class="number">Keys</th>
-          <th class="number">Answer p50</th><th class="number">p99</th>
+          <th class="number">Latency p50</th><th class="number">p99</th>
         </tr></thead>
         <tbody>${data.groups.map((group) => html`<${Group} key=${group.group} group=${group} />`)}</tbody>
       </table>

@@ -43,11 +43,11 @@ function Replay({ number }) {
   };
   if (isDone)
     return html`<p role="status">
-      Written again. If it fails again, a new dead letter says why.
+      Produced again. If it fails again, a new dead letter says why.
     </p>`;
   if (!plan) return html`<p><${Action} label="Replay …" run=${ask} /></p>`;
   return html`
-    <p>Write ${plan.changes === 1 ? "this change" : `${plan.changes} changes`} once more?</p>
+    <p>Write ${plan.changes === 1 ? "this change" : `${plan.changes} changes`} again?</p>
     <p class="buttons">
       <${Action} kind="main" label="Replay" run=${replay} />
       <button onClick=${() => setPlan(null)}>Cancel</button>
@@ -58,7 +58,7 @@ function Letter({ number, region, overview }) {
   const [answer, setAnswer] = useState(null);
   const { path, pick } = asked(overview, region);
   useEffect(() => void get(`${path}/${number}`).then(setAnswer), [path, number]);
-  if (!answer) return html`<p class="note">Reading …</p>`;
+  if (!answer) return html`<p class="note">Loading …</p>`;
   const letter = pick(answer.data);
   if (!letter) return html`<p class="bad">${answer.error || `${region} does not answer.`}</p>`;
   const { topic, partition, offset, change_index: index } = letter;
@@ -66,8 +66,8 @@ function Letter({ number, region, overview }) {
   return html`<div class="box">
     <p>${letter.detail}</p>
     <${Facts} rows=${[
-      ["Place", `${topic} / ${partition} / ${offset}${index >= 0 ? `, change ${index}` : ""}`],
-      ["From the log of", letter.origin_region || "unknown"],
+      ["Topic / partition / offset", `${topic} / ${partition} / ${offset}${index >= 0 ? `, change ${index}` : ""}`],
+      ["Origin region", letter.origin_region || "unknown"],
       ["Size", bytes(letter.value_bytes)],
     ]} />
     <pre class="content">${letter.event ? JSON.stringify(letter.event, null, 2) : letter.value}</pre>
@@ -110,13 +110,13 @@ function List({ region, overview }) {
   const data = pick(list.data);
   if (list.data && !data)
     return html`<p class="note">${region} does not show them here: open its own console.</p>`;
-  if (!data) return html`<p class="note">${list.error || "Reading …"}</p>`;
+  if (!data) return html`<p class="note">${list.error || "Loading …"}</p>`;
   if (!data.letters.length && !list.tokens.length)
-    return html`<${Empty} title="No dead letters in ${region}">All records could be handled.<//>`;
+    return html`<${Empty} title="No dead letters in ${region}">All records were processed.<//>`;
   return html`
     <table class="list">
       <thead><tr>
-        <th>Time, UTC</th><th>Reason</th><th>Detail</th><th>From</th><th class="number">Size</th><th></th>
+        <th>Time, UTC</th><th>Reason</th><th>Detail</th><th>Origin</th><th class="number">Size</th><th></th>
       </tr></thead>
       ${data.letters.map(
         (one) =>
@@ -135,7 +135,7 @@ export default function DeadLetters({ overview, args: [region = overview.region]
     <div class="top">
       <div>
         <h1>Dead letters</h1>
-        <p class="verdict">Records that cannot be handled come here whole; the logs go on behind them.</p>
+        <p class="verdict">Records that could not be processed. Their partitions continue without them.</p>
       </div>
       ${choices.length > 1 && html`<${Switch} label="Region" choices=${choices} value=${region} onChoose=${choose} />`}
     </div>

@@ -17,7 +17,7 @@ export default function Timeline() {
     <div class="top">
       <div>
         <h1>Events</h1>
-        <p class="verdict">What happened since the nodes began, newest first.</p>
+        <p class="verdict">Since the nodes started, newest first.</p>
       </div>
       <${Switch} label="Which events" choices=${LEVELS} value=${level} onChoose=${setLevel} />
     </div>
@@ -25,10 +25,10 @@ export default function Timeline() {
 }
 
 function List({ list }) {
-  if (!list.data) return html`<p class="note">${list.error || "Asking the nodes …"}</p>`;
+  if (!list.data) return html`<p class="note">${list.error || "Loading …"}</p>`;
   if (!list.data.events.length)
-    return html`<${Empty} title="Nothing happened">
-      Links that go down, fall behind and come back are listed here.
+    return html`<${Empty} title="No events">
+      Links and mirror topics that stop, lag or recover are listed here.
     <//>`;
   return html`
     <div class="timeline"><${Events} events=${list.data.events} /></div>

@@ -5,6 +5,7 @@ import {
   bytes,
   Chart,
   count,
+  Empty,
   Events,
   Facts,
   get,
@@ -140,7 +141,7 @@ function withForecast(x, sent, forecast) {
       { ...line, values: [...sent, ...forecast.horizons.map(() => null)] },
       {
         ...edge,
-        label: "what the link can carry: forecast, right 4 times in 5",
+        label: "capacity forecast, 80 % interval",
         values: of("upper_mbit_s"),
       },
       { ...edge, label: "at least", values: of("lower_mbit_s"), isSilent: true },
@@ -171,12 +172,12 @@ function answers(link, retentionS) {
       [
         "Is anything lost?",
         link.behind_records
-          ? `No. The records wait in ${link.from}’s Kafka${kept}.`
-          : "No. Nothing was written since.",
+          ? `Not yet. The records wait in ${link.from}’s Kafka${kept}.`
+          : `Not while ${link.from}’s Kafka survives and retains its records. The overview shows the lag of mirror topics.`,
       ],
       [
         "What comes next?",
-        `${link.from} tries again every second. Once ${link.to} answers, the link catches up by itself.`,
+        `${link.from} retries every second. Once ${link.to} answers, the link catches up by itself.`,
       ],
     ];
   const age = span(behind(link));
@@ -190,7 +191,7 @@ function answers(link, retentionS) {
         : `${link.to} lacks ${plural(link.behind_records, "record")}; the oldest is ${age} old.`,
     ],
     ["Is anything lost?", "No. The records arrive in order, each once."],
-    ["What comes next?", `It catches up by itself, as fast as link and nodes can.${speed}`],
+    ["What comes next?", `It catches up by itself, as fast as the link allows.${speed}`],
   ];
 }
 
@@ -212,21 +213,21 @@ function One({ overview, from, to, momentMs }) {
     return {
       speed: withForecast(x, of("sent_bytes_s"), forecast),
       delay: [
-        { label: "half of the changes (p50)", values: delay("delay_p50_ms") },
-        { label: "99 of 100 (p99)", values: delay("delay_p99_ms"), colour: "pale", isThin: true },
+        { label: "p50", values: delay("delay_p50_ms") },
+        { label: "p99", values: delay("delay_p99_ms"), colour: "pale", isThin: true },
         {
-          label: "oldest record still waiting",
+          label: "oldest unreplicated record",
           values: of("behind_s").map((one) => (one >= 2 ? one : null)),
           colour: "bad",
           dash: [6, 4],
         },
       ],
-      trip: [{ label: "of the path", values: of("rtt_ms") }],
+      trip: [{ label: "RTT", values: of("rtt_ms") }],
       streams: [{ label: "open", values: of("streams") }],
       saved: [
-        { label: "of the records’ size", values: saved(of("sent_bytes_s"), of("raw_bytes_s")) },
+        { label: "of the payload", values: saved(of("sent_bytes_s"), of("raw_bytes_s")) },
       ],
-      again: [{ label: "of all sent bytes", values: of("repeated_share", 100) }],
+      again: [{ label: "of bytes sent", values: of("repeated_share", 100) }],
     };
   }, [x, sent, received, forecast]);
   if (!link)
@@ -250,7 +251,7 @@ function One({ overview, from, to, momentMs }) {
         <p class="verdict">
           <span class="state ${tone(link.state)}">
             <${Mark} state=${link.state} /> ${stateText(link, overview.now_ms)}
-          </span>, ${late} behind
+          </span>, state lag ${late}
         </p>
       </div>
       <div class="buttons">
@@ -262,29 +263,29 @@ function One({ overview, from, to, momentMs }) {
     <div class="columns narrow">
       <div>
         <${Chart} title="Throughput, Mbit/s" ...${{ ...chart, ...lines.speed }} format=${mbit} />
-        <${Chart} title="Delay" ...${chart} lines=${lines.delay} format=${span} isLog=${true} />
+        <${Chart} title="State replication latency" ...${chart} lines=${lines.delay} format=${span} isLog=${true} />
         <div class="halves">
           <${Chart} title="Bytes saved" ...${small} lines=${lines.saved} format=${percent} />
           <${Chart} title="Data streams" ...${small} lines=${lines.streams} format=${count} />
-          <${Chart} title="Round trip" ...${small} lines=${lines.trip} format=${milliseconds} />
-          <${Chart} title="Sent again" ...${small} lines=${lines.again} format=${percent} />
+          <${Chart} title="Round-trip time" ...${small} lines=${lines.trip} format=${milliseconds} />
+          <${Chart} title="Retransmitted" ...${small} lines=${lines.again} format=${percent} />
         </div>
       </div>
       <aside>
-        <h2>What happened</h2>
+        <h2>Events</h2>
         ${
           events.length
             ? html`<${Events} events=${events} isNumbered=${true} />`
-            : html`<p class="note">Nothing worth telling since the node began.</p>`
+            : html`<p class="note">None since the node started.</p>`
         }
         <section>
-          <h2>The last 15 minutes</h2>
+          <h2>Last 15 minutes</h2>
           <${Facts} rows=${[
-            ["Records", bytes(link.raw_bytes)],
+            ["Payload", bytes(link.raw_bytes)],
             ["Sent", bytes(link.sent_bytes)],
             ["Saved", savedShare(link.raw_bytes, link.sent_bytes)],
-            ["Round trip", link.rtt_ms == null ? "–" : milliseconds(link.rtt_ms)],
-            ...(forecast ? [["Can carry, next 30 s", carries(forecast)]] : []),
+            ["Round-trip time", link.rtt_ms == null ? "–" : milliseconds(link.rtt_ms)],
+            ...(forecast ? [["Capacity, next 30 s", carries(forecast)]] : []),
           ]} />
         </section>
       </aside>
@@ -323,6 +324,8 @@ function Cut({ from, to }) {
 }
 
 export default function Links({ overview, args: [from, to, moment] }) {
+  if (!to && !overview.links.length)
+    return html`<${Empty} title="No links">Name other regions under <code>peers</code> to link with them.<//>`;
   if (!to) return html`<div class="top"><h1>Links</h1></div><${LinkTable} overview=${overview} />`;
   const name = `${from}>${to}`;
   return html`

@@ -1,4 +1,4 @@
-// The verdict in words, the map, what happened, and all links with the worst first.
+// The verdict in words, what a lost region would cost, the map, events, and all links.
 import {
   behind,
   bytes,
@@ -11,9 +11,12 @@ import {
   span,
   stateText,
   tone,
+  useLive,
 } from "../files/kit.js";
 import { LinkTable, sum } from "../files/linktable.js";
 import { missingOrigins, RegionMap } from "../files/map.js";
+import { POLL_MS } from "../files/mirror.js";
+import { Explanation, headline, Readiness, ROWS_SHOWN } from "../files/readiness.js";
 
 export const title = "Overview";
 export const order = 10;
@@ -21,16 +24,8 @@ export const order = 10;
 const EVENTS_SHOWN = 6;
 const EQUAL_MS = 3000; // regions that were equal a moment ago need no such note
 
-/** A link that is down explains its topics' trouble, so it goes first. */
-const isMirrorWorst = (links, mirrors) => mirrors.worst && links[0]?.state !== "down";
-
-function verdict({ links, contradictions, mirrors, routes }) {
+function verdict({ links, contradictions, routes }) {
   if (contradictions) return ["down", "Two regions contradict each other"];
-  if (isMirrorWorst(links, mirrors)) {
-    const some = `${mirrors.troubled} of ${plural(mirrors.topics, "mirror topic")}`;
-    const state = mirrors.worst.state === "up" ? "warning" : mirrors.worst.state;
-    return [state, `${some} ${mirrors.troubled === 1 ? "needs" : "need"} attention`];
-  }
   for (const state of ["down", "catching up"]) {
     const number = links.filter((link) => link.state === state).length;
     const words = `${number} of ${plural(links.length, "link")} ${number === 1 ? "is" : "are"}`;
@@ -41,29 +36,25 @@ function verdict({ links, contradictions, mirrors, routes }) {
   return ["up", links.length ? `All ${links.length} links are up` : "This region has no links yet"];
 }
 
-function Sentence({ overview: { links, contradictions, mirrors, routes, now_ms: nowMs } }) {
+function Sentence({ overview: { links, contradictions, routes, now_ms: nowMs } }) {
   const [worst] = links;
   if (contradictions)
-    return html`They saw the same writes and hold different state. Keep the logs of both nodes, then
-      restart one: it reads its state anew.`;
-  if (isMirrorWorst(links, mirrors)) {
-    const { topic, from, to, state, reason } = mirrors.worst;
-    return html`<a href="#/topics">${topic}</a> from ${from} to ${to} is ${state}. ${reason}`;
-  }
+    return html`They applied the same writes but hold different state. They repair this themselves:
+      confirm with <code>dwcp state verify</code>, and keep <code>dwcp support</code> of both.`;
   if (!worst)
     return html`Name other regions under <code>peers</code> in the configuration, and they appear here.`;
   const [missing] = missingOrigins({ routes });
   if (worst.state === "up" && missing) return `${missing.reason}.`;
   const forwardedS = (routes ?? []).filter((route) => !route.is_peer).map((route) => route.staleness_s);
   if (worst.state === "up")
-    return `Every region has what the others wrote until ${span(Math.max(mirrors.lag_s, ...forwardedS, ...links.map(behind)))} ago.`;
+    return `State replication lags by at most ${span(Math.max(...forwardedS, ...links.map(behind)))}.`;
   const ends = html`<${LinkName} link=${worst} />`;
   const records = plural(worst.behind_records, "record");
   if (worst.state === "catching up" && worst.reason)
     return html`${ends}: ${worst.reason}, and shows what is ${span(behind(worst))} old.`;
   if (worst.state !== "down")
-    return html`${ends}: ${records} behind, the oldest ${span(behind(worst))}.`;
-  return html`${ends}: ${stateText(worst, nowMs).toLowerCase()}, ${records} behind. Nothing is lost: they
+    return html`${ends}: state lag ${records}, or ${span(behind(worst))}.`;
+  return html`${ends}: ${stateText(worst, nowMs).toLowerCase()}, state lag ${records}. They
     wait in ${worst.from}’s Kafka.`;
 }
 
@@ -79,13 +70,13 @@ const Lacking = ({ one: { region, records, origin } }) => html`
   <span class="whole">${region}</span> lacks ${plural(records, "record")}
   ${origin && html` from <span class="whole">${origin}</span>`}`;
 
-/** Whether all regions hold the same, but for what is on its way. */
+/** Whether all regions hold the same, except for changes in flight. */
 function agreement({ links, lacking, contradictions, routes }) {
   if (contradictions) return html`<b class="bad">No, they contradict each other.</b>`;
   const late = links.filter((link) => link.state === "down" || link.state === "catching up");
   const [cutOff] = missingOrigins({ routes });
   if (cutOff) return html`<b>No.</b> ${cutOff.to} does not receive what ${cutOff.origin} writes.`;
-  if (!late.length) return html`<b>Yes</b>, but for what is on its way.`;
+  if (!late.length) return html`<b>Yes</b>, except for changes in flight.`;
   const isLate = (one) => late.some((link) => link.to === one.region && link.from === one.origin);
   const missing = byRegion(lacking.filter(isLate));
   if (!missing.length)
@@ -105,21 +96,27 @@ function SameState({ overview }) {
   </section>`;
 }
 
-function MirrorTopics({ mirrors: { topics, troubled, lag_records: records, lag_s: seconds } }) {
-  const age = seconds ? `, the oldest ${span(seconds)}` : "";
-  return html`<section>
-    <h2>Are mirror topics up to date?</h2>
-    <p class="verdict">
-      <b>${troubled ? "No." : "Yes."}</b>${" "}
-      <a href="#/topics">${topics - troubled} of ${plural(topics, "topic")}</a> up without a warning.
-    </p>
-    <p class="note">Lag: ${records == null ? "unknown" : plural(records, "record") + age}.</p>
-  </section>`;
+const NothingMirrored = () => html`<section>
+  <h2>What do I lose if a region goes now?</h2>
+  <p class="verdict"><b>All its Kafka topics:</b> none is mirrored. <a href="#/topics">Add a mirror</a></p>
+</section>`;
+
+/** Heading, its level and the line below: the worst of state, mirror and links. Unknown is no "up". */
+function lead(overview, { data: readiness, error }) {
+  const [state, words] = verdict(overview);
+  const ofLinks = [state, words, html`<${Sentence} overview=${overview} />`];
+  if (overview.contradictions) return ofLinks;
+  if (!readiness) return error ? ["warning", "The state of mirror topics is unknown", error] : ["up", "Loading …"];
+  const level = { "at risk": "alarm", unknown: "warning" }[readiness.verdict] ?? "up";
+  const isLinkWorse = state !== "up" && (level === "up" || !readiness.directions.length);
+  if (readiness.verdict === "not mirrored" || isLinkWorse) return ofLinks;
+  return [level, headline(readiness), html`<${Explanation} readiness=${readiness} />`];
 }
 
 export default function Overview({ overview }) {
   const { links, events } = overview;
-  const [state, words] = verdict(overview);
+  const mirror = useLive(`/mirror/readiness?limit=${ROWS_SHOWN}`, POLL_MS);
+  const [state, words, explanation] = lead(overview, mirror);
   const [raw, sent] = [sum(links, "raw_bytes"), sum(links, "sent_bytes")];
   return html`
     <div class="top ruled">
@@ -128,31 +125,33 @@ export default function Overview({ overview }) {
           ${state !== "up" && html`<span class=${tone(state)}><${Mark} state=${state} /></span>`}
           ${words}
         </h1>
-        <p class="verdict"><${Sentence} overview=${overview} /></p>
+        <p class="verdict">${explanation}</p>
       </div>
       ${
         links.length > 0 &&
         html`<div class="figures">
           <p class="note"><b>${mbit(sum(links, "sent_bytes_s"))} Mbit/s</b> over all links, now</p>
           <p class="note">
-            <b>${bytes(Math.max(0, raw - sent))} saved</b> of ${bytes(raw)} of records, 15 min
+            <b>${bytes(Math.max(0, raw - sent))} saved</b> of ${bytes(raw)} payload, 15 min
           </p>
         </div>`
       }
     </div>
+    ${mirror.data?.directions.length > 0 && html`<${Readiness} readiness=${mirror.data} />`}
     <div class="columns">
       <div>
         <${RegionMap} overview=${overview} />
         <p class="note">
-          Number on a line: how far the region at its arrow is behind. Thicker line: more bytes.
+          Arrows show the lag of state replication; thicker ones carry more bytes.
           Point at a route to trace it.
         </p>
       </div>
       <aside>
-        ${overview.mirrors.topics > 0 && html`<${MirrorTopics} mirrors=${overview.mirrors} />`}
-        <${SameState} overview=${overview} />
+        ${mirror.data?.verdict === "not mirrored" && html`<${NothingMirrored} />`}
+        ${links.length > 0 && html`<${SameState} overview=${overview} />`}
         <section>
-          <h2>What happened</h2>
+          <h2>Events</h2>
+          ${!events.length && html`<p class="note">None since the nodes started.</p>`}
           <${Events} events=${events.slice(0, EVENTS_SHOWN)} />
           ${events.length > EVENTS_SHOWN && html`<a href="#/events">All events</a>`}
         </section>

@@ -9,7 +9,7 @@ function Graph({ one }) {
   return html`<section class="group">
     <h2>${one.graph} <span class="note">${clock(one.at_ms)}${moved}</span></h2>
     <p>
-      ${bytes(one.cross_bytes)} cross between regions in a run. The busiest region has
+      ${bytes(one.cross_bytes)} cross regions per run. The busiest region has
       ${" "}${Math.round(100 * one.lif)} % more work than the mean.
     </p>
     <table class="list">
@@ -28,7 +28,7 @@ function Graph({ one }) {
 
 export default function Placement() {
   const { data, error } = useLive("/placements", 5000);
-  if (!data) return html`<p class="note">${error || "Asking the node …"}</p>`;
+  if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
   if (!data.placements.length)
     return html`<${Empty} title="No task graphs">
       Write one to <code>dwcp.tasks</code>, and DWCP says in which region each task should run.

@@ -3,6 +3,7 @@ import {
   Action,
   behind,
   clock,
+  Command,
   count,
   Empty,
   Facts,
@@ -69,7 +70,7 @@ function age(overview) {
 }
 
 function Found({ list }) {
-  if (!list.data) return html`<p class="note">${list.error || "Looking …"}</p>`;
+  if (!list.data) return html`<p class="note">${list.error || "Loading …"}</p>`;
   if (!list.data.entities.length)
     return html`<${Empty} title="Nothing found">No entity has this in its id.<//>`;
   return html`
@@ -104,7 +105,7 @@ function Search({ overview }) {
           ${span(age(overview))} old.
         </p>
       </div>
-      <input type="search" aria-label="Find an entity" placeholder="Part of an entity’s id"
+      <input type="search" aria-label="Find an entity" placeholder="Search by id"
         value=${search} onInput=${(event) => setSearch(event.target.value)} />
     </div>
     <${Found} list=${list} />`;
@@ -133,7 +134,7 @@ function Conflict({ entity, version, writes: [one, other] }) {
   return html`<div class="box warn-box">
     <p>
       <b>${winner.region} and ${loser.region} wrote this within ${count(gapMs)} ms.</b>${" "}
-      The write of ${winner.region} holds in all regions.
+      The write of ${winner.region} wins in all regions.
     </p>
     ${loser.document && html`<p><${Action} label="Write what ${loser.region} wrote again" run=${again} /></p>`}
   </div>`;
@@ -181,7 +182,7 @@ function Versions({ entity }) {
 
 /** What another region answers, beside what ours does. */
 function compared(answer, own) {
-  if (!answer) return html`<span class="warn">nothing</span>`;
+  if (!answer) return html`<span class="warn">missing, or no answer</span>`;
   if (JSON.stringify(answer.version) === JSON.stringify(own.version)) return "the same";
   return html`<span class="warn">
     <${Mark} state="warning" />the version of ${clock(answer.version.wall_ms)}
@@ -198,7 +199,7 @@ function Entity({ entity, overview }) {
       <p class="note">${back}</p>
       <h1>${entity}</h1>
       <p class="verdict">There is no such entity in ${overview.region}, or it was deleted.</p>`;
-  if (!data) return html`<p class="note">${error || "Asking the node …"}</p>`;
+  if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
   const answers = Object.entries(others?.answers ?? {});
   return html`
     <p class="note">${back} / ${data.type}</p>
@@ -213,7 +214,7 @@ function Entity({ entity, overview }) {
       </div>
       <aside>
         <section>
-          <h2>What each region answers now</h2>
+          <h2>Version in each region</h2>
           <${Facts} rows=${[
             [overview.region, "as shown here"],
             ...answers.map(([region, answer]) => [region, compared(answer, data)]),
@@ -227,8 +228,8 @@ function Entity({ entity, overview }) {
           ]} />
         </section>
         <section>
-          <h2>The same for scripts</h2>
-          <pre>dwcp state get --url ${shellWord(location.origin)} -- ${shellWord(entity)}</pre>
+          <h2>From the command line</h2>
+          <${Command} words=${["state", "get", "--url", location.origin]} name=${entity} />
         </section>
       </aside>
     </div>`;
@@ -237,9 +238,4 @@ function Entity({ entity, overview }) {
 export default function State({ overview, args: [entity] }) {
   if (!entity) return html`<${Search} overview=${overview} />`;
   return html`<${Entity} key=${entity} entity=${entity} overview=${overview} />`;
-}
-
-/** Quote text so that a shell passes it on as one word. */
-function shellWord(text) {
-  return /^[\w@%+:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }

@@ -1,141 +1,98 @@
-// Copied topics by link: trouble open, healthy ones folded; pause and resume.
-import {
-  Action,
-  count,
-  Empty,
-  html,
-  LinkName,
-  Mark,
-  plural,
-  post,
-  span,
-  tone,
-  useLive,
-  useState,
-} from "../files/kit.js";
+// All mirrored topics, the worst first; or one of them: #/topics/<from>/<to>/<topic>.
+import { count, Empty, html, plural, useLive, useState } from "../files/kit.js";
+import { age, atLeast, briefly, known, POLL_MS, TopicState, topicHref } from "../files/mirror.js";
+import { AddTopic, TopicRules } from "../files/rules.js";
+import { contains, Search, Table } from "../files/table.js";
+import { Topic } from "../files/topic.js";
 
 export const title = "Topics";
-export const order = 30;
+export const order = 12;
 export const badge = (overview) => overview.mirrors.troubled;
 
-const isCalm = (topic) => topic.state === "up" && !topic.reason;
-const orUnknown = (value, format) => (value == null ? "unknown" : format(value));
-const WORDS = {
-  down: "Down",
-  stopped: "Stopped",
-  waiting: "Waiting",
-  "catching up": "Catching up",
-  starting: "Starting",
-  paused: "Paused",
-  up: "Up to date",
-};
+const COLUMNS = [
+  {
+    title: "Topic",
+    value: (row) => row.topic,
+    cell: (row) => html`<a href=${topicHref(row)}>${row.topic}</a>`,
+  },
+  {
+    title: "Direction",
+    kind: "less whole",
+    value: (row) => `${row.from} ${row.to}`,
+    cell: (row) => `${row.from} → ${row.to}`,
+  },
+  { title: "Mirror topic", kind: "wide", value: (row) => row.target, cell: (row) => row.target },
+  {
+    title: "State",
+    kind: "below reasons",
+    value: (row) => row.rank,
+    cell: (row) => html`<${TopicState} topic=${row} /> <span class="note">${briefly(row.reason)}</span>`,
+  },
+  {
+    title: "Partitions",
+    kind: "number less",
+    value: (row) => row.partition_count,
+    cell: (row) => count(row.partition_count || null),
+  },
+  {
+    title: "Lag, records",
+    kind: "number",
+    value: (row) => row.lag_records,
+    cell: (row) => atLeast(row.lag_records, row.known_lag_records),
+  },
+  { title: "Lag, time", kind: "number less", value: (row) => row.lag_s, cell: (row) => known(row.lag_s, age) },
+];
 
-/** How many topics are in which state, in words. */
+/** Healthy topics go by name: by lag, they would change places under the pointer. */
+function ordered(topics) {
+  const ranked = topics.map((topic, rank) => ({ ...topic, rank }));
+  const ready = ranked.filter((topic) => topic.verdict === "ready");
+  ready.sort((a, b) => (a.topic < b.topic ? -1 : a.topic > b.topic ? 1 : topicHref(a).localeCompare(topicHref(b))));
+  return [...ranked.filter((topic) => topic.verdict !== "ready"), ...ready];
+}
+
 function summary(topics) {
-  const parts = Object.keys(WORDS).map((state) => {
-    const number = topics.filter((topic) => topic.state === state).length;
-    const words = state === "up" ? "up to date" : state;
-    return number && `${number} ${number === 1 ? "is" : "are"} ${words}`;
-  });
-  return parts.filter(Boolean).join(", ");
+  const states = new Map();
+  for (const { state } of topics) states.set(state, (states.get(state) ?? 0) + 1);
+  const partitions = topics.reduce((sum, topic) => sum + topic.partition_count, 0);
+  const parts = [...states].map(([state, number]) => `${count(number)} ${state}`);
+  return `${plural(topics.length, "mirror topic")} with ${plural(partitions, "partition")}: ${parts.join(", ")}.`;
 }
 
-function Row({ topic, overview }) {
-  const isPaused = topic.state === "paused";
-  const change = () =>
-    post(`/mirror/${isPaused ? "resume" : "pause"}`, { topic: topic.topic, from: topic.from });
-  // The rules of a copy belong to the region that it is in.
-  const elsewhere = overview.regions.find((one) => one.region === topic.to)?.url;
-  return html`<tr>
-    <td><b>${topic.topic}</b><span class="note less">${topic.target}</span></td>
-    <td class="below">
-      <span class="state ${tone(topic.state)}">
-        <${Mark} state=${topic.state} /> ${WORDS[topic.state] ?? topic.state}
-      </span>${" "}
-      <span class="note">${[...new Set([topic.reason, ...(topic.warnings ?? [])])].join(" ")}</span>
-    </td>
-    <td class="number less">${orUnknown(topic.lag_records, count)}</td>
-    <td class="number">${orUnknown(topic.lag_s, span)}<span class="phone"> behind</span></td>
-    <td class="number less">${count(topic.records)}</td>
-    <td class="number below">
-      ${
-        elsewhere
-          ? html`<a href="${elsewhere}/#/topics">in ${topic.to}</a>`
-          : html`<${Action} kind="plain" label=${isPaused ? "Resume" : "Pause"} run=${change} />`
-      }
-    </td>
-  </tr>`;
-}
-
-const Rows = ({ topics, overview }) => html`<table class="list">
-  <thead><tr>
-    <th>Topic</th><th>State</th><th class="number">Records behind</th><th class="number">Behind</th>
-    <th class="number">Records copied</th><th></th>
-  </tr></thead>
-  <tbody>
-    ${topics.map(
-      (topic) => html`<${Row} key=${topic.topic} topic=${topic} overview=${overview} />`,
-    )}
-  </tbody>
-</table>`;
-
-function Group({ topics, overview }) {
-  const [{ from, to }] = topics;
-  const calm = topics.filter(isCalm);
-  const trouble = topics.filter((topic) => !isCalm(topic));
-  const behindS = Math.max(...calm.map((topic) => topic.lag_s));
-  return html`<section class="group">
-    <h2><${LinkName} link=${{ from, to }} /></h2>
-    ${trouble.length > 0 && html`<${Rows} topics=${trouble} overview=${overview} />`}
-    ${
-      calm.length > 0 &&
-      html`<details open=${!trouble.length}>
-        <summary class="note">
-          ${plural(calm.length, "topic")} up to date, at most ${span(behindS)} behind
-        </summary>
-        <${Rows} topics=${calm} overview=${overview} />
-      </details>`
-    }
-  </section>`;
-}
-
-/** Both ends tell of a copy; the region that it is in knows best. */
-function joined(answers) {
-  const found = new Map();
-  for (const [region, answer] of answers) {
-    for (const topic of answer?.topics ?? []) {
-      const name = `${topic.from}>${topic.to}/${topic.topic}`;
-      if (topic.to === region || !found.has(name)) found.set(name, topic);
-    }
-  }
-  return [...found.values()];
-}
-
-export default function Topics({ overview }) {
-  const { data, status, error } = useLive("/mirror");
-  const { data: others } = useLive(data && "/answers/mirror");
+function List({ overview: { region } }) {
+  const { data, error } = useLive("/mirror/readiness", POLL_MS);
+  const { data: own, error: ownError } = useLive("/mirror/rules", POLL_MS);
   const [search, setSearch] = useState("");
-  const about = html`The state of entities travels on every <a href="#/links">link</a> without being
-    named here. To copy any other topic: <code>dwcp mirror add TOPIC --from REGION --to REGION</code>.`;
-  if (status === 404) return html`<${Empty} title="No topics are copied here">${about}<//>`;
-  if (!data) return html`<p class="note">${error || "Asking the nodes …"}</p>`;
-  const topics = joined([[overview.region, data], ...Object.entries(others?.answers ?? {})]);
-  if (!topics.length) return html`<${Empty} title="No topics are copied yet">${about}<//>`;
-  const groups = new Map();
-  for (const topic of topics.filter((one) => one.topic.includes(search))) {
-    const name = `${topic.from}>${topic.to}`;
-    groups.set(name, [...(groups.get(name) ?? []), topic]);
-  }
+  const [isAdding, setAdding] = useState(false);
+  if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
+  const { topics } = data;
+  const rows = ordered(topics).filter((row) => contains(search, row.topic, row.target, row.state, row.cause));
   return html`
     <div class="top">
-      <div>
-        <h1>Topics</h1>
-        <p class="verdict">Of ${plural(topics.length, "copied topic")}, ${summary(topics)}.</p>
+      <div><h1>Topics</h1>${topics.length > 0 && html`<p class="verdict">${summary(topics)}</p>`}</div>
+      <div class="buttons">
+        ${topics.length > 0 && html`<${Search} label="Search by name or state" value=${search} onChange=${setSearch} />`}
+        ${own?.sources.length > 0 && html`<button class="main" onClick=${() => setAdding(true)}>Add a mirror</button>`}
       </div>
-      <input type="search" aria-label="Find a topic" placeholder="Find a topic" value=${search}
-        onInput=${(event) => setSearch(event.target.value)} />
     </div>
-    ${[...groups].map(
-      ([name, some]) => html`<${Group} key=${name} topics=${some} overview=${overview} />`,
-    )}`;
+    ${ownError && html`<p class="note">Rules cannot be changed here: ${ownError}</p>`}
+    ${isAdding && own && html`<${AddTopic} region=${region} sources=${own.sources} onClose=${() => setAdding(false)} />`}
+    ${
+      topics.length
+        ? html`<${Table} columns=${COLUMNS} rows=${rows} keyOf=${topicHref} search=${search} />`
+        : html`<${Empty} title="No topics are mirrored yet">
+            ${
+              own?.sources.length === 0
+                ? html`First name another region under <code>peers</code> or <code>mirror.sources</code>.`
+                : `Add a mirror to replicate a topic of another region into ${region}.`
+            }
+          <//>`
+    }
+    ${own && html`<${TopicRules} region=${region} rules=${own.rules} search=${search} />`}`;
+}
+
+export default function Topics({ overview, args: [from, to, topic] }) {
+  if (!topic) return html`<${List} overview=${overview} />`;
+  const place = { from, to, topic };
+  return html`<${Topic} key=${topicHref(place)} overview=${overview} place=${place} />`;
 }

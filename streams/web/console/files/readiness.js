@@ -1,0 +1,133 @@
+// The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
+import { count, html, plural, span } from "./kit.js";
+import { age, atLeast, briefly, groupHref, known, State, TopicState, topicHref } from "./mirror.js";
+
+export const ROWS_SHOWN = 5;
+
+const exact = ({ groups }) => groups.exact + groups.once_stopped;
+const allGroups = ({ groups }) => exact({ groups }) + groups.inexact + groups.unknown;
+const GROUP_NOTES = { inexact: "cannot", unknown: "unknown", once_stopped: "once stopped" };
+
+/** The page's heading. */
+export function headline({ verdict, directions: [worst], silent }) {
+  if (verdict === "ready") return "Ready to fail over";
+  if (!worst || worst.verdict === "ready") return `No answer from ${silent.join(", ")}`;
+  const { from, to, records_at_risk: records, known_records_at_risk: partial } = worst;
+  if (!worst.topics_not_ready) {
+    const { inexact, unknown } = worst.groups;
+    const groups = plural(inexact || unknown, "consumer group");
+    return `${groups} of ${from} ${inexact ? "cannot" : "may not"} move exactly`;
+  }
+  if (records === 0) return `${plural(worst.topics_not_ready, "topic")} of ${from} at risk`;
+  if (records == null && !partial) return `What ${to} lacks from ${from} is unknown`;
+  return `If ${from} goes now, ${to} lacks ${records == null ? "at least " : ""}${plural(partial, "record")}`;
+}
+
+/** The line below it. */
+export function Explanation({ readiness: { verdict, directions, topics, groups } }) {
+  if (verdict === "ready") {
+    const seconds = Math.max(...directions.map((one) => one.seconds_at_risk ?? 0));
+    return seconds
+      ? `Losing a region now would cost the last ${span(seconds)} of its mirrored topics.`
+      : "Every mirror topic is caught up.";
+  }
+  const [topic] = topics;
+  if (["at risk", "unknown"].includes(topic?.verdict))
+    return html`<a href=${topicHref(topic)}>${topic.topic}</a> is ${topic.state}${
+      topic.reason && `: ${briefly(topic.reason)}`
+    }.`;
+  const standby = groups[0]?.standbys.find((one) => one.reason);
+  if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${standby.reason}.`;
+  return "Topics and groups that only it knows of are not counted.";
+}
+
+function Direction({ row }) {
+  const notes = Object.entries(GROUP_NOTES)
+    .filter(([name]) => row.groups[name])
+    .map(([name, text]) => `${count(row.groups[name])} ${text}`);
+  const records = atLeast(row.records_at_risk, row.known_records_at_risk);
+  return html`<tr class=${row.verdict === "at risk" ? "bad-row" : ""}>
+    <td><b>${row.from}</b> <span class="arrow">→</span> ${row.to ?? "no other region"}</td>
+    <td><${State} state=${row.verdict} /></td>
+    <td class="number figure below">
+      ${row.topics ? records : "–"}<span class="phone"> records at risk</span>
+    </td>
+    <td class="number figure less">${row.topics ? known(row.seconds_at_risk, age) : "–"}</td>
+    <td class="number less">
+      <a href="#/topics">${count(row.topics - row.topics_not_ready)} of ${count(row.topics)}</a>
+    </td>
+    <td class="number below">
+      <a href="#/groups">
+        ${count(exact(row))} of ${count(allGroups(row))}<span class="phone"> groups can move exactly</span>
+      </a>
+      <span class="note less">${notes.join(", ")}</span>
+    </td>
+  </tr>`;
+}
+
+const Topics = ({ topics }) => html`<table class="list dense">
+  <thead><tr>
+    <th>Topic, worst first</th><th>State</th><th class="number">Lag, records</th><th class="number">Lag, time</th>
+  </tr></thead>
+  <tbody>
+    ${topics.map(
+      (topic) => html`<tr key=${topicHref(topic)}>
+        <td><a href=${topicHref(topic)}>${topic.topic}</a> <i class="note whole">${topic.from} → ${topic.to}</i></td>
+        <td class="below"><${TopicState} topic=${topic} /></td>
+        <td class="number">${atLeast(topic.lag_records, topic.known_lag_records)}</td>
+        <td class="number less">${known(topic.lag_s, age)}</td>
+      </tr>`,
+    )}
+  </tbody>
+</table>`;
+
+function Groups({ groups }) {
+  if (!groups.length)
+    return html`<p class="note">
+      No consumer group has its offsets synced, so none could resume in another region.${" "}
+      <a href="#/groups">Add a group</a>
+    </p>`;
+  return html`<table class="list dense">
+    <thead><tr><th>Consumer group, worst first</th><th>Failover</th></tr></thead>
+    <tbody>
+      ${groups.map(
+        (group) => html`<tr key=${`${group.home} ${group.group}`}>
+          <td><a href=${groupHref(group)}>${group.group}</a></td>
+          <td><${Standbys} group=${group} /></td>
+        </tr>`,
+      )}
+    </tbody>
+  </table>`;
+}
+
+export const Standbys = ({ group, withReasons = false }) =>
+  group.standbys.map(
+    ({ region, move, reason }) => html`<div key=${region}>
+      <${State} state=${move} />${region && html` <i class="note whole">to ${region}</i>`}
+      ${withReasons && reason && html`<span class="note">${reason}</span>`}
+    </div>`,
+  );
+
+export function Readiness({ readiness: { directions, topics, groups, silent } }) {
+  return html`<section class="readiness">
+    <h2>What do I lose if a region goes now?</h2>
+    <table class="list">
+      <thead><tr>
+        <th>Lost region → standby</th><th>Verdict</th><th class="number">Records at risk</th>
+        <th class="number">Time at risk</th><th class="number">Topics ready</th>
+        <th class="number">Groups that can move exactly</th>
+      </tr></thead>
+      <tbody>
+        ${directions.map((row) => html`<${Direction} key=${`${row.from}>${row.to}`} row=${row} />`)}
+      </tbody>
+    </table>
+    <p class="note">
+      ${silent.length > 0 && html`<span class="warn">No answer from ${silent.join(", ")}. </span>`}
+      Only mirrored topics count. After a sudden loss, a running group reads its last seconds again.
+    </p>
+    <div class="columns">
+      <div>${topics.length > 0 && html`<${Topics} topics=${topics} />`}</div>
+      <div><${Groups} groups=${groups} /></div>
+    </div>
+  </section>`;
+}

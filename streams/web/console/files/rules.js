@@ -1,0 +1,133 @@
+// The rules of this region: which topics it mirrors, and which groups have their offsets synced.
+import { Confirm, html, post, useState } from "./kit.js";
+import { Warnings } from "./mirror.js";
+import { contains, Table } from "./table.js";
+
+const Field = ({ label, children }) => html`<label><span class="note">${label}</span>${children}</label>`;
+const Check = ({ name, children }) => html`<label><input type="checkbox" name=${name} /> ${children}</label>`;
+const Select = ({ name, values }) =>
+  html`<select name=${name}>${values.map((value) => html`<option key=${value} value=${value}>${value}</option>`)}</select>`;
+
+/** Only what was filled in, so that the node's defaults apply. */
+function fieldsOf(form) {
+  const fields = {};
+  for (const { name, type, value, checked } of form.elements) {
+    if (type === "checkbox") {
+      if (checked) fields[name] = true;
+    } else if (name && value.trim()) {
+      fields[name] = name === "exclude" ? value.trim().split(/\s+/) : value.trim();
+    }
+  }
+  return fields;
+}
+
+function RuleForm({ title, path, label, describe, onClose, children }) {
+  const [answer, setAnswer] = useState({});
+  async function submit(event) {
+    event.preventDefault();
+    const form = event.target;
+    setAnswer({ isBusy: true });
+    const result = await post(path, fieldsOf(form));
+    setAnswer(result);
+    if (result.data) form.reset();
+  }
+  return html`<form class="box stack rule" onSubmit=${submit}>
+    <h2>${title}</h2>
+    ${children}
+    <p class="buttons">
+      <button class="main" disabled=${answer.isBusy}>${label}</button>
+      <button type="button" onClick=${onClose}>Close</button>
+    </p>
+    ${answer.error && html`<p role="alert" class="bad">${answer.error}</p>`}
+    ${answer.data && html`<p role="status">${describe(answer.data)}</p><${Warnings} texts=${answer.data.warnings} />`}
+  </form>`;
+}
+
+export const AddTopic = ({ region, sources, onClose }) => html`<${RuleForm}
+  title="Mirror topics into ${region}" path="/mirror" label="Start mirroring" onClose=${onClose}
+  describe=${(rule) => `${rule.topic} of ${rule.from} will be mirrored to ${rule.target}.`}>
+  <div class="inputs">
+    <${Field} label="Source region"><${Select} name="from" values=${sources} /><//>
+    <${Field} label="Topic or pattern"><input name="topic" required placeholder="orders, payments.*" /><//>
+    <${Field} label="Exclude, separated by spaces"><input name="exclude" /><//>
+    <${Field} label="Start at"><input name="at" placeholder="earliest, latest or a time" /><//>
+    <${Field} label="Mirror topic name or prefix"><input name="as" placeholder="<source region>.*" /><//>
+  </div>
+  <p class="checks">
+    <${Check} name="regex">Regular expressions<//>
+    <${Check} name="same_name">Keep the source's name<//>
+    <${Check} name="follow_settings">Follow its settings<//>
+    <${Check} name="follow_acls">Copy its read ACLs<//>
+    <${Check} name="schema_ids">Rewrite schema ids<//>
+  </p>
+<//>`;
+
+export const AddGroup = ({ regions, onClose }) => html`<${RuleForm}
+  title="Sync a group's offsets to the other regions" path="/mirror/groups" label="Start syncing"
+  onClose=${onClose} describe=${(home) => `${home.group} is at home in ${home.region}.`}>
+  <div class="inputs">
+    <${Field} label="Home: where its consumers run"><${Select} name="home" values=${regions} /><//>
+    <${Field} label="Group or pattern"><input name="group" required placeholder="billing, search-*" /><//>
+    <${Field} label="Exclude, separated by spaces"><input name="exclude" /><//>
+  </div>
+  <p class="checks"><${Check} name="regex">Regular expressions<//></p>
+<//>`;
+
+/** `remove` takes a row; `describe` says what else the node's answer tells. */
+function Rules({ title, columns, rows, nameOf, search, remove, effect, describe }) {
+  const [notes, setNotes] = useState([]);
+  const run = async (row) => {
+    const answer = await remove(row);
+    setNotes((answer.data && describe(answer.data)) ?? []);
+    return answer;
+  };
+  const removal = {
+    title: "",
+    kind: "number below",
+    cell: (row) => html`<${Confirm} kind="plain" label="Remove …" yes="Yes, remove" run=${() => run(row)}>${effect}<//>`,
+  };
+  return html`<section class="group">
+    ${
+      rows.length > 0 &&
+      html`<h2>${title}</h2>
+        <${Table} columns=${[...columns, removal]} keyOf=${nameOf} search=${search}
+          rows=${rows.filter((row) => contains(search, nameOf(row)))} />`
+    }
+    <${Warnings} texts=${notes} />
+  </section>`;
+}
+
+const text = (title, value, kind) => ({ title, value, cell: value, kind });
+const SWITCHES = ["paused", "promoted", "regex", "same_name", "follow_settings", "follow_acls", "schema_ids", "keep_retention"];
+
+const options = (rule) =>
+  [
+    ...SWITCHES.filter((name) => rule[name]).map((name) => name.replace("_", "-")),
+    ...rule.exclude.map((pattern) => `exclude ${pattern}`),
+    rule.at !== "earliest" && `at ${rule.at}`,
+    rule.as && `as ${rule.as}`,
+    rule.limit_mib_s && `limit ${rule.limit_mib_s} MiB/s`,
+  ]
+    .filter(Boolean)
+    .join(", ");
+
+export const TopicRules = ({ region, rules, search }) => html`<${Rules} title="Rules of ${region}"
+  rows=${rules} search=${search} nameOf=${(rule) => `${rule.from}/${rule.topic}`}
+  columns=${[
+    text("Topic or pattern", (rule) => rule.topic),
+    text("Source region", (rule) => rule.from),
+    text("Priority", (rule) => rule.priority, "less"),
+    text("Options", options, "below"),
+  ]}
+  remove=${({ from, topic }) => post("/mirror/remove", { from, topic })}
+  effect="Its mirror topics stay." describe=${(answer) => answer.warnings} />`;
+
+export const GroupRules = ({ homes, unmatched, search }) => html`<${Rules} title="Rules"
+  rows=${homes} search=${search} nameOf=${(home) => home.group}
+  columns=${[
+    text("Group or pattern", (home) => home.group),
+    text("Home", (home) => home.region),
+    text("Note", (home) => unmatched.find((rule) => rule.group === home.group)?.reason ?? "", "below"),
+  ]}
+  remove=${({ group }) => post("/mirror/groups/remove", { group })}
+  effect="Offset sync ends for all that it matches." describe=${(answer) => [`Removed: ${answer.removed.join(", ")}`]} />`;
