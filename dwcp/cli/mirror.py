@@ -20,6 +20,7 @@ from dwcp.cli.mirror_groups import GROUP_COMMANDS, exclude_option, regex_option
 from dwcp.cli.mirror_readiness import readiness
 from dwcp.cli.mirror_run import run
 from dwcp.cli.mirror_status import join_ends, show_rows
+from dwcp.cli.mirror_translate import translate
 from dwcp.cli.mirror_verify import verify
 from dwcp.cli.output import console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_from_all, post_json
@@ -45,7 +46,7 @@ def mirror() -> None:
     """
 
 
-for _command in (run, readiness, verify, *CUTOVER_COMMANDS, *GROUP_COMMANDS):
+for _command in (run, readiness, verify, translate, *CUTOVER_COMMANDS, *GROUP_COMMANDS):
     mirror.add_command(_command)
 
 

@@ -153,6 +153,8 @@ class MirrorConfig(Section):
             for problem in source.client.problems():
                 field = f"mirror.sources.{name}.{problem.field.removeprefix('kafka.')}"
                 yield ConfigError(field, problem.value, problem.remedy)
+        for name in self.mirrormaker:
+            yield from raised_by(check_region, "mirror.mirrormaker", name)
         listed: dict[tuple[str, str], MirroredTopic] = {}
         for entry in self.topics:
             if listed.setdefault((entry.source, entry.topic), entry) != entry:
@@ -206,4 +208,5 @@ class MirrorConfig(Section):
             flush_s=self.flush_ms / 1_000,
             commit_s=self.commit_ms / 1_000,
             replication_factors={name: s.replication_factor for name, s in self.sources.items()},
+            mirrormaker={name: f.topics(name, region) for name, f in self.mirrormaker.items()},
         )

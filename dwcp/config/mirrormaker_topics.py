@@ -5,6 +5,7 @@ from typing import Annotated
 from pydantic import Field
 
 from dwcp.config.access import Section
+from streams.mirror.mirrormaker_records import MirrorMakerTopics
 
 _NamePart = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]*$", max_length=100)]
 _Interval = Annotated[float, Field(ge=0.1, allow_inf_nan=False)]
@@ -23,3 +24,8 @@ class MirrorMakerTopicsConfig(Section):
     sync_group_offsets: bool = Field(
         default=True, description="false: groups' offsets are committed here only by a failover"
     )
+
+    def topics(self, source: str, region: str) -> MirrorMakerTopics:
+        """Return the settings, with the regions' names where no alias is given."""
+        aliases = {"source_alias": source, "target_alias": region}
+        return MirrorMakerTopics(**aliases | self.model_dump(exclude_none=True))

@@ -54,6 +54,34 @@ class FlowTranslator:
                 self._settings.warn("topics", f"{pattern} is excluded or internal: not mirrored")
         return rules
 
+    def relay_heartbeats(self, rules: list[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Add a rule for the heartbeat topics that earlier hops have left at the source.
+
+        Kafka counts hops by their names, so they get a prefix under the identity policy too.
+        """
+        if not (self._heartbeat_s and self._source_alias and self._separator):
+            return rules
+        separator = _escaped(self._separator)
+        pattern = f".+{separator}heartbeats"
+        relay = {
+            "topic": pattern,
+            "regex": True,
+            "exclude": [f"(.*{separator})?{_escaped(self._target_alias)}{separator}.+"],
+            "as": f"{self._source_alias}{self._separator}*",
+            "mm2_offsets": self.flow.offsets_topic,
+        }
+        others = [
+            rule | {"exclude": [*rule["exclude"], pattern]} if "exclude" in rule else rule
+            for rule in rules
+            if rule["topic"] != pattern
+        ]
+        return [*others, {name: value for name, value in relay.items() if value}]
+
+    @property
+    def has_heartbeats(self) -> bool:
+        """Whether heartbeats are written to the target."""
+        return bool(self._heartbeat_s)
+
     def groups(self) -> dict[str, dict[str, Any]]:
         """Return the entries of `mirror.groups`, without `home`."""
         if not (self._checkpoint_s or self._syncs_groups):

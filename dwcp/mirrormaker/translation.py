@@ -119,6 +119,9 @@ def _node_config(
         rules = translator.topics(reverse.prefix if reverse else "")
         if reverse and not (translator.prefix or reverse.prefix):
             _check_no_loop(name, rules, reverse.topics(""))
+        earlier_hops = (t for t in translators if t.flow.target.alias == flow.source.alias)
+        if any(hop.has_heartbeats and hop is not reverse for hop in earlier_hops):
+            rules = translator.relay_heartbeats(rules)
         mirror["topics"] += [{"from": region, **rule} for rule in rules]
         for pattern, options in translator.groups().items():
             key = pattern

@@ -27,6 +27,8 @@ module              holds
 `io.writer`         transactions, on the writers and positions of `io.slots`
 `io.source`         serves one session: `io.catalog`, `io.shipper`, `io.lag_reporter`
 `io.group_sync`     group offsets: `io.home_groups` reads, `io.group_carrier` commits
+`io.checkpoints`    and `io.heartbeats`, in the format of `mirrormaker_records`
+`io.offset_lookup`  the command translate
 `io.move_check`     compares a group's next records in both regions, by `alignment`
 `io.inspector`      hashes and bounds of any region's topics, through `io.queries`
 `io.peer_lags`      what other regions lack, also while they are away

@@ -212,7 +212,9 @@ def _problem(partition: Mapping[str, Any], region: str) -> str:
         return f": {partition['error']}"
     if missing := _read_not_copied(partition):
         return f": {missing:,} offsets that it has read are not copied yet"
-    if partition["committed"] is None or partition["committed"] < partition["target_offset"]:
+    committed = partition["committed"]
+    is_behind = committed is None or committed < partition["target_offset"]
+    if is_behind and not partition.get("deferred"):
         return ": its position has not been carried yet"
     if partition["skipped"]:
         return (
@@ -248,6 +250,8 @@ def sync_state(row: Mapping[str, Any], region: str) -> dict[str, str]:
         reason = _name(worst) + _problem(worst, region)
         return {"state": "failed" if failed else "behind", "reason": reason}
     warning = next(_warnings(row), "")
+    if not warning and any(partition.get("deferred") for partition in row["partitions"]):
+        return {"state": "synced", "reason": "translated, and committed here only by a failover"}
     return {"state": "behind" if warning else "synced", "reason": warning}
 
 

@@ -74,18 +74,25 @@ class GroupRoutes:
     async def _show(self, request: web.Request) -> web.Response:
         homes = [home.to_json() for home in self._mirror.homes.all() if home.region]
         pattern = self._mirror.homes.rule_named(request.query.get("group", "*"))
-        survey = await self._survey(request, pattern, check=request.query.get("check") == "true")
+        survey = await self._survey(
+            request,
+            pattern,
+            check=request.query.get("check") == "true",
+            commit=FORWARDED in request.headers and request.query.get("commit") == "true",
+        )
         rules = [home for home in self._mirror.homes.all() if matches(home.group, pattern)]
         silent_homes = self._mirror.group_sync.remote.silent
         unmatched = unmatched_rules(rules, survey["groups"], silent_homes)
         return web.json_response({"homes": homes, **survey, "unmatched": unmatched})
 
-    async def _survey(self, request: web.Request, pattern: str, *, check: bool) -> dict[str, Any]:
+    async def _survey(
+        self, request: web.Request, pattern: str, *, check: bool, commit: bool = False
+    ) -> dict[str, Any]:
         """Sync now on all nodes of the region; return their rows, and who did not answer."""
-        ours = self._mirror.groups(pattern, check=check)
+        ours = self._mirror.groups(pattern, check=check, commit=commit)
         if FORWARDED in request.headers:
             return {"groups": await ours, "slots": sorted(self._mirror.slots)}
-        query = urlencode({"group": pattern, "check": str(check).lower()})
+        query = urlencode({"group": pattern, "check": str(check).lower()}) + "&commit=true" * commit
         others = self._forwarder.ask_mirrors(f"/mirror/groups?{query}")
         own_rows, (answers, silent) = await asyncio.gather(ours, others)
         rows = surveyed_groups(
@@ -133,7 +140,7 @@ class GroupRoutes:
         fields = await self._fields(request, "group", force=False)
         homes = self._mirror.homes
         group = homes.rule_named(fields["group"])
-        survey = await self._survey(request, group, check=True)
+        survey = await self._survey(request, group, check=True, commit=not is_dry_run(request))
         home = homes.require(group)
         if home.region == self._region:
             raise InvalidChangeError("group", group, f"it is at home in {self._region} already")

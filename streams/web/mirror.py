@@ -34,6 +34,7 @@ from streams.web.cutover import add_cutover_routes
 from streams.web.groups import GroupRoutes
 from streams.web.server.body import read_fields
 from streams.web.server.forwarding import FORWARDED, KNOWN_S, SILENCE_S, Forwarder
+from streams.web.translate import add_translate_route
 
 
 def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: Forwarder) -> None:
@@ -112,6 +113,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     GroupRoutes(mirror, region, forwarder).add_to(app)
     add_cutover_routes(app, mirror, lambda request: _copies(request, mirror, forwarder))
     add_checksum_routes(app, mirror, forwarder)
+    add_translate_route(app, mirror, forwarder)
 
 
 async def _copies(

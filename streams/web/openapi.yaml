@@ -323,6 +323,16 @@ paths:
         - {name: to_offset, in: query, required: true, schema: {type: integer}}
         - {name: region, in: query, description: Ask this region over the link instead, schema: {type: string}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /mirror/translate:
+    get:
+      summary: Offsets of a source topic as offsets of its mirror topic here, or back
+      parameters:
+        - {name: from, in: query, required: true, description: The source region, schema: {type: string}}
+        - {name: topic, in: query, required: true, description: Its name at the source, schema: {type: string}}
+        - {name: offsets, in: query, required: true, description: "The next offset to read in each partition: 0:1200,1:950", schema: {type: string}}
+        - {name: back, in: query, description: The offsets are those of the mirror topic, schema: {type: boolean}}
+        - {name: to, in: query, description: Refuse unless this is the node's region, schema: {type: string}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/moves:
     get:
       summary: Reports of recent failovers into this region

@@ -1,8 +1,11 @@
 """`dwcp mirror run` between two real clusters, beside real MirrorMaker 2."""
 
+import shutil
+
 import pytest
 from confluent_kafka import Producer
 
+from connectors.embedded.host import free_port
 from tests.support.mirror_run import WAIT_S, two_clusters
 from tests.support.waiting import wait_until
 
@@ -116,3 +119,83 @@ def test_processes_share_the_work_and_survive_a_kill(two_clusters):
         first.process.kill()
         write()
         second.until(lambda: contents(b, "shared") == contents(a, "shared"), "each record once")
+
+
+@pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")
+def test_kafkas_own_client_reads_heartbeats_and_checkpoints(two_clusters):
+    a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
+    a.create("ledger", 2)
+    with a.transaction("ledger", [b"aborted"], commit=False):
+        pass
+    offsets = a.write("ledger", [b"a0", b"a1", b"a2"])
+    a.write("ledger", [b"other"], 1)
+    a.commit("audit", "ledger", offsets[1], metadata="m")
+    a.commit("audit", "ledger", 1, partition=1)
+    path = two_clusters.properties("topics = ledger\nreplication.policy.separator = -")
+    at_source = topics(a)
+    translate = ("mirror", "translate", "ledger", "--from", "A", "--to", "B")
+
+    with two_clusters.mirror_run(path) as run:
+        run.until(lambda: b.values("A-ledger", 1) and b.values("A-ledger"), "the copies")
+        run.until(lambda: b.values("A-heartbeats") and b.values("heartbeats"), "heartbeats")
+        run.until(lambda: len({r.key for r in checkpoints(b)}) == 2, "checkpoints")
+        a1 = next(at for at, record in b.read("A-ledger")[0].items() if record.value == b"a1")
+        there = dwcp(*translate, f"0:{offsets[1]}", "1:1", "--exact")["partitions"]
+        assert [row["translated"] for row in there] == [a1, 1]
+        back = dwcp(*translate, f"0:{a1},1:99", "--back", exit_code=1)["partitions"]
+        assert [row["translated"] for row in back] == [offsets[1], None]
+        assert not b.committed("audit", "A-ledger"), "sync.group.offsets.enabled is off by default"
+        assert dwcp("mirror", "failover", "audit", "--to", "B")["exact"]
+        assert b.committed("audit", "A-ledger")[0].offset == a1
+
+    lines = two_clusters.remote_cluster_utils("audit", "replication.policy.separator=-")
+    assert {line.rstrip("\0") for line in lines} == {  # confluent-kafka commits the terminator
+        "upstream [A]",
+        "hops 1",
+        "checkpoints A-checkpoints-internal",
+        f"offset A-ledger-0 {a1} m",
+        "offset A-ledger-1 1 ",
+        "heartbeat heartbeats A->B",
+        "heartbeat A-heartbeats B->A",
+    }
+    assert topics(a) == at_source
+
+
+def checkpoints(kafka):
+    return kafka.read("A-checkpoints-internal").get(0, {}).values()
+
+
+def test_a_promoted_topic_comes_home_without_its_history(two_clusters):
+    a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
+    a.create("trades", 2)
+    with a.transaction("trades", [b"a0", b"a1"]):
+        pass
+    a.write("trades", [b"other"], 1)
+    flow = """
+        topics = trades
+        emit.heartbeats.enabled = false
+        replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy
+    """
+    outward = two_clusters.properties(flow)
+    with two_clusters.mirror_run(outward) as run:
+        run.until(lambda: b.values("trades") and b.values("trades", 1), "the copy in B")
+    stranded = a.write("trades", [b"stranded0", b"stranded1"])
+
+    lost = two_clusters.properties(f"{flow}\nA.bootstrap.servers = 127.0.0.1:{free_port()}")
+    with two_clusters.mirror_run(lost):
+        promote = ("mirror", "promote", "trades", "--from", "A", "--to", "B")
+        assert "does not answer" in dwcp(*promote, "--wait", "0", exit_code=1)["problems"][0]
+        assert dwcp(*promote, "--force")["promoted"]
+    b.write("trades", [b"b0"])
+
+    homeward = two_clusters.properties(f"{flow}\nA->B.enabled = false\nB->A.enabled = true")
+    with two_clusters.mirror_run(homeward) as run:
+        run.until(lambda: "UnknownPosition" in str(run.get("/mirror")), "the stop before reverse")
+        (left,) = dwcp("mirror", "reverse", "trades", "--from", "B", "--to", "A")["unreplicated"]
+        assert (left["from_offset"], left["to_offset"] - 1, left["records"]) == (*stranded, 2)
+        b.write("trades", [b"b1"])
+        run.until(lambda: b"b1" in a.values("trades"), "the way home")
+        assert "UnreplicatedRecords" in str(run.get("/mirror"))
+    assert a.values("trades") == [b"a0", b"a1", b"stranded0", b"stranded1", b"b0", b"b1"]
+    assert a.values("trades", 1) == b.values("trades", 1) == [b"other"]
+    assert b.values("trades") == [b"a0", b"a1", b"b0", b"b1"]

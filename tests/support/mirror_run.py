@@ -15,9 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.mm2 import start_mm2
+from benchmarks.mm2 import _mm2_jars, start_mm2
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
+from connectors.embedded.java import find_java
 from tests.mirror_faults.stock import StockKafka
 from tests.support.waiting import wait_until
 
@@ -119,13 +120,27 @@ class TwoClusters:
             finally:
                 runner.run(process.stop())
 
-    def dwcp(self, *words):
-        """Run a command that must succeed, and return its JSON. It finds the process by itself."""
+    def remote_cluster_utils(self, group, *client_settings):
+        """Return the lines of `AskMirrorClient.java` about cluster A, as B knows it."""
+        source = Path(__file__).with_name("AskMirrorClient.java")
+        class_path = os.pathsep.join(map(str, (self._folder, *_mm2_jars())))
+        if not (self._folder / "AskMirrorClient.class").exists():
+            compiler = ["javac", "--release", "17", "-proc:none", "-cp", class_path]
+            subprocess.run([*compiler, "-d", self._folder, source], check=True)
+        bootstrap = f"bootstrap.servers={self.b.config['bootstrap.servers']}"
+        command = [find_java().executable, "-XX:TieredStopAtLevel=1", "-cp", class_path]
+        command += [source.stem, "A", group, bootstrap, *client_settings]
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout.splitlines()
+
+    def dwcp(self, *words, exit_code=0):
+        """Run a command, and return its JSON. It finds the process by itself."""
         command = [sys.executable, "-m", "dwcp", *words, "--json"]
         done = subprocess.run(
             command, env=self._environment, capture_output=True, text=True, check=False
         )
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.returncode == exit_code, done.stdout + done.stderr
         return json.loads(done.stdout)
 
 

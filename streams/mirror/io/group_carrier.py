@@ -36,6 +36,7 @@ class Carried:
         may_repeat: At most so many records would be read again; None until that is checked.
         error: Why the position cannot be carried.
         warning: Why a move is not known to be exact.
+        is_deferred: `wanted` is committed only by a failover.
     """
 
     origin: Origin
@@ -51,6 +52,7 @@ class Carried:
     may_repeat: int | None = None
     error: str = ""
     warning: str = ""
+    is_deferred: bool = False
 
     @property
     def tp(self) -> TopicPartition:
@@ -59,21 +61,25 @@ class Carried:
 
     def to_json(self) -> dict[str, Any]:
         """Return its entry in `GET /mirror/groups`."""
-        return self.origin._asdict() | {
-            "offset": self.home.offset,
-            **self.home.commit_json(),
-            "home_offset": self.home.committed,
-            "metadata": self.home.metadata,
-            "target": self.target,
-            "target_offset": self.wanted,
-            "committed": self.commit.offset if self.commit else None,
-            "copied_to": self.copy.position.offset if self.copy else None,
-            "lag": self.lag,
-            "skipped": self.skipped,
-            "may_repeat": self.may_repeat,
-            "error": self.error,
-            "warning": self.warning,
-        }
+        return (
+            self.origin._asdict()
+            | {
+                "offset": self.home.offset,
+                **self.home.commit_json(),
+                "home_offset": self.home.committed,
+                "metadata": self.home.metadata,
+                "target": self.target,
+                "target_offset": self.wanted,
+                "committed": self.commit.offset if self.commit else None,
+                "copied_to": self.copy.position.offset if self.copy else None,
+                "lag": self.lag,
+                "skipped": self.skipped,
+                "may_repeat": self.may_repeat,
+                "error": self.error,
+                "warning": self.warning,
+            }
+            | ({"deferred": True} if self.is_deferred else {})
+        )
 
 
 class _Synced(NamedTuple):

@@ -63,6 +63,7 @@ class GroupSync:
         homes: Which groups are carried, and from where.
         at_home: The groups that are at home here.
         remote: What other regions report about theirs.
+        unsynced: Regions whose groups are translated, but committed here only by a failover.
     """
 
     def __init__(self, region: str, log_: Log, homes: Homes, translator: Translator) -> None:
@@ -70,6 +71,8 @@ class GroupSync:
         self.queries = translator.inspector.queries
         self.at_home = HomeGroups(region, log_, homes, translator)
         self.remote = RemoteGroups(self.queries, translator.slots)
+        self.unsynced: Collection[str] = ()
+        self._failing_over: list[str] = []  # patterns
         self._region = region
         self._log = log_
         self._translator = translator
@@ -88,12 +91,20 @@ class GroupSync:
             tasks.create_task(self._repeat(self.at_home.poll))
             tasks.create_task(self._repeat(self._sync_all))
 
-    async def rows(self, pattern: str = "*", *, check: bool = False) -> list[Row]:
+    async def rows(
+        self, pattern: str = "*", *, check: bool = False, commit: bool = False
+    ) -> list[Row]:
         """Sync the groups of a pattern now and describe them; raises LogError.
 
         With `check`, the position of each group that could move here is compared with its home's.
+        With `commit`, the offsets of `unsynced` regions are committed too.
         """
-        results = [r for r in await self._rounds.join(pattern) if matches(r.group, pattern)]
+        self._failing_over += [pattern] * commit
+        try:
+            results = [r for r in await self._rounds.join(pattern) if matches(r.group, pattern)]
+        finally:
+            if commit:
+                self._failing_over.remove(pattern)
         if check:
             movable = [result for result in results if result.is_known and not result.members_in]
             partitions = [(r.home, carried) for r in movable for carried in r.partitions]
@@ -106,6 +117,10 @@ class GroupSync:
         if not self.is_current:
             results = [result._replace(error="the offset sync is stalled") for result in results]
         return self._rows(results, "*")
+
+    def carried_from(self, home: str) -> dict[str, list[Carried]]:
+        """Return this node's partitions of a region's groups, as of the last round."""
+        return {r.group: r.partitions for r in self._last_results if r.home == home}
 
     @property
     def is_current(self) -> bool:
@@ -239,9 +254,10 @@ class GroupSync:
         is_active: bool,
     ) -> _Result:
         name, home = key
+        is_deferred = home in self.unsynced and not matches(name, *self._failing_over)
 
         def may_commit() -> bool:  # a command may have moved it meanwhile
-            return not is_active and self.homes.is_from(name, home)
+            return not (is_active or is_deferred) and self.homes.is_from(name, home)
 
         partitions, error = [], group.error
         try:
@@ -254,6 +270,8 @@ class GroupSync:
         except LogError as failure:  # the other groups go on
             log.warning("group.not_carried", group=name, error=str(failure))
             error = str(failure)
+        for carried in partitions:
+            carried.is_deferred = is_deferred
         members = {self._region: is_active, home: group.has_members}
         members_in = [region for region, has_members in members.items() if has_members]
         count = sum(position.committed is not None for position in group.positions.values())

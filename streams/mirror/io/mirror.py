@@ -15,8 +15,12 @@ from streams.links.control import MIRROR, LinkControl
 from streams.mirror.chains import Federation, chain_refusal
 from streams.mirror.groups import Home, Homes
 from streams.mirror.io import rows
+from streams.mirror.io.checkpoints import CheckpointWriter
 from streams.mirror.io.group_sync import HOMES, GroupSync
+from streams.mirror.io.heartbeats import write_heartbeats
 from streams.mirror.io.inspector import Inspector, LogRange
+from streams.mirror.io.mirrormaker_topic import MirrorMakerTopic
+from streams.mirror.io.offset_lookup import OffsetLookup
 from streams.mirror.io.outlook import MirrorOutlook
 from streams.mirror.io.peer_lags import PeerLags
 from streams.mirror.io.queries import Queries
@@ -31,6 +35,7 @@ from streams.mirror.io.trim_check import TrimCheck
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.io.verification import verification_plan
 from streams.mirror.messages import EVIDENCE, SourceNode
+from streams.mirror.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.rules import (
     RULES,
     SAME_NAMED,
@@ -72,6 +77,7 @@ class MirrorSettings:
         registry: The region's Schema Registry, if it has one.
         adapts_encoding: Let each link choose its encoding, instead of `has_window`.
         replication_factors: Of mirror topics, by source, where it is not the region's.
+        mirrormaker: The sources for which MirrorMaker's heartbeats and checkpoints are written.
     """
 
     region: str
@@ -86,6 +92,7 @@ class MirrorSettings:
     registry: Registry | None = None
     adapts_encoding: bool = False
     replication_factors: Mapping[str, int | None] = field(default_factory=dict)
+    mirrormaker: Mapping[str, MirrorMakerTopics] = field(default_factory=dict)
 
 
 class Mirror:
@@ -124,7 +131,11 @@ class Mirror:
         self.inspector = Inspector(settings.region, log_, Queries(), self._refusal)
         translator = Translator(log_, self._slots, self.inspector, self._copies, self._origin_of)
         self.group_sync = GroupSync(settings.region, log_, self.homes, translator)
+        self.group_sync.unsynced = {
+            source for source, flow in settings.mirrormaker.items() if not flow.sync_group_offsets
+        }
         self.reverser = Reverser(log_, self._rules, translator)
+        self.offset_lookup = OffsetLookup(log_, self._rules, translator)
         self._lags = PeerLags(log_, self._slots)
         self._outlook = MirrorOutlook(settings.region, log_, self._rows)
         self._trim_check = TrimCheck(log_, self._slots, self.inspector, self._tasks)
@@ -147,6 +158,8 @@ class Mirror:
             tasks.create_task(self._trim_check.run())
             for task in self._tasks.values():
                 tasks.create_task(task.run())
+            for source, flow in self._settings.mirrormaker.items():
+                self._start_mirrormaker_topics(tasks, self._task(source), flow)
             while True:
                 tasks.create_task((await self._new_tasks.get()).run())
 
@@ -339,9 +352,11 @@ class Mirror:
         """Partitions of `dwcp.state`."""
         return self._settings.partition_count
 
-    async def groups(self, pattern: str = "*", *, check: bool = False) -> list[dict[str, Any]]:
+    async def groups(
+        self, pattern: str = "*", *, check: bool = False, commit: bool = False
+    ) -> list[dict[str, Any]]:
         """See `GroupSync.rows`."""
-        return await self.group_sync.rows(pattern, check=check)
+        return await self.group_sync.rows(pattern, check=check, commit=commit)
 
     async def move(self, home: Home, report: dict[str, Any] | None = None) -> None:
         """Let a consumer group be at home elsewhere, for all regions.
@@ -396,6 +411,20 @@ class Mirror:
             for row in rows.left_out_rows(task, self._settings.region)
         ]
 
+    def _start_mirrormaker_topics(
+        self, tasks: asyncio.TaskGroup, task: MirrorTask, flow: MirrorMakerTopics
+    ) -> None:
+        def topic(name: str) -> MirrorMakerTopic:
+            return MirrorMakerTopic(self._log, name, lambda: self.replication_factor)
+
+        for name, key in flow.heartbeat_keys.items():
+            interval_s = flow.heartbeat_interval_s
+            tasks.create_task(write_heartbeats(topic(name), key, interval_s, task, self._slots))
+        if flow.checkpoints:
+            checkpoints, interval_s = topic(flow.checkpoint_topic), flow.checkpoint_interval_s
+            writer = CheckpointWriter(self._log, checkpoints, interval_s, task, self.group_sync)
+            tasks.create_task(writer.run())
+
     def _origin_of(self, topic: str) -> tuple[str, str]:
         return origin_of(topic, self._rules, self._settings.region, self._settings.peers)
 
@@ -436,6 +465,7 @@ class Mirror:
                 lambda: settings.replication_factors.get(source) or self.replication_factor,
                 settings.commit_s,
                 self.inspector,
+                {name for flow in settings.mirrormaker.values() for name in flow.names},
             )
             task = self._tasks[source] = MirrorTask(source, context)
             self._new_tasks.put_nowait(task)

@@ -37,9 +37,10 @@ async def check_move(inspector: Inspector, partitions: Sequence[tuple[str, Carri
 
 async def _check(inspector: Inspector, region: str, carried: Carried) -> None:
     home, copy, commit = carried.home, carried.copy, carried.commit
-    if not home.name or carried.wanted is None or commit is None:
+    if not home.name or carried.wanted is None or not (commit or carried.is_deferred):
         return
-    position_there, position_here = home.committed or 0, max(commit.offset, carried.translated)
+    position_there = home.committed or 0
+    position_here = max(commit.offset if commit else 0, carried.translated)
     is_from_source = region == carried.origin.region
     # What the source has beyond the mirror's position is still to come.
     end_there = copy.position.offset if copy and is_from_source else None

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -48,6 +48,7 @@ class TaskContext:
         region: Our region.
         replication_factor: Returns that of new mirror topics.
         commit_s: Least time between two transactions of a slot.
+        own_topics: Those that we write ourselves, so that no pattern may mirror into them.
     """
 
     region: str
@@ -57,6 +58,7 @@ class TaskContext:
     replication_factor: Callable[[], int]
     commit_s: float
     inspector: Inspector
+    own_topics: Collection[str] = ()
 
 
 class MirrorTask:
@@ -254,6 +256,8 @@ class MirrorTask:
         for name, rule in match_rules(self._rules, listed).items():
             if rule.promoted and listed[name].refusal:
                 continue  # it was reversed: the source now mirrors ours
+            if target_name(rule, name) in self._context.own_topics and not rule.pattern.is_name:
+                continue
             topic = self.topics.get(name)
             if topic is None or topic.target_name != target_name(rule, name):
                 topic = MirroredTopic(rule, listed[name], now_s())

@@ -60,6 +60,13 @@ class Copy(NamedTuple):
         return LogRange(*self.origin[1:], hole.source, hole.source_end)
 
 
+class Located(NamedTuple):
+    """A translated offset; unless it is exact, it may lie further back than need be."""
+
+    offset: int
+    is_exact: bool
+
+
 def described(topics_: Topics, name: str) -> TopicDescription:
     """Pick a topic from the result of `Log.inspect_topics`; raises LogError."""
     description = topics_.get(name, NotTranslatableError(f"{name} does not exist"))
@@ -122,6 +129,10 @@ class Translator:
         return Copy(origin, name, position, offset_map)
 
     async def translate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> int:
+        """Return the offset that `locate` finds."""
+        return (await self.locate(copy, offset, in_copy=in_copy, is_final=is_final)).offset
+
+    async def locate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> Located:
         """Return where a reader continues on the other side.
 
         Args:
@@ -135,16 +146,17 @@ class Translator:
         if (seam := copy.position.seam) is not None:
             this, other = (seam.target, seam.source) if in_copy else (seam.source, seam.target)
             if offset < this and seam.before != Before.LEFT_OUT:
-                return (
+                aligned = (
                     await self._before_seam(copy, seam, offset, in_copy=in_copy) if is_final else 0
                 )
+                return Located(aligned, is_exact=bool(aligned))
             coarse = max(coarse, other)
             if hole is not None and hole.source < seam.source:
                 hole = (
                     hole._replace(source=seam.source, target=seam.target) if offset > this else None
                 )
         if not is_final or hole is None or hole.source_end - hole.source > HOLE_MAX:
-            return coarse
+            return Located(coarse, is_exact=hole is None)
 
         async def by_counting() -> int | None:
             spans = hole.spans(await self._headers(copy.here(hole)))
@@ -161,7 +173,7 @@ class Translator:
         if exact is None:
             with contextlib.suppress(QueryError):  # the coarse offset skips nothing either
                 exact = await self._remembered(copy, (hole, offset, in_copy), by_content)
-        return coarse if exact is None else exact
+        return Located(coarse if exact is None else exact, is_exact=exact is not None)
 
     async def left_out(self, copy: Copy, offset: int, *, is_final: bool) -> int:
         """Return about how many source records from an offset on the rule's `at` has left out."""

@@ -1,0 +1,59 @@
+"""One of the compacted single-partition topics that MirrorMaker 2's tools read."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NoReturn
+
+import structlog
+
+from connectors.log import Log, NewRecord, TopicSpec
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import DwcpError, LogError, TopicMismatchError
+
+log = structlog.get_logger(__name__)
+
+RETRY_S: Final = 5.0
+DENIED_RETRY_S: Final = 60.0  # each attempt is a denial in the broker's audit log
+
+
+class MirrorMakerTopic:
+    """Creates the topic when it is needed; one that MirrorMaker has left stays as it is."""
+
+    def __init__(self, log_: Log, name: str, replication_factor: Callable[[], int]) -> None:
+        self.name = name
+        self._log = log_
+        self._replication_factor = replication_factor
+        self._exists = False
+
+    async def topic_id(self) -> str:
+        """Return its id, creating it if it is missing; raises DwcpError."""
+        if not (existing := await self._log.describe_topics([self.name])):
+            settings = {"cleanup.policy": "compact"}
+            spec = TopicSpec(self.name, 1, self._replication_factor(), settings)
+            if isinstance(error := (await self._log.create_each([spec]))[self.name], DwcpError):
+                raise error
+        self._exists = True
+        if existing:
+            return existing[0].topic_id
+        return (await self._log.topic_ids([self.name]))[self.name]
+
+    async def append(self, records: Sequence[NewRecord]) -> list[int]:
+        """Append to the only partition that the tools read; raises DwcpError."""
+        if not self._exists:
+            await self.topic_id()
+        return await self._log.append(self.name, 0, records)
+
+    async def repeat(self, step: Callable[[], Awaitable[None]], interval_s: float) -> NoReturn:
+        """Run a step until cancelled. Its errors are logged, and never hold up the mirror."""
+        last_error = ""
+        while True:
+            await asyncio.sleep(interval_s)
+            try:
+                await step()
+                last_error = ""
+            except (LogError, TopicMismatchError) as error:
+                if str(error) != last_error:
+                    log.warning("mirror.topic_not_written", topic=self.name, error=str(error))
+                last_error, self._exists = str(error), False
+                is_denied = isinstance(error, KafkaAccessError)
+                await asyncio.sleep(DENIED_RETRY_S if is_denied else RETRY_S)
