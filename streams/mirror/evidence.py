@@ -82,7 +82,10 @@ def _held_up(partition: Partition, around: Surroundings) -> Verdict | None:
     if partition.phase is Phase.STOPPED and problem is not None:
         regions = ("--from", topic.rule.source, "--to", around.region)
         command = shlex.join(("dwcp", "mirror", "resume", topic.name, *regions))
-        return status.STOPPED, problem._replace(text=f"{problem.text}; {remedy(problem, command)}")
+        text = problem.text
+        if problem == Problem(Cause.UNKNOWN_POSITION, text) and topic.rule.same_name:
+            text += f"; if {topic.rule.source} got it from here, use `dwcp mirror reverse`"
+        return status.STOPPED, problem._replace(text=f"{text}; {remedy(problem, command)}")
     blocker = topic.refusal or topic.blocker
     if blocker is not None and blocker.cause in TOPIC_BLOCKED:
         return status.STOPPED, blocker

@@ -12,7 +12,11 @@ SourceEnds = Mapping[Place, int]
 
 
 def promotion_report(
-    topics: Sequence[str], rows: Sequence[Row], earlier: SourceEnds, ends: SourceEnds
+    topics: Sequence[str],
+    rows: Sequence[Row],
+    earlier: SourceEnds,
+    ends: SourceEnds,
+    doubts: Mapping[Place, str],
 ) -> dict[str, Any]:
     """Return the `problems`, `warnings` and offsets `not_copied`, as JSON values.
 
@@ -21,6 +25,7 @@ def promotion_report(
         rows: Their status on all nodes.
         earlier: The source's ends a moment ago; lag 0 means little while producers write.
         ends: Its ends now.
+        doubts: Why a position is worthless, which status learns later or, in a pause, never.
     """
     entries = {
         (row["topic"], int(number)): entry
@@ -31,7 +36,7 @@ def promotion_report(
     for place in sorted({*entries, *ends, *((topic, 0) for topic in topics)}):
         entry, end = entries.get(place, {}), ends.get(place)
         offset = entry.get("offset")
-        if problem := next(_problems(entry, earlier.get(place), end), None):
+        if problem := next(_problems(entry, earlier.get(place), end), doubts.get(place)):
             problems.append(f"{place[0]}/{place[1]}: {problem}")
         if offset is None or offset != end:
             count = None if offset is None or end is None or end < offset else end - offset

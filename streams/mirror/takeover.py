@@ -116,6 +116,18 @@ def find_resume_offset(
     return end
 
 
+def first_gap(source: Sequence[Digest], tail: Sequence[Digest], end: int) -> int | None:
+    """Return the first source offset before `end` whose record the tail has certainly left out."""
+    counts = Counter(record.content for record in source)
+    contents = {record.content for record in tail}
+    has_begun = False  # with a record that has no twin, so that its place is certain
+    for record in source:
+        if has_begun and record.offset < end and record.content not in contents:
+            return record.offset
+        has_begun |= record.content in contents and counts[record.content] == 1
+    return None
+
+
 def _copied(source: Sequence[Digest], tail: Sequence[Digest]) -> list[Digest]:
     """Return the source's records that the tail holds; of equal ones, the earliest."""
     unpaired = Counter(record.content for record in tail)

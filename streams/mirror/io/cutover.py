@@ -9,8 +9,9 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.io.queries import Json, QueryError
 from streams.mirror.io.timing import wall_ms
+from streams.mirror.problems import Cause
 from streams.mirror.promotion import SourceEnds, promotion_report
-from streams.mirror.rules import match_rules
+from streams.mirror.rules import match_rules, selection
 from streams.mirror.status import PAUSED, Row
 
 QUIET_S: Final = 2.0  # for which the source must not have grown
@@ -41,6 +42,14 @@ async def promote(mirror: Mirror, order: Order, status: Callable[[], Awaitable[l
     """
     source = order.source
     names = await mirror.reverser.same_named(source, order.topic)
+    # A topic that has no mirror topic yet is the one that lacks the most.
+    selected = selection(mirror.rules_of(source), order.topic)
+    unfilled = (
+        row["topic"]
+        for row in await status()
+        if row["from"] == source and row["partitions"] and row["cause"] != Cause.REFUSED
+    )
+    names = sorted({*names, *filter(selected.matches, unfilled)})
     rules = match_rules(mirror.rules_of(source), names)
     topics = [name for name, rule in rules.items() if rule.same_name]
     if not topics:
@@ -50,15 +59,16 @@ async def promote(mirror: Mirror, order: Order, status: Callable[[], Awaitable[l
         )
         raise InvalidChangeError("topic", order.topic, remedy)
     mirror.require_current_nodes("topic", order.topic)
-    earlier = await _source_ends(mirror, source, topics)
+    earlier = _ends(await _source_partitions(mirror, source, topics))
 
     async def our_rows() -> list[Row]:
         return [row for row in await status() if row["from"] == source and row["topic"] in topics]
 
     async def report() -> Json:
         rows = await our_rows()
-        ends = await _source_ends(mirror, source, topics) if earlier else {}
-        return promotion_report(topics, rows, earlier, ends)
+        at_source = await _source_partitions(mirror, source, topics) if earlier else []
+        doubts = await mirror.reverser.doubts(source, at_source)
+        return promotion_report(topics, rows, earlier, _ends(at_source), doubts)
 
     await asyncio.sleep(QUIET_S if earlier else 0)
     result = await report()
@@ -115,10 +125,13 @@ async def reverse(mirror: Mirror, order: Order) -> Json:
     }
 
 
-async def _source_ends(mirror: Mirror, source: str, topics: Sequence[str]) -> SourceEnds:
+async def _source_partitions(mirror: Mirror, source: str, topics: Sequence[str]) -> list[Json]:
     try:
         async with asyncio.timeout(ANSWER_S):
-            rows = await mirror.inspector.partitions(source, topics)
+            return await mirror.inspector.partitions(source, topics)
     except (QueryError, TimeoutError):
-        return {}
+        return []
+
+
+def _ends(rows: Sequence[Json]) -> SourceEnds:
     return {(row["topic"], row["partition"]): row["high_watermark"] for row in rows}

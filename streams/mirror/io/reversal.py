@@ -7,6 +7,7 @@ asks for them, checks them against the records, and mirrors from there.
 import asyncio
 import contextlib
 from collections import Counter
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from connectors.errors import LogDivergedError
@@ -16,6 +17,7 @@ from schemas.errors import InvalidChangeError, ResidencyError
 from streams.mirror.groups import Origin
 from streams.mirror.io.inspector import LogRange
 from streams.mirror.io.queries import Json
+from streams.mirror.io.stored_slots import StoredSlots
 from streams.mirror.io.translator import (
     NothingMirroredError,
     NotTranslatableError,
@@ -23,6 +25,7 @@ from streams.mirror.io.translator import (
     described,
     is_compacted,
 )
+from streams.mirror.positions import Place
 from streams.mirror.rules import REVERSED, Rule, Rules, make_rule, rule_for, selection
 from streams.mirror.seams import Reversal, ReversedPartition
 from streams.settings_topic import save_setting
@@ -80,6 +83,24 @@ class Reverser:
         names = {name for region, _, name in marks if region == source and selected.matches(name)}
         return sorted(names.intersection(await self._log.list_topics()))
 
+    async def doubts(self, source: str, at_source: Sequence[Json]) -> dict[Place, str]:
+        """Check stored positions against both logs, given the source's `Inspector.partitions`."""
+        slots = StoredSlots(self._log, self._inspector.region)
+        slots.count = self._translator.slots.count
+        names = sorted({row["topic"] for row in at_source})
+        topic_ids = {info.name: info.topic_id for info in await self._log.describe_topics(names)}
+        doubts, ends = {}, {}
+        for row in at_source:
+            place, slot = (row["topic"], row["partition"]), slots.of(source, row["partition"])
+            await slot.open()
+            position = slot.positions.get(place)
+            if position is None or position.ids != (row["topic_id"], topic_ids.get(place[0])):
+                doubts[place] = "the topic was deleted or recreated, here or at the source"
+            elif position.target_end is not None:
+                ends[place] = position.target_end
+        errors = await self._log.check_positions(ends) if ends else {}
+        return doubts | {place: f"its end is in doubt: {error}" for place, error in errors.items()}
+
     async def promoted_topics(self, source: str, text: str) -> list[str]:
         """Ask a region which of our topics it has promoted.
 
@@ -128,10 +149,10 @@ class Reverser:
 
         partitions = await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
         problems = [
-            f"{topic}/{number}: producers wrote to {source} while it was still mirroring; their "
-            f"records between offsets {handover.foreign} and {handover.promoted_end} stay there"
-            for number, handover in enumerate(handovers)
-            if handover.foreign is not None
+            f"{topic}/{number}: producers wrote to {source} before its promotion; their records "
+            f"between offsets {partition.first_skipped} and {partition.source} stay there"
+            for number, partition in enumerate(partitions)
+            if partition.first_skipped is not None
         ]
         reversal = Reversal(reply["topic_id"], home.info.topic_id, partitions)
         return ReversalPlan(rule, reversal, problems)
@@ -163,9 +184,10 @@ class Reverser:
         rest = LogRange(*tp, max(ours, bounds.start_offset), end)
         async with contextlib.aclosing(inspector.batches(rest)) as batches:
             count = sum([read_header(batch).record_count async for batch in batches])
-        return ReversedPartition(
-            theirs, rest.start if count else ours, end, count, handover.foreign
-        )
+        skipped = handover.foreign
+        if skipped is not None and skipped >= theirs:  # mirroring begins before those records
+            skipped = None
+        return ReversedPartition(theirs, rest.start if count else ours, end, count, skipped)
 
     async def _shared_end(
         self, source: str, home: TopicDescription, number: int, handover: Handover, end: int
@@ -220,11 +242,11 @@ class Reverser:
         }
 
     async def _handover(self, origin: Origin, topic: TopicDescription) -> Handover:
+        start = (await self._inspector.bounds(self._inspector.region, *origin[1:])).start_offset
         try:
             copy = await self._translator.copy(origin, topic)
         except NothingMirroredError:  # a partition that was added after the promotion
-            bounds = await self._inspector.bounds(self._inspector.region, *origin[1:])
-            return Handover(bounds.start_offset)
+            return Handover(start)
         position, end = copy.position, copy.end
         if end is None and position.caught_up_ms:  # no record was ever written with it
             end = position.seam.target if position.seam else copy.map.to_target(position.offset)
@@ -232,8 +254,9 @@ class Reverser:
             raise NotTranslatableError(f"the end of what was mirrored to {copy.name} is not stored")
         # `ForeignRecords` usually means the records after the promotion, which do come home.
         unwarned = copy._replace(position=position._replace(warnings=()))
-        start = copy.map.spans[0].target if copy.map.spans else 0
         foreign = await self._translator.first_foreign(unwarned, start, end)
+        if position.target_end and position.target_end.offset == end == start - 1:
+            end = start  # retention has removed our commit marker, which is no loss
         return Handover(end, position.offset, position.leader_epoch, position.topic_id, foreign)
 
 

@@ -66,9 +66,17 @@ class StartFinder:
         self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
         self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # in a generation
         self._first_seen: WeakKeyDictionary[Partition, tuple[int, int, float]] = WeakKeyDictionary()
+        self._likely_offsets: WeakKeyDictionary[Partition, int | None] = WeakKeyDictionary()
 
     def defers(self, partition: Partition, bounds: PartitionOffsets) -> bool:
         """Begin a search if a due partition needs one, given the bounds of its mirror partition."""
+        likely_offset = self._likely_offsets.pop(partition, None)
+        if partition.decision and partition.decision.offset == likely_offset:
+            # The operator has accepted it. Offsets before a seam are translated by content.
+            seam = Seam(Before.MIRRORMAKER, partition.decision.offset, bounds.high_watermark)
+            partition.begin_at(seam, now_s())
+            self._on_done(partition)
+            return True
         if partition.decision or self._ordinary.get(partition) == partition.generation:
             return False
         topic = partition.topic
@@ -191,6 +199,7 @@ class StartFinder:
         except AmbiguousError as error:
             text = f"cannot tell where MirrorMaker stopped in {name}: {error}"
             outcome = Problem(Cause.UNKNOWN_POSITION, text, error.likely_offset)
+            self._likely_offsets[partition] = error.likely_offset
         current = await self._inspector.bounds(self._inspector.region, *partition.target)
         return outcome if current.high_watermark == end else is_written
 

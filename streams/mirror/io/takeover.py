@@ -14,11 +14,13 @@ from streams.mirror.io.checksums import digest
 from streams.mirror.io.inspector import Inspector, LogRange
 from streams.mirror.io.timing import now_s
 from streams.mirror.partition import Partition
+from streams.mirror.problems import Cause, Problem
 from streams.mirror.rules import Rule
 from streams.mirror.takeover import (
     AmbiguousError,
     StoredOffsets,
     find_resume_offset,
+    first_gap,
     is_offsets_topic,
     offset_of_source,
     read_offsets,
@@ -107,7 +109,15 @@ class Takeover:
         if not records and stored == source.start_offset:
             return stored  # retention has removed exactly what was mirrored
         is_compacted = topic.tombstone_ms is not None
-        return find_resume_offset(records, tail, stored, is_compacted=is_compacted)
+        offset = find_resume_offset(records, tail, stored, is_compacted=is_compacted)
+        # Going back to it would repeat all that follows, so that is left to the operator.
+        if not is_compacted and (gap := first_gap(records, tail, offset)) is not None:
+            text = (
+                f"MirrorMaker left records of {topic.name}/{partition.number} out, such as that "
+                f"at offset {gap}; `dwcp mirror resume` clears this warning"
+            )
+            partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
+        return offset
 
     async def _tail(self, range_: LogRange) -> tuple[list[Digest], int]:
         """Return the records of a range here, and their lowest timestamp."""

@@ -169,10 +169,13 @@ class Translator:
                 return None
             return align(target, offset, source) if in_copy else align(source, offset, target)
 
-        exact = await self._remembered(copy, (hole, offset, in_copy), by_counting)
+        # Before the first span, another tool may have written repeats: a count proves nothing.
+        is_ours = not copy.map.spans or hole.target >= copy.map.spans[0].target
+        question = (hole, offset, in_copy)
+        exact = await self._remembered(copy, question, by_counting) if is_ours else None
         if exact is None:
             with contextlib.suppress(QueryError):  # the coarse offset skips nothing either
-                exact = await self._remembered(copy, (hole, offset, in_copy), by_content)
+                exact = await self._remembered(copy, question, by_content)
         return Located(coarse if exact is None else exact, is_exact=exact is not None)
 
     async def left_out(self, copy: Copy, offset: int, *, is_final: bool) -> int:

@@ -1,0 +1,453 @@
+"""`promote` and `reverse`, as docs/cutover.md describes them. In virtual time.
+
+East has the topic `t`, and west mirrors it under the same name.
+"""
+
+import asyncio
+
+import pytest
+from click.testing import CliRunner
+
+from connectors.log import TopicSpec
+from dwcp.cli import mirror_cutover
+from schemas.errors import InvalidChangeError
+from streams.mirror.groups import Home
+from tests.simulation.mirror_pair import SOURCE
+from tests.simulation.mirror_regions import with_regions
+from tests.simulation.test_mirror_direct import reading
+from tests.support.waiting import pause_s
+
+OUTWARD = {"from": "east", "topic": "t"}
+HOMEWARD = {"from": "west", "topic": "t"}
+
+
+async def mirrored(regions, words="a - b c", **fields):
+    regions.produce(regions.east, words)
+    await regions.ask(regions.target, "/mirror", OUTWARD | {"same_name": True} | fields)
+    await pause_s(15)
+
+
+async def promote(regions, query="", **fields):
+    return await regions.ask(regions.target, f"/mirror/promote{query}", OUTWARD | fields)
+
+
+async def reverse(regions, query="", **fields):
+    report = await regions.ask(regions.source, f"/mirror/reverse{query}", HOMEWARD | fields)
+    await pause_s(15)
+    return report
+
+
+async def outage(regions, stranded="", written="x y"):
+    """East is cut off with records that west lacks, and producers continue in west."""
+    await regions.stop(regions.source, regions.target)
+    regions.produce(regions.east, stranded)
+    assert (await promote(regions, force=True))["promoted"]
+    regions.produce(regions.west, written)
+
+
+async def back_online(regions):
+    await regions.restart()
+    await pause_s(15)
+
+
+def row_in(node, topic="t"):
+    rows = (row for row in node.to_json() if (row["side"], row["topic"]) == ("target", topic))
+    return next(rows, None)
+
+
+def verdict(node):
+    row = row_in(node)
+    return row["state"], *(text.partition(":")[0] for text in row["warnings"])
+
+
+async def differences(regions, node):
+    """Return the known differences and unequal ranges that `dwcp mirror verify` would report."""
+    source = "west" if node is regions.source else "east"
+    plan = await regions.ask(node, f"/mirror/ranges?from={source}&topic=t")
+    found = [text for row in plan["partitions"] for text in row["known_differences"]]
+    other = regions.target if node is regions.source else regions.source
+    for row in plan["ranges"]:
+        sums = [
+            await at.checksum("t", row["partition"], (row[start], row[end]), without_ids=False)
+            for at, start, end in (
+                (other, "from_offset", "to_offset"),
+                (node, "target_from", "target_to"),
+            )
+        ]
+        found += [row] * (sums[0] != sums[1])
+    return found
+
+
+@pytest.mark.parametrize("pattern", ["t", "*"])
+@with_regions
+async def test_a_topic_moves_there_and_back_twice_without_a_repeat(regions, pattern):
+    await mirrored(regions, topic=pattern)
+    here, there = (regions.target, regions.west), (regions.source, regions.east)
+    expected = "a b c"
+    for move in range(4):
+        (node, cluster), other = here, there[0]
+        order = {"from": other.inspector.region, "topic": pattern}
+        report = await regions.ask(node, "/mirror/promote", order)
+        assert (report["promoted"], report["problems"], report["not_copied"]) == (True, [], [])
+        regions.produce(cluster, f"early{move}")
+        order["from"] = node.inspector.region
+        report = await regions.ask(other, "/mirror/reverse", order)
+        assert (report["reversed"], report["unreplicated"], report["warnings"]) == (True, [], [])
+        regions.produce(cluster, f"- late{move}")
+        await pause_s(20)
+        expected += f" early{move} late{move}"
+        assert regions.read(regions.east) == regions.read(regions.west) == expected
+        assert (verdict(other), await differences(regions, other)) == (("up",), [])
+        assert row_in(node) is None, "the promoted topic has a row only until it is reversed"
+        here, there = there, here
+
+
+@pytest.mark.parametrize(
+    ("trouble", "text"),
+    [
+        ("producers", "producers still write"),
+        ("lag", "offsets 4 to 4 are not mirrored"),
+        ("transaction", "offsets 4 to 4 are not mirrored"),
+        ("link", "does not answer"),
+        ("recreated", "lag is unknown"),
+        ("recreated just now", "recreated"),
+        ("new partition", "t/1"),
+        ("mirror topic truncated just now", "t/0"),
+    ],
+)
+@with_regions
+async def test_promotion_is_refused_while_records_may_be_missing(regions, trouble, text):
+    await mirrored(regions)
+    loop = asyncio.get_running_loop()
+    if trouble == "producers":
+        loop.call_later(1, regions.produce, regions.east, "d")
+    elif trouble in ("lag", "transaction"):
+        if trouble == "lag":
+            await regions.ask(regions.target, "/mirror/pause", OUTWARD)
+        else:
+            regions.east.open_transactions[SOURCE] = 4
+        regions.produce(regions.east, "d")
+    elif trouble == "link":
+        await regions.stop(regions.source, regions.target)
+    elif trouble == "new partition":
+        regions.east.grow("t", 2)
+        regions.east.leaderless.add(("t", 1))
+    elif trouble.startswith("mirror topic"):
+        loop.call_later(1.9, regions.west.cut_end, *SOURCE, 1)
+    else:
+        if trouble.endswith("now"):
+            await regions.ask(regions.target, "/mirror/pause", OUTWARD)
+        regions.east.recreate("t")
+        regions.produce(regions.east, "n0 n1 n2 n3")
+        await pause_s(0 if trouble.endswith("now") else 15)
+    report = await promote(regions)
+    assert not report["promoted"]
+    assert text in str(report["problems"])
+    assert not regions.target.rule("east", "t").promoted
+
+
+@with_regions
+async def test_a_pattern_is_not_promoted_while_one_of_its_topics_has_no_mirror_topic(regions):
+    await mirrored(regions, topic="*")
+    regions.west.denied_topics.add("u")
+    regions.east.create(TopicSpec("u", 1))
+    regions.produce(regions.east, "unmirrored", ("u", 0))
+    await pause_s(15)
+    report = await promote(regions, topic="*")
+    assert (report["promoted"], "u/0" in str(report["problems"])) == (False, True)
+
+
+@with_regions
+async def test_a_promoted_topic_counts_late_writes_and_is_never_resumed_by_accident(regions):
+    await mirrored(regions, topic="*")
+    assert not (await promote(regions, "?dry_run=true"))["promoted"]
+    assert verdict(regions.target) == ("up",)
+    await promote(regions)
+    regions.produce(regions.east, "late0 late1")
+    await back_online(regions)
+    row = row_in(regions.target)
+    assert (row["state"], row["cause"], row["lag_records"]) == ("paused", "Promoted", 2)
+    for path, fields in (("/mirror/resume", {}), ("/mirror", {"same_name": True})):
+        with pytest.raises(InvalidChangeError, match="promoted"):
+            await regions.ask(regions.target, path, OUTWARD | fields)
+    await regions.ask(regions.target, "/mirror/resume", OUTWARD | {"topic": "*"})
+    await pause_s(15)
+    assert regions.read(regions.west) == "a b c"
+    await regions.ask(regions.target, "/mirror/remove", OUTWARD)
+    await pause_s(15)
+    assert regions.read(regions.west) == "a b c late0 late1"
+
+
+@with_regions
+async def test_wrong_orders_say_what_to_do(regions):
+    await regions.mirror("a")
+    with pytest.raises(InvalidChangeError, match="--same-name"):
+        await promote(regions)
+    with pytest.raises(InvalidChangeError, match="has not mirrored it"):
+        await reverse(regions)
+    await mirrored(regions)
+    with pytest.raises(InvalidChangeError, match="dwcp mirror promote t --from east --to west"):
+        await reverse(regions)
+    for fields in ({"force": "yes"}, {"topic": 1}, {"extra": 1}, {"from": "north"}):
+        with pytest.raises(InvalidChangeError) as caught:
+            await reverse(regions, **fields)
+        assert caught.value.field in fields
+
+
+@with_regions
+async def test_records_that_never_left_are_listed_until_they_are_accepted(regions):
+    await mirrored(regions)
+    await outage(regions, "s0 - s1")
+    await back_online(regions)
+    assert regions.read(regions.west) == "a b c x y"
+    left = [{"topic": "t", "partition": 0, "from_offset": 4, "to_offset": 7, "records": 2}]
+    trial = await reverse(regions, "?dry_run=true")
+    assert (trial["unreplicated"], trial["reversed"], row_in(regions.source)) == (left, False, None)
+    assert (await reverse(regions))["unreplicated"] == left
+    await back_online(regions)
+    again = await reverse(regions)
+    assert (again["unreplicated"], len(again["warnings"])) == (left, 1)
+    assert regions.read(regions.east) == "a b c s0 s1 x y"
+    assert verdict(regions.source) == ("up", "UnreplicatedRecords")
+    assert "offsets 4 to 6" in str(await differences(regions, regions.source))
+    await regions.ask(regions.source, "/mirror/resume", HOMEWARD)
+    await pause_s(5)
+    await back_online(regions)
+    assert (verdict(regions.source), await differences(regions, regions.source)) == (("up",), [])
+
+
+@pytest.mark.parametrize(("reset_to", "unread"), [(None, "s0 s1 x y"), (6, "y")])
+@with_regions
+async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, reset_to, unread):
+    regions.east.group_offsets["g"] = {SOURCE: 4}
+    await regions.source.move(Home("g", "east", 1))
+    await mirrored(regions)
+    await outage(regions, "s0 s1")
+    await regions.ask(regions.target, "/mirror/failover", {"group": "g", "force": True})
+    regions.west.group_offsets["g"] = {SOURCE: 5}  # it has read x
+    await back_online(regions)
+    await reverse(regions)
+    if reset_to:
+        regions.east.group_offsets["g"] = {SOURCE: reset_to}
+    report = await regions.ask(regions.source, "/mirror/failback", {"group": "g"})
+    assert (report["moved"], report["exact"]) == (True, bool(reset_to))
+    assert regions.read(regions.east, offset=regions.east.group_offsets["g"][SOURCE]) == unread
+
+
+@pytest.mark.parametrize(
+    ("kept", "stranded", "expected"),
+    [
+        (3, "", "a b c x y"),
+        (1, "", "a b c x y"),
+        (0, "", "a b c x y"),
+        (1, "s0 s1 s2 s3", "a s0 s1 s2 s3 b c x y"),
+        (0, "s0", "s0 a b c x y"),
+    ],
+)
+@with_regions
+async def test_records_that_the_home_has_lost_come_back(regions, kept, stranded, expected):
+    await mirrored(regions)
+    await outage(regions)
+    regions.east.cut_end(*SOURCE, kept)
+    regions.produce(regions.east, stranded)
+    await back_online(regions)
+    report = await reverse(regions)
+    assert sum(row["records"] for row in report["unreplicated"]) == len(stranded.split())
+    assert regions.read(regions.east) == expected
+
+
+@pytest.mark.parametrize("fate", ["delete", "recreate", "expire", "expire both"])
+@with_regions
+async def test_a_home_topic_that_is_gone_or_empty(regions, fate):
+    await mirrored(regions)
+    await outage(regions)
+    if fate.startswith("expire"):
+        regions.east.truncate(*SOURCE, 4)
+        regions.west.truncate(*SOURCE, 4 * fate.endswith("both"))
+    else:
+        getattr(regions.east, fate)("t")
+    await back_online(regions)
+    await reverse(regions)
+    assert regions.read(regions.east) == ("x y" if fate.startswith("expire") else "a b c x y")
+    assert verdict(regions.source) == ("up", *["TargetTrimmed"] * (fate == "expire"))
+
+
+@with_regions
+async def test_a_home_topic_with_other_records_is_refused_until_it_is_deleted(regions):
+    await mirrored(regions)
+    await outage(regions)
+    regions.east.recreate("t")
+    regions.produce(regions.east, "other")
+    await back_online(regions)
+    with pytest.raises(InvalidChangeError, match="delete it"):
+        await reverse(regions, force=True)
+    regions.east.delete("t")
+    await reverse(regions)
+    assert regions.read(regions.east) == "a b c x y"
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+@with_regions
+async def test_records_between_mirrored_ones_need_force(regions, is_killed):
+    await mirrored(regions)
+    regions.produce(regions.west, "early")
+    regions.produce(regions.east, "d")
+    await pause_s(2 if is_killed else 15)
+    if is_killed:  # before the offset map is saved
+        for slot in regions.target._slots._slots.values():
+            slot._maps_due.clear()
+        await back_online(regions)
+    await promote(regions)
+    regions.produce(regions.west, "x")
+    report = await reverse(regions)
+    assert (report["reversed"], row_in(regions.source)) == (False, None)
+    assert "between offsets 4 and 6" in report["problems"][0]
+    await reverse(regions, force=True)
+    assert regions.read(regions.east) == "a b c d x"
+    assert verdict(regions.source) == ("up", "RecordsSkipped")
+
+
+@with_regions
+async def test_records_that_the_promoted_topic_had_before_mirroring_need_force(regions):
+    regions.west.create(TopicSpec("t", 1))
+    regions.produce(regions.west, "own")
+    await mirrored(regions)
+    await regions.resume("earliest")
+    await pause_s(15)
+    await promote(regions)
+    assert "between offsets 0 and" in (await reverse(regions))["problems"][0]
+
+
+@with_regions
+async def test_a_removed_rule_works_like_a_promotion(regions):
+    await mirrored(regions)
+    await regions.ask(regions.target, "/mirror/remove", OUTWARD)
+    regions.produce(regions.west, "x")
+    await regions.ask(regions.source, "/mirror", HOMEWARD | {"same_name": True})
+    await pause_s(15)
+    assert row_in(regions.source)["cause"] == "UnknownPosition"
+    assert "dwcp mirror reverse" in row_in(regions.source)["reason"]
+    await reverse(regions)
+    assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
+
+
+@with_regions
+async def test_the_new_rule_keeps_options_and_covers_new_and_empty_partitions(regions):
+    regions.east.grow("t", 2)
+    await mirrored(regions, priority="state", limit_mib_s=5, keep_retention=True)
+    await outage(regions)
+    regions.west.grow("t", 3)
+    regions.produce(regions.west, "p1", ("t", 1))
+    regions.produce(regions.west, "p2", ("t", 2))
+    await back_online(regions)
+    await reverse(regions)
+    rule = regions.source.rule("west", "t")
+    assert (rule.priority, rule.limit_mib_s, rule.keep_retention) == ("state", 5, True)
+    assert [regions.read(regions.east, ("t", n)) for n in range(3)] == ["a b c x y", "p1", "p2"]
+    assert verdict(regions.source) == ("up",)
+
+
+@with_regions
+async def test_an_open_transaction_or_a_write_after_the_plan_stops_the_way_home(regions):
+    await mirrored(regions)
+    await outage(regions, "s0")
+    await back_online(regions)
+    regions.east.open_transactions[SOURCE] = 4
+    with pytest.raises(InvalidChangeError, match="transaction is open"):
+        await reverse(regions)
+    regions.east.open_transactions.clear()
+    await regions.ask(regions.source, "/mirror/reverse", HOMEWARD)
+    regions.produce(regions.east, "s1")
+    await pause_s(15)
+    assert "reverse it again" in row_in(regions.source)["reason"]
+    await regions.ask(regions.source, "/mirror/remove", HOMEWARD)
+    assert (await reverse(regions))["unreplicated"][0]["records"] == 2
+    assert regions.read(regions.east) == "a b c s0 s1 x y"
+
+
+@with_regions
+async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regions):
+    await mirrored(regions)
+    await outage(regions)
+    regions.west.truncate(*SOURCE, 5)
+    await back_online(regions)
+    await reverse(regions)
+    assert row_in(regions.source)["cause"] == "RetentionOverrun"
+
+
+@with_regions
+async def test_a_promoted_topic_that_lost_its_end_does_not_skip_its_new_records(regions):
+    await mirrored(regions)
+    await outage(regions, written="")
+    regions.west.cut_end(*SOURCE, 1)
+    regions.produce(regions.west, "x y z w")
+    await back_online(regions)
+    assert (await reverse(regions))["unreplicated"][0]["records"] == 2
+    assert regions.read(regions.east) == "a b c x y z w"
+
+
+@pytest.mark.parametrize("written", ["", "x"])
+@with_regions
+async def test_the_next_reversal_does_not_forget_records_that_never_left(regions, written):
+    await mirrored(regions)
+    await outage(regions, "s0", written=written)
+    await back_online(regions)
+    await reverse(regions)
+    await regions.ask(regions.source, "/mirror/promote", HOMEWARD)
+    regions.produce(regions.east, "new")
+    report = await regions.ask(regions.target, "/mirror/reverse", OUTWARD)
+    await pause_s(15)
+    if written:
+        assert "between offsets 4 and 6" in report["problems"][0]
+    else:
+        assert (report["problems"], regions.read(regions.west)) == ([], "a b c s0 new")
+
+
+@with_regions
+async def test_promotion_and_the_way_home_without_a_node_at_the_source(regions):
+    await regions.stop(regions.source)
+    async with reading(regions.target, "east", regions.east):
+        await mirrored(regions, topic="*")
+        assert (await promote(regions, topic="*"))["problems"] == []
+    await regions.stop()
+    regions.produce(regions.west, "x")
+    regions.source = regions.start("east")
+    async with reading(regions.source, "west", regions.west):
+        await pause_s(5)
+        await reverse(regions, topic="*")
+    assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
+
+
+@with_regions
+async def test_two_nodes_promote_and_answer_for_each_others_partitions(regions):
+    regions.east.grow("t", 2)
+    regions.add_node()
+    regions.produce(regions.east, "p", ("t", 1))
+    await mirrored(regions)
+    assert (await promote(regions))["problems"] == []
+    regions.produce(regions.west, "q", ("t", 1))
+    await reverse(regions)
+    assert [regions.read(regions.east, ("t", n)) for n in range(2)] == ["a b c", "p q"]
+
+
+@pytest.mark.parametrize(
+    ("command", "flags", "exit_code", "text"),
+    [
+        ("promote", ["--wait=0"], 1, "not promoted"),
+        ("promote", ["--dry-run"], 1, "not promoted"),
+        ("promote", ["--force"], 0, "will list what stayed in a"),
+        ("reverse", [], 1, "not reversed"),
+        ("reverse", ["--force"], 0, "1200         1204        5"),
+    ],
+)
+def test_the_commands_exit_with_1_unless_forced(monkeypatch, command, flags, exit_code, text):
+    async def post_json(_url, _path, fields, _access):
+        left = {"topic": "t", "partition": 0, "from_offset": 1200, "to_offset": 1205, "records": 5}
+        outcome = dict.fromkeys(("promoted", "reversed"), fields["force"])
+        notes = {"problems": ["why"], "warnings": [], "unreplicated": [left]}
+        return fields | outcome | notes | {"topics": ["t"]}
+
+    monkeypatch.setattr(mirror_cutover, "post_json", post_json)
+    words = ["t", "--from=a", "--to=b", "--url=http://127.0.0.1:1", *flags]
+    done = CliRunner().invoke(getattr(mirror_cutover, command), words)
+    assert (done.exit_code, text in done.output) == (exit_code, True)
