@@ -160,6 +160,9 @@ async def test_dashboard_and_alerts_find_their_metrics(
     await post_json(west.url, "/mirror", {"from": "east", "topic": "dwcp-test-orders"})
     log = KafkaLog({"bootstrap_servers": east.broker.bootstrap})
     await log.create_topics([TopicSpec("dwcp-test-orders", 1)])
+    async with log.consumer_groups() as kafka:
+        await kafka.commit("dashboard", {("dwcp-test-orders", 0): 0})
+    await post_json(west.url, "/mirror/groups", {"group": "dashboard", "home": "east"})
     dashboard = json.loads((DEPLOY / "grafana" / "dashboard.json").read_text())
     queries = {t["expr"].replace("$node", ".*") for p in dashboard["panels"] for t in p["targets"]}
     numbers = itertools.count()
