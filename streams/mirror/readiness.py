@@ -192,6 +192,7 @@ def _totals(topics: Sequence[Json], moves: Mapping[Move, int]) -> Json:
         "records_at_risk": None if None in records or not topics else sum(records),
         "seconds_at_risk": None if None in ages else max(ages, default=None),
         "known_records_at_risk": sum(row["known_lag_records"] for row in topics),
+        "checked_s": max(filter(None, (row["checked_s"] for row in topics)), default=None),
         "topics": len(topics),
         "topics_not_ready": len(topics) - verdicts.count(Verdict.READY),
         "groups": {move.name.lower(): moves.get(move, 0) for move in Move},

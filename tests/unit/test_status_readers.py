@@ -72,6 +72,15 @@ def test_link_savings_count_mirrored_bytes():
     assert view([], [])["links"][0]["raw_bytes"] == 5_100
 
 
+def test_a_link_that_reconnects_does_not_lag_by_the_whole_log():
+    recorder, reconnecting = Recorder("east", 0, 3_600), status(101, 0, "down")
+    reconnecting["links_out"][0]["acked"] = {}
+    for second, node in enumerate((status(100, 100), reconnecting), start=1):
+        recorder.observe(second * 1_000, node, {}, {}, {})
+
+    assert recorder.view()["links"][0]["behind_records"] == 1
+
+
 def test_the_cli_names_each_partition_with_its_cause():
     reasons = {"0": "", "1": "NoLeader: wait", "2": "CorruptBatch: at 5"}
     with console.capture() as capture:

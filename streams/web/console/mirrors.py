@@ -59,7 +59,8 @@ def state_changes(now_ms: int, before: Iterable[Json], now: Iterable[Json]) -> I
             changed.setdefault((row["from"], row["to"], state), []).append(row)
     for (source, target, state), (first, *others) in changed.items():
         names = first["topic"] + (f" and {len(others):,} more are" if others else " is")
-        text = f"From {source} to {target}. {first['reason']}".strip()
+        reason = first["reason"].partition("; to ")[0]  # the topic's page has the remedy
+        text = f"From {source} to {target}: {reason}".removesuffix(": ") + "."
         yield Happening(now_ms, _LEVELS.get(state, "info"), f"Mirror {names} {state}", text)
 
 

@@ -32,6 +32,7 @@ class Recorder:
         self._out: dict[str, OutgoingLink] = {}
         self._in: dict[str, IncomingLink] = {}
         self._logs: dict[str, Positions] = {}
+        self._acked: Vector = {}
         self._retention_s = retention_s
         self._last_ms = now_ms
         self._last: Json = {}
@@ -60,7 +61,9 @@ class Recorder:
         ours = vector_of(status)
         self._log_of(self._region).note(now_ms / 1_000, ours.get(self._region, {}))
         for peer, links in _by_peer(status["links_out"]).items():
-            acked = _merged(link["acked"] for link in links)
+            # A link forgets its acknowledgements while it reconnects; the peer does not.
+            acked = self._acked.setdefault(peer, {})
+            acked |= _merged(link["acked"] for link in links)
             link = self._out.setdefault(peer, OutgoingLink(self._region, peer, now_ms))
             behind = self._behind(now_ms, self._region, acked)
             event = link.observe(now_ms, seconds, links, samples.get(peer, {}), behind)

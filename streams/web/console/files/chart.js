@@ -60,7 +60,7 @@ function options({ lines, bands, format, isLog, height, events, onPoint }) {
   return {
     width: 300,
     height,
-    padding: [24, 8, 0, 0],
+    padding: [24, 16, 0, 0],
     legend: { show: false },
     cursor: { sync: { key: "time" }, points: { size: 6 }, drag: { x: false, y: false }, y: false },
     scales: {

@@ -267,5 +267,5 @@ const shellWord = (text) =>
 /** A `dwcp` command to copy. `name` is the user's text, and must not be read as an option. */
 export function Command({ words, name }) {
   const all = ["dwcp", ...words, ...(name.startsWith("-") ? ["--"] : []), name];
-  return html`<pre>${all.map(shellWord).join(" ")}</pre>`;
+  return html`<pre>${all.map((word, index) => html`${index ? " " : ""}<span>${shellWord(word)}</span>`)}</pre>`;
 }

@@ -1,7 +1,14 @@
 // What the mirror's pages share: addresses, and how states and unknown figures are worded.
-import { count, html, Mark, span, tone } from "./kit.js";
+import { count, html, Mark, span, tone, useLive } from "./kit.js";
 
 export const POLL_MS = 2000;
+export const UNHEARD_S = 7; // from here on, a node no longer trusts what the source last said
+
+/** As `useLive`, but without the last answer of a node that is now silent: it may be false. */
+export function useCurrent(path, everyMs = POLL_MS) {
+  const answer = useLive(path, everyMs);
+  return answer.error ? { ...answer, data: null } : answer;
+}
 
 const address = (...parts) => `#/${parts.map(encodeURIComponent).join("/")}`;
 export const topicHref = ({ from, to, topic }) => address("topics", from, to, topic);
@@ -38,7 +45,8 @@ export function TopicState({ topic }) {
 }
 
 /** A reason without its command line, which the topic's page offers as buttons. */
-export const briefly = (reason) => reason.replace(/; to (go on|leave out)[^`]*`dwcp .*/, "");
+export const briefly = (reason) =>
+  reason.replace(/; to (go on|leave out)[^`]*`dwcp .*|^paused by command$/, "");
 
 /** Only a region's own nodes change its rules and take over groups. */
 export function InRegion({ overview, region, href, children }) {

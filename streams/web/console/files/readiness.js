@@ -1,6 +1,6 @@
 // The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
 import { count, html, plural, span } from "./kit.js";
-import { age, atLeast, briefly, groupHref, known, State, TopicState, topicHref } from "./mirror.js";
+import { age, atLeast, briefly, groupHref, known, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
 
 export const ROWS_SHOWN = 5;
 
@@ -34,7 +34,7 @@ export function Explanation({ readiness: { verdict, directions, topics, groups }
   const [topic] = topics;
   if (["at risk", "unknown"].includes(topic?.verdict))
     return html`<a href=${topicHref(topic)}>${topic.topic}</a> is ${topic.state}${
-      topic.reason && `: ${briefly(topic.reason)}`
+      briefly(topic.reason) && `: ${briefly(topic.reason)}`
     }.`;
   const standby = groups[0]?.standbys.find((one) => one.reason);
   if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${standby.reason}.`;
@@ -45,6 +45,7 @@ function Direction({ row }) {
   const notes = Object.entries(GROUP_NOTES)
     .filter(([name]) => row.groups[name])
     .map(([name, text]) => `${count(row.groups[name])} ${text}`);
+  const isUnheard = row.seconds_at_risk == null && row.checked_s > UNHEARD_S;
   const records = atLeast(row.records_at_risk, row.known_records_at_risk);
   return html`<tr class=${row.verdict === "at risk" ? "bad-row" : ""}>
     <td><b>${row.from}</b> <span class="arrow">→</span> ${row.to ?? "no other region"}</td>
@@ -52,7 +53,10 @@ function Direction({ row }) {
     <td class="number figure below">
       ${row.topics ? records : "–"}<span class="phone"> records at risk</span>
     </td>
-    <td class="number figure less">${row.topics ? known(row.seconds_at_risk, age) : "–"}</td>
+    <td class="number figure less">
+      ${row.topics ? known(row.seconds_at_risk, age) : "–"}
+      ${isUnheard && html`<span class="note">last measured ${span(row.checked_s)} ago</span>`}
+    </td>
     <td class="number less">
       <a href="#/topics">${count(row.topics - row.topics_not_ready)} of ${count(row.topics)}</a>
     </td>

@@ -25,6 +25,8 @@ import {
   POLL_MS,
   TopicState,
   topicHref,
+  UNHEARD_S,
+  useCurrent,
   Warnings,
 } from "./mirror.js";
 import { Table } from "./table.js";
@@ -36,7 +38,6 @@ const SPANS = [
   [3600, "1 h"],
 ];
 const NUMBERS_SHOWN = 8;
-const UNHEARD_S = 7;
 
 const mirrorCommand = (action, { topic, from, to }, ...options) =>
   html`<${Command} words=${["mirror", action, "--from", from, "--to", to, ...options]} name=${topic} />`;
@@ -179,7 +180,7 @@ function Actions({ topic, change }) {
 
 export function Topic({ overview, place }) {
   const query = new URLSearchParams(place).toString();
-  const { data: topic, error } = useLive(`/mirror/topic?${query}`, POLL_MS);
+  const { data: topic, error } = useCurrent(`/mirror/topic?${query}`);
   const [notes, setNotes] = useState([]);
   const back = html`<p class="note"><a href="#/topics">Topics</a> / ${place.from} → ${place.to}</p>`;
   if (!topic) return html`${back}<h1>${place.topic}</h1><p class="verdict">${error || "Loading …"}</p>`;
@@ -191,7 +192,7 @@ export function Topic({ overview, place }) {
   const elsewhere =
     place.to !== overview.region &&
     html`<${InRegion} overview=${overview} region=${place.to} href=${topicHref(place)}>Change or verify it<//>`;
-  const hasReason = topic.reason && !topic.warnings.includes(topic.reason);
+  const hasReason = briefly(topic.reason) && !topic.warnings.includes(topic.reason);
   return html`
     ${back}
     <div class="top">

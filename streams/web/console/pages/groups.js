@@ -1,7 +1,7 @@
 // Consumer groups whose offsets are synced; or one of them, with its failover: #/groups/<group>.
 import { Failover } from "../files/failover.js";
 import { count, Empty, html, plural, useLive, useState } from "../files/kit.js";
-import { groupHref, InRegion, known, POLL_MS } from "../files/mirror.js";
+import { groupHref, InRegion, known, POLL_MS, useCurrent } from "../files/mirror.js";
 import { Standbys } from "../files/readiness.js";
 import { AddGroup, GroupRules } from "../files/rules.js";
 import { contains, Search, Table } from "../files/table.js";
@@ -12,9 +12,9 @@ export const order = 14;
 const LAG_POLL_MS = 5000; // each answer asks both Kafkas for the end of every partition
 
 const regionsOf = (group) => [group.home, ...group.standbys.map((one) => one.region)].filter(Boolean);
-const members = (group) =>
-  group.members_in.join(", ") ||
-  (group.seen_from.includes(group.home) || group.standbys.some((one) => one.move !== "unknown") ? "none" : known(null));
+const isHomeHeard = (group) =>
+  group.seen_from.includes(group.home) || group.standbys.some((one) => one.move !== "unknown");
+const members = (group) => (isHomeHeard(group) ? group.members_in.join(", ") || "none" : known(null));
 
 function columns(groups, lags) {
   const byPlace = new Map(lags.map((one) => [`${one.region} ${one.group}`, one.lag]));
@@ -103,7 +103,7 @@ function One({ overview, readiness, name }) {
         <h1>${name}</h1>
         ${
           group
-            ? html`<p class="verdict">At home in <b>${group.home}</b>. Members: ${members(group)}.</p>
+            ? html`<p class="verdict">At home in <b>${group.home}</b>. Members in: ${members(group)}.</p>
                 <div class="standbys"><${Standbys} group=${group} withReasons=${true} /></div>`
             : html`<p class="verdict">No offsets of this group are known here.</p>`
         }
@@ -122,7 +122,7 @@ function One({ overview, readiness, name }) {
 }
 
 export default function Groups({ overview, args: [name] }) {
-  const { data, error } = useLive("/mirror/readiness", POLL_MS);
+  const { data, error } = useCurrent("/mirror/readiness");
   if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
   if (!name) return html`<${List} overview=${overview} readiness=${data} />`;
   return html`<${One} key=${name} overview=${overview} readiness=${data} name=${name} />`;

@@ -11,11 +11,10 @@ import {
   span,
   stateText,
   tone,
-  useLive,
 } from "../files/kit.js";
 import { LinkTable, sum } from "../files/linktable.js";
 import { missingOrigins, RegionMap } from "../files/map.js";
-import { POLL_MS } from "../files/mirror.js";
+import { useCurrent } from "../files/mirror.js";
 import { Explanation, headline, Readiness, ROWS_SHOWN } from "../files/readiness.js";
 
 export const title = "Overview";
@@ -110,12 +109,13 @@ function lead(overview, { data: readiness, error }) {
   const level = { "at risk": "alarm", unknown: "warning" }[readiness.verdict] ?? "up";
   const isLinkWorse = state !== "up" && (level === "up" || !readiness.directions.length);
   if (readiness.verdict === "not mirrored" || isLinkWorse) return ofLinks;
-  return [level, headline(readiness), html`<${Explanation} readiness=${readiness} />`];
+  const ofMirror = html`<${Explanation} readiness=${readiness} />`;
+  return [level, headline(readiness), state === "up" ? ofMirror : html`<b>${words}.</b> ${ofMirror}`];
 }
 
 export default function Overview({ overview }) {
   const { links, events } = overview;
-  const mirror = useLive(`/mirror/readiness?limit=${ROWS_SHOWN}`, POLL_MS);
+  const mirror = useCurrent(`/mirror/readiness?limit=${ROWS_SHOWN}`);
   const [state, words, explanation] = lead(overview, mirror);
   const [raw, sent] = [sum(links, "raw_bytes"), sum(links, "sent_bytes")];
   return html`

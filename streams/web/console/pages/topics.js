@@ -1,6 +1,6 @@
 // All mirrored topics, the worst first; or one of them: #/topics/<from>/<to>/<topic>.
 import { count, Empty, html, plural, useLive, useState } from "../files/kit.js";
-import { age, atLeast, briefly, known, POLL_MS, TopicState, topicHref } from "../files/mirror.js";
+import { age, atLeast, briefly, known, POLL_MS, TopicState, topicHref, useCurrent } from "../files/mirror.js";
 import { AddTopic, TopicRules } from "../files/rules.js";
 import { contains, Search, Table } from "../files/table.js";
 import { Topic } from "../files/topic.js";
@@ -60,7 +60,7 @@ function summary(topics) {
 }
 
 function List({ overview: { region } }) {
-  const { data, error } = useLive("/mirror/readiness", POLL_MS);
+  const { data, error } = useCurrent("/mirror/readiness");
   const { data: own, error: ownError } = useLive("/mirror/rules", POLL_MS);
   const [search, setSearch] = useState("");
   const [isAdding, setAdding] = useState(false);
