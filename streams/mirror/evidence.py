@@ -4,13 +4,16 @@ No state is stored, so none can be left over: a partition is `up` only while bot
 watermark and the end of the mirror partition have been compared with its position.
 """
 
+import functools
 import shlex
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from streams.mirror import status
 from streams.mirror.partition import Partition, Phase
 from streams.mirror.problems import OFFSETS_INCOMPARABLE, TOPIC_BLOCKED, Cause, Problem, remedy
 from streams.mirror.status import CopyStatus
+from streams.mirror.topic import MirroredTopic
 
 OVERDUE_S: Final = 10.0  # a start, check or commit that takes longer is reported as `waiting`
 
@@ -60,6 +63,38 @@ def status_of(partition: Partition, around: Surroundings) -> CopyStatus:
         text = f"it is now a normal topic of {around.region}"
         copy.set_state(status.PAUSED, Problem(Cause.PROMOTED, text))
     return copy
+
+
+def plainly_up(partitions: Iterable[Partition], now_s: float) -> set[Partition]:
+    """Return partitions that `status_of` calls `up` without warnings while the source answers.
+
+    It may leave some out. Periodic work skips these, at a tenth of the cost of their status.
+    """
+    is_sound = functools.cache(_is_sound)
+    return {
+        partition
+        for partition in partitions
+        if partition.phase is Phase.COPYING
+        and not (partition.problem or partition.target_problem or partition.decision)
+        and not (partition.warnings or partition.trimmed)
+        and (report := partition.report) is not None
+        and report.problem is None
+        and report.age_s <= status.CATCHING_UP_S
+        and (source_s := partition.source_checked_s) is not None
+        and (target_s := partition.target_checked_s) is not None
+        and now_s - source_s <= status.FRESH_S
+        and now_s - target_s <= OVERDUE_S
+        and (position := partition.position) is not None
+        and is_sound(partition.topic, position.topic_id, position.target_id)
+    }
+
+
+def _is_sound(topic: MirroredTopic, topic_id: str, target_id: str) -> bool:
+    return (
+        topic.accepts(topic.source.info.partition_count - 1)
+        and (topic_id, target_id) == (topic.source.info.topic_id, topic.target_id)
+        and not (topic.check_error or topic.warnings or topic.rule.promoted)
+    )
 
 
 def _lag(partition: Partition) -> tuple[int | None, float | None]:

@@ -155,10 +155,11 @@ class Partition:
         """Whether it has records to write, or news to store with its position."""
         if self.queue:
             return True
-        position = self.valid_position
-        if self.phase is not Phase.COPYING or position is None or self.decision is not None:
+        position, tombstone_ms = self.position, self.topic.tombstone_ms
+        if position is None or (tombstone_ms is None and self.warnings == position.warnings):
             return False
-        tombstone_ms = self.topic.tombstone_ms
+        if self.phase is not Phase.COPYING or not self.valid_position or self.decision is not None:
+            return False
         unsaved_ms = self._caught_up_ms - position.caught_up_ms
         is_time_old = tombstone_ms is not None and unsaved_ms > max(tombstone_ms // 4, SAVE_MS)
         return is_time_old or self.warnings != position.warnings
@@ -295,7 +296,7 @@ class Partition:
         end = report.last_stable_offset
         if end is None:
             end = position.offset + report.records
-        if position.offset >= end and not self.has_writes:
+        if position.offset >= end and (self.problem or self._failures) and not self.has_writes:
             self.problem, self._failures = None, 0
         if position.offset >= end:
             self._caught_up_ms, self._goal = heard_ms, None

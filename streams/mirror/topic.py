@@ -100,7 +100,7 @@ class MirroredTopic:
     def tombstone_ms(self) -> int | None:
         """How long the source keeps tombstones; None if it is not compacted."""
         settings = self.source.info.settings
-        is_compacted = "compact" in _policies(settings)
+        is_compacted = "compact" in settings.get(_POLICY, "")
         return int(_value(settings, "delete.retention.ms")) if is_compacted else None
 
     @property

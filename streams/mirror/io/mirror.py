@@ -137,7 +137,7 @@ class Mirror:
         self.reverser = Reverser(log_, self._rules, translator)
         self.offset_lookup = OffsetLookup(log_, self._rules, translator)
         self._lags = PeerLags(log_, self._slots)
-        self._outlook = MirrorOutlook(settings.region, log_, self._rows)
+        self._outlook = MirrorOutlook(settings.region, log_, self._lagging_rows)
         self._trim_check = TrimCheck(log_, self._slots, self.inspector, self._tasks)
         self._schema_ids: KnownIds = {}
         self._has_rules = False
@@ -391,6 +391,16 @@ class Mirror:
             )
         for peer in sorted({*self._settings.peers, *self.federation()}):
             result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
+        return result
+
+    def _lagging_rows(self) -> list[Row]:
+        region, result = self._settings.region, []
+        for source, task in self._tasks.items():
+            if names := task.lagging_topics:
+                result += rows.topic_rows(source, region, task.statuses(names), "target")
+        for peer in sorted({*self._settings.peers, *self.federation()}):
+            if names := self._lags.lagging_topics(peer):
+                result += rows.topic_rows(region, peer, self._lags.statuses(peer, names), "source")
         return result
 
     def expected_rows(self) -> list[Row]:

@@ -49,7 +49,7 @@ class MirrorOutlook:
     Args:
         region: Ours. Retention is checked for topics whose source it is.
         log_: The region's log.
-        rows: Returns the rows.
+        rows: Returns at least the rows of the topics that are behind.
     """
 
     def __init__(self, region: str, log_: Log, rows: Callable[[], Iterable[Row]]) -> None:

@@ -1,7 +1,7 @@
 """Chooses the upstream of each partition, and carries requests and evidence between the two."""
 
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from hashlib import blake2b
 
 from schemas.registry import Record
@@ -130,21 +130,34 @@ class Router:
                     report, heard_s, round(loop_to_wall_ms + heard_s * 1_000)
                 )
 
-    def publish(self, copies: Mapping[Place, CopyStatus]) -> None:
-        """Tell every source node what has changed, so that both regions show the same states."""
+    def publish(self, status_of: Callable[[Place], CopyStatus], up: Container[Partition]) -> None:
+        """Tell every source node what has changed, so that both regions show the same states.
+
+        Args:
+            status_of: Returns a partition's status.
+            up: Partitions that are known to be `up` without warnings.
+        """
         for upstream in self.upstreams:
             if not upstream.gives_evidence or upstream.listing is None:
                 continue
-            sent = upstream.sent_states
-            states = {
-                place: state_record(place, copy, is_routed=self._routes.get(place) is upstream)
-                for place, copy in copies.items()
-            }
-            changes = [state for place, state in states.items() if sent.get(place) != state]
+            sent, was_up, changes = upstream.sent_states, upstream.sent_up, []
+            upstream.sent_up = {}
+            for place, partition in self._partitions.items():
+                is_routed = self._routes.get(place) is upstream
+                if partition in up:
+                    # Only the node that serves a partition knows its offset without being told.
+                    version = (partition.generation, None if is_routed else partition.position)
+                    upstream.sent_up[place] = version
+                    if was_up.get(place) == version:
+                        continue
+                state = state_record(place, status_of(place), is_routed=is_routed)
+                if sent.get(place) != state:
+                    sent[place] = state
+                    changes.append(state)
             changes += [
-                state | {"state": None} for place, state in sent.items() if place not in states
+                sent.pop(place) | {"state": None}
+                for place in sorted(sent.keys() - self._partitions.keys())
             ]
-            upstream.sent_states = states
             if changes:
                 upstream.ask(states=changes)
 

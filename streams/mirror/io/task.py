@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Container, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -12,7 +12,7 @@ import structlog
 from connectors.log import Log, TopicInfo
 from schemas.errors import LogError
 from streams.mirror import status
-from streams.mirror.evidence import Surroundings, status_of
+from streams.mirror.evidence import Surroundings, plainly_up, status_of
 from streams.mirror.io.inspector import Inspector
 from streams.mirror.io.missing_topics import find_missing_topics
 from streams.mirror.io.provisioner import Provisioner
@@ -71,6 +71,7 @@ class MirrorTask:
         missing: Mirror topics whose source topics have left that list, by source topic.
         assignment_error: Why new topics cannot be shared out among the nodes.
         asked_s: When the source was last asked for other topics.
+        lagging_topics: Those with a partition that was not `up` at the last tick.
     """
 
     def __init__(self, source: str, context: TaskContext) -> None:
@@ -81,6 +82,7 @@ class MirrorTask:
         self.missing: dict[str, TopicInfo] = {}
         self.assignment_error: Problem | None = None
         self.asked_s = now_s()
+        self.lagging_topics: set[str] = set()
         self.router = Router(source, self.partitions, context.slots.number)
         self._context = context
         self._rules: list[Rule] = []
@@ -150,11 +152,13 @@ class MirrorTask:
         """Return the status of one of our partitions."""
         return self._status(self.partitions[place], self.router.outage)
 
-    def statuses(self) -> dict[Place, CopyStatus]:
-        """Return the status of all our partitions."""
+    def statuses(self, topics: Container[str] | None = None) -> dict[Place, CopyStatus]:
+        """Return the status of our partitions, of all topics or of some."""
         outage = self.router.outage
         return {
-            place: self._status(partition, outage) for place, partition in self.partitions.items()
+            place: self._status(partition, outage)
+            for place, partition in self.partitions.items()
+            if topics is None or place[0] in topics
         }
 
     def on_rules(self) -> None:
@@ -230,8 +234,15 @@ class MirrorTask:
         for partition in self.partitions.values():
             if partition.has_writes:
                 self._writer(partition).schedule(partition)
-        copies = self.statuses()
-        self.router.publish(copies)
+        outage = self.router.outage
+        up = set() if outage else plainly_up(self.partitions.values(), now_s())
+        copies = {
+            place: self._status(partition, outage)
+            for place, partition in self.partitions.items()
+            if partition not in up
+        }
+        self.router.publish(lambda place: copies.get(place) or self.status_of(place), up)
+        self.lagging_topics = {place[0] for place, copy in copies.items() if copy.state != status.UP}
         held_up = {
             (place[0], copy.cause): (place[1], copy)
             for place, copy in copies.items()

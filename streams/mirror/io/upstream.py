@@ -61,6 +61,7 @@ class Upstream:
         reports: Its last report on each partition. It sends only changes, so each answer confirms
             all of them.
         sent_states: What it was last told about each partition.
+        sent_up: For those that were plainly up then, what else that word depended on.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class Upstream:
         self.kafka_error = ""
         self.reports: dict[Place, SourceReport] = {}
         self.sent_states: dict[Place, Record] = {}
+        self.sent_up: dict[Place, object] = {}
         self._send = send
         self._task = task
         self.groups = GroupReceiver(groups, node, lambda message: self.ask(**message))
