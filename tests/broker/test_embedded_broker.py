@@ -75,7 +75,7 @@ async def test_a_killed_broker_is_reported_and_keeps_what_was_acknowledged(tmp_p
             error = await watch
 
         assert isinstance(error, BrokerDiedError)
-        assert "exit code 137 (signal 9)" in str(error)
+        assert "exited with code 137 (signal 9)" in str(error)
         assert broker.pid is None
         assert pid is not None
         assert is_gone(pid)

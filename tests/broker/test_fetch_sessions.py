@@ -10,6 +10,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import UnknownPartitionError
 from tests.support.kafka import unique_topic
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.broker
 
@@ -44,8 +45,11 @@ async def test_a_session_survives_pauses_and_eviction_and_notices_a_new_topic(ka
 
         admin = AdminClient({"bootstrap.servers": kafka_broker.bootstrap})
         await asyncio.wrap_future(admin.delete_topics([spec.name])[spec.name])
-        while await log.describe_topics([spec.name]):  # noqa: ASYNC110 - Kafka sends no event
-            await asyncio.sleep(0.05)
+
+        async def is_deleted():
+            return not await log.describe_topics([spec.name])
+
+        await until(is_deleted, 30, "the topic's deletion")
         await log.create_topics([spec])
         async with KafkaLog({"bootstrap_servers": kafka_broker.bootstrap}) as other:
             await other.append(spec.name, 9, [NewRecord(None, b"of another topic")])

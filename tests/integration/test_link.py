@@ -273,10 +273,10 @@ async def connected(
 
 
 REFUSED: dict[str, tuple[dict[str, object], str, str]] = {
-    "region_target": ({}, "fra", "this is 'iad', you want 'fra'"),
+    "region_target": ({}, "fra", "belongs to 'iad', not 'fra'"),
     "region_equal": ({"region": "iad"}, "iad", "both sides call themselves 'iad'"),
     "cluster_id": ({"cluster_id": "other"}, "iad", "is in federation 'test'"),
-    "partition_count": ({"partition_count": 8}, "iad", "not 8 but 4 partitions"),
+    "partition_count": ({"partition_count": 8}, "iad", "8 partitions at the connecting node and 4"),
 }
 
 

@@ -49,9 +49,9 @@ class Region:
         if left:
             origin = dice.choice(left)
             offset = at.get(origin, 0)
-            position = Position(
-                origin, offset, APPENDED_MS, None if origin == self.name else offset
-            )
+            # All origins share the replica topic, so no two have the same offset in it.
+            replica_offset = None if origin == self.name else sum(at.values())
+            position = Position(origin, offset, APPENDED_MS, replica_offset)
             self.state.apply(batch(*self._logs[origin][offset]), position)
         return bool(left)
 

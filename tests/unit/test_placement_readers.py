@@ -109,7 +109,7 @@ def of_tasks(*tasks: dict[str, Any], **fields: Any) -> bytes:
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        (of_tasks({"name": "db"}, {"name": "db"}), "'db'.*twice"),
+        (of_tasks({"name": "db"}, {"name": "db"}), "'db': duplicate"),
         (of_tasks({"name": "db", "work_s": -1}), "'db', work_s = -1"),
         (of_tasks({"name": "db", "work_s": "much"}), "'db', work_s = 'much'"),
         (of_tasks({"name": "db", "colour": "red"}), "db.*fields are name"),
