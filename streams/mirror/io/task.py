@@ -242,7 +242,9 @@ class MirrorTask:
             if partition not in up
         }
         self.router.publish(lambda place: copies.get(place) or self.status_of(place), up)
-        self.lagging_topics = {place[0] for place, copy in copies.items() if copy.state != status.UP}
+        self.lagging_topics = {
+            place[0] for place, copy in copies.items() if copy.state != status.UP
+        }
         held_up = {
             (place[0], copy.cause): (place[1], copy)
             for place, copy in copies.items()
