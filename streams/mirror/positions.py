@@ -81,7 +81,7 @@ def position_record(source: str, place: Place, position: Position) -> NewRecord:
         _constant(warnings),
     )
     if seam is not None:
-        header = b'%b, "seam": [%b, %d, %d]}' % (header[:-1], _constant(seam.before), *seam[1:])
+        header = b'%b, "seam": %b}' % (header[:-1], _constant(seam))
     key = b"[%b, %b, %d]" % (_constant(source), _constant(place[0]), place[1])
     is_plain = position == Position(offset, topic_id, target_id)
     return NewRecord(key, value, () if is_plain else ((_HEADER, header),))
@@ -151,5 +151,5 @@ def _encode(value: object) -> bytes:
 
 
 @lru_cache(maxsize=1 << 16)
-def _constant(value: str | tuple[str, ...]) -> bytes:
+def _constant(value: str | tuple[str | int, ...]) -> bytes:
     return _encode(value)

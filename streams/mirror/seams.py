@@ -18,11 +18,14 @@ class Seam(NamedTuple):
 
     Attributes:
         before: A `Before`.
+        unreplicated: Records after `target` that the source lacks. Two reversals of an idle topic
+            differ in nothing else.
     """
 
     before: str
     source: int
     target: int
+    unreplicated: int = 0
 
 
 class ReversedPartition(NamedTuple):
@@ -37,6 +40,11 @@ class ReversedPartition(NamedTuple):
     target_end: int
     unreplicated: int
     first_skipped: int | None = None
+
+    @property
+    def seam(self) -> Seam:
+        """What is stored with the position."""
+        return Seam(Before.REVERSED, self.source, self.target, self.unreplicated)
 
 
 class Reversal(NamedTuple):

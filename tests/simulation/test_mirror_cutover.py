@@ -15,6 +15,7 @@ from streams.mirror.groups import Home
 from tests.simulation.mirror_pair import SOURCE
 from tests.simulation.mirror_regions import with_regions
 from tests.simulation.test_mirror_direct import reading
+from tests.simulation.test_mirror_start import left_by_mirrormaker
 from tests.support.waiting import pause_s
 
 OUTWARD = {"from": "east", "topic": "t"}
@@ -366,6 +367,18 @@ async def test_an_open_transaction_or_a_write_after_the_plan_stops_the_way_home(
 
 
 @with_regions
+async def test_reversing_again_does_not_list_records_that_came_home(regions):
+    await mirrored(regions)
+    await outage(regions, "s0")
+    await back_online(regions)
+    first = await reverse(regions)
+    await regions.ask(regions.source, "/mirror/remove", HOMEWARD)
+    regions.produce(regions.west, "z")
+    assert await reverse(regions) == first
+    assert regions.read(regions.east) == "a b c s0 x y z"
+
+
+@with_regions
 async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regions):
     await mirrored(regions)
     await outage(regions)
@@ -375,15 +388,104 @@ async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regi
     assert row_in(regions.source)["cause"] == "RetentionOverrun"
 
 
+@pytest.mark.parametrize("policy", ["delete", "compact"])
+@pytest.mark.parametrize(("kept", "written"), [(1, "x y z w"), (0, "")])
 @with_regions
-async def test_a_promoted_topic_that_lost_its_end_does_not_skip_its_new_records(regions):
+async def test_a_promoted_topic_that_lost_its_end_skips_no_new_record(
+    regions, policy, kept, written
+):
+    regions.east.set_settings("t", {"cleanup.policy": policy})
     await mirrored(regions)
     await outage(regions, written="")
-    regions.west.cut_end(*SOURCE, 1)
-    regions.produce(regions.west, "x y z w")
+    regions.west.cut_end(*SOURCE, kept)
+    regions.produce(regions.west, written)
     await back_online(regions)
-    assert (await reverse(regions))["unreplicated"][0]["records"] == 2
-    assert regions.read(regions.east) == "a b c x y z w"
+    assert (await reverse(regions))["unreplicated"][0]["records"] == 3 - kept
+    regions.produce(regions.west, "later")
+    await pause_s(5)
+    assert regions.read(regions.east).split() == f"a b c {written} later".split()
+
+
+@with_regions
+async def test_an_idle_topic_that_has_moved_before_still_names_what_never_left(regions):
+    await mirrored(regions)
+    for _ in range(2):
+        await promote(regions)
+        await reverse(regions)
+        await regions.ask(regions.source, "/mirror/promote", HOMEWARD)
+        await regions.ask(regions.target, "/mirror/reverse", OUTWARD)
+        await pause_s(15)
+    await outage(regions, "s0")
+    await back_online(regions)
+    assert (await reverse(regions))["unreplicated"][0]["records"] == 1
+    assert verdict(regions.source) == ("up", "UnreplicatedRecords")
+    await regions.ask(regions.source, "/mirror/resume", HOMEWARD)
+    await pause_s(5)
+    await back_online(regions)
+    assert regions.read(regions.east) == "a b c s0 x y"
+    assert (verdict(regions.source), await differences(regions, regions.source)) == (("up",), [])
+
+
+@with_regions
+async def test_a_home_that_lost_its_end_among_equal_records_is_not_guessed_at(regions):
+    regions.produce(regions.east, "a a a", time_ms=1)
+    await mirrored(regions, "")
+    await outage(regions)
+    regions.east.cut_end(*SOURCE, 2)
+    await back_online(regions)
+    with pytest.raises(InvalidChangeError, match="has lost records"):
+        await reverse(regions)
+
+
+@with_regions
+async def test_a_home_that_lost_its_end_and_has_expired_the_rest_is_refused(regions):
+    await mirrored(regions)
+    await outage(regions)
+    regions.east.cut_end(*SOURCE, 3)
+    regions.east.truncate(*SOURCE, 3)
+    await back_online(regions)
+    with pytest.raises(InvalidChangeError, match="delete it"):
+        await reverse(regions)
+
+
+@with_regions
+async def test_a_record_that_the_mirror_left_out_is_not_replaced_by_a_repeat(regions):
+    regions.east.corrupt(*SOURCE, 2)
+    await mirrored(regions, "a b bad")
+    await regions.resume("next")
+    regions.east._partition(*SOURCE).corrupt.clear()
+    await pause_s(15)
+    assert "RecordsSkipped" in str((await promote(regions))["warnings"])
+    regions.produce(regions.west, "x")
+    assert (await reverse(regions))["unreplicated"][0]["from_offset"] == 2
+    assert regions.read(regions.east) == "a b bad x"
+
+
+@pytest.mark.parametrize("start", ["at", "takeover"])
+@with_regions
+async def test_a_topic_that_was_not_mirrored_from_its_start_comes_home(regions, start):
+    if start == "at":
+        regions.produce(regions.east, "a b", time_ms=1)
+    else:
+        left_by_mirrormaker(regions, "a b", "a b b", 1, tp=SOURCE)
+    await mirrored(regions, "", at="latest")
+    await pause_s(30)
+    assert (await promote(regions))["problems"] == []
+    regions.produce(regions.west, "x")
+    report = await reverse(regions)
+    assert (report["problems"], report["unreplicated"]) == ([], [])
+    assert regions.read(regions.east) == "a b x"
+
+
+@with_regions
+async def test_mirrormakers_repeats_at_the_end_do_not_come_home(regions):
+    left_by_mirrormaker(regions, "a b c", "a b c b", 1, tp=SOURCE)
+    await mirrored(regions, "")
+    await pause_s(30)
+    await promote(regions)
+    regions.produce(regions.west, "x")
+    assert (await reverse(regions))["unreplicated"] == []
+    assert regions.read(regions.east) == "a b c x"
 
 
 @pytest.mark.parametrize("written", ["", "x"])
@@ -451,3 +553,16 @@ def test_the_commands_exit_with_1_unless_forced(monkeypatch, command, flags, exi
     words = ["t", "--from=a", "--to=b", "--url=http://127.0.0.1:1", *flags]
     done = CliRunner().invoke(getattr(mirror_cutover, command), words)
     assert (done.exit_code, text in done.output) == (exit_code, True)
+
+
+def test_promote_asks_again_until_the_lag_is_gone(monkeypatch):
+    problems = [["lag"], ["lag"], []]
+
+    async def post_json(_url, _path, fields, _access):
+        now = problems.pop(0)
+        return fields | {"promoted": not now, "problems": now, "warnings": [], "topics": ["t"]}
+
+    monkeypatch.setattr(mirror_cutover, "post_json", post_json)
+    monkeypatch.setattr(mirror_cutover, "POLL_S", 0)
+    words = ["t", "--from=a", "--to=b", "--url=http://127.0.0.1:1"]
+    assert (CliRunner().invoke(mirror_cutover.promote, words).exit_code, problems) == (0, [])

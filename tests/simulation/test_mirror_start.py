@@ -8,6 +8,7 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups import Home
+from streams.mirror.io import takeover
 from streams.mirror.io.timing import wall_ms
 from streams.mirror.mirrormaker_records import (
     CheckpointKey,
@@ -262,6 +263,41 @@ async def test_a_takeover_of_an_expired_mirror_partition_uses_the_stored_offset(
     regions.west.truncate(*COPY, 2)
     await add(regions)
     assert regions.read(regions.west, COPY) == "c"
+
+
+@with_regions
+async def test_a_takeover_waits_for_a_transaction_that_mirrormaker_has_read(regions):
+    left_by_mirrormaker(regions, "a b c", "a b", 1)
+    regions.east.open_transactions[SOURCE] = 1
+    await add(regions)
+    assert state(regions) == ("waiting", "FindingStart")
+    regions.east.open_transactions.clear()
+    await pause_s(30)
+    assert regions.read(regions.west, COPY) == "a b c"
+
+
+@pytest.mark.parametrize(("source", "copied"), [("- b a", "a b a"), ("a b a", "- b a")])
+@with_regions
+async def test_a_takeover_of_a_topic_that_is_compacted_on_one_side(regions, source, copied):
+    regions.east.set_settings("t", {"cleanup.policy": "compact"})
+    left_by_mirrormaker(regions, "", "", 1)
+    for cluster, tp, words in ((regions.east, SOURCE, source), (regions.west, COPY, copied)):
+        for number, word in enumerate(words.split(), 1):
+            regions.produce(cluster, word, tp, time_ms=number)
+    regions.produce(regions.east, "c")
+    await add(regions)
+    assert regions.read(regions.west, COPY) == f"{copied.strip('- ')} c"
+    assert (state(regions), regions.row()["warnings"]) == (("up", ""), [])
+
+
+@with_regions
+async def test_a_longer_tail_is_compared_if_mirrormaker_died_while_repeating(regions, monkeypatch):
+    monkeypatch.setattr(takeover, "TAILS", (10, 100))
+    words = [f"r{number}" for number in range(40)]
+    copied = " ".join(words[:39] + words[5:20])
+    left_by_mirrormaker(regions, " ".join(words), copied, 5)
+    await add(regions)
+    assert regions.read(regions.west, COPY) == f"{copied} r39"
 
 
 @with_regions

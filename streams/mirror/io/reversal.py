@@ -27,7 +27,8 @@ from streams.mirror.io.translator import (
 )
 from streams.mirror.positions import Place
 from streams.mirror.rules import REVERSED, Rule, Rules, make_rule, rule_for, selection
-from streams.mirror.seams import Reversal, ReversedPartition
+from streams.mirror.seams import Before, Reversal, ReversedPartition
+from streams.mirror.units import NO_EPOCH
 from streams.settings_topic import save_setting
 
 REACHES: Final = (100, 50_000)  # offsets before a position in which both logs are compared
@@ -42,6 +43,7 @@ class Handover(NamedTuple):
         promoted_end: Offset after the last mirrored record, in the promoted topic.
         home_end: The same at home, in the topic `home_id`, with the epoch of its last batch.
         foreign: First offset before `promoted_end` that another producer may have written.
+        is_taken_over: MirrorMaker wrote the last records, so they may be repeats of earlier ones.
     """
 
     promoted_end: int
@@ -49,6 +51,7 @@ class Handover(NamedTuple):
     leader_epoch: int = -1
     home_id: str = ""
     foreign: int | None = None
+    is_taken_over: bool = False
 
 
 class ReversalPlan(NamedTuple):
@@ -145,7 +148,8 @@ class Reverser:
         async def plan_partition(number: int) -> ReversedPartition:
             handover = handovers[number] if number < len(handovers) else Handover(0)
             async with turns:
-                return await self._plan_partition(source, home, number, handover)
+                begun = await self._begun(Origin(source, topic, number), home, handover)
+                return begun or await self._plan_partition(source, home, number, handover)
 
         partitions = await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
         problems = [
@@ -168,6 +172,20 @@ class Reverser:
             return None
         rule = self._rules.covering(source, topic)
         return ReversalPlan(rule, self._rules.reversals.get(rule.key), [])
+
+    async def _begun(
+        self, origin: Origin, home: TopicDescription, handover: Handover
+    ) -> ReversedPartition | None:
+        """Return the earlier plan if records have come home by it: those are not unreplicated."""
+        earlier = self._rules.reversals.get(f"{origin.region}/{origin.topic}")
+        if earlier is None or origin.partition >= len(earlier.partitions):
+            return None
+        try:
+            position = (await self._translator.copy(origin, home)).position
+        except NotTranslatableError:
+            return None
+        has_begun = position.ids == earlier[:2] and position.offset > handover.promoted_end
+        return earlier.partitions[origin.partition] if has_begun else None
 
     async def _plan_partition(
         self, source: str, home: TopicDescription, number: int, handover: Handover
@@ -206,13 +224,14 @@ class Reverser:
             elif error is not None:
                 raise error
         is_intact = ours == handover.home_end
+        may_differ = is_compacted(home) or handover.is_taken_over
         for reach in REACHES:
             there = await inspector.window(source, LogRange(*tp, theirs - reach, theirs))
             here = await inspector.window(inspector.region, LogRange(*tp, ours - reach, ours))
             if there.unread_offsets or here.unread_offsets:
                 break
             last = {window.records[-1].content for window in (there, here) if window.records}
-            if is_intact and (len(last) < 2 or is_compacted(home)):  # noqa: PLR2004 - both sides
+            if is_intact and (len(last) < 2 or may_differ):  # noqa: PLR2004 - both sides
                 return theirs, ours
             if not ours:
                 return (await inspector.bounds(source, *tp)).start_offset, 0
@@ -252,12 +271,23 @@ class Reverser:
             end = position.seam.target if position.seam else copy.map.to_target(position.offset)
         if end is None:
             raise NotTranslatableError(f"the end of what was mirrored to {copy.name} is not stored")
+        home_end = EpochOffset(position.offset, position.leader_epoch)
+        if position.target_end is not None:
+            tp = origin[1:]
+            error = (await self._log.check_positions({tp: position.target_end})).get(tp)
+            if isinstance(error, LogDivergedError):  # other records may have taken these offsets
+                end = min(end, error.diverged_at)
+                home_end = EpochOffset(copy.map.to_source(end), NO_EPOCH)
+            elif error is not None:
+                raise error
         # `ForeignRecords` usually means the records after the promotion, which do come home.
         unwarned = copy._replace(position=position._replace(warnings=()))
         foreign = await self._translator.first_foreign(unwarned, start, end)
         if position.target_end and position.target_end.offset == end == start - 1:
             end = start  # retention has removed our commit marker, which is no loss
-        return Handover(end, position.offset, position.leader_epoch, position.topic_id, foreign)
+        seam = position.seam
+        is_taken_over = seam is not None and (seam.before, seam.target) == (Before.MIRRORMAKER, end)
+        return Handover(end, *home_end, position.topic_id, foreign, is_taken_over)
 
 
 def _unrelated(topic: str, cause: str) -> InvalidChangeError:

@@ -141,10 +141,11 @@ class StartFinder:
         if reversal is None or reversal[:2] != ids or partition.number >= len(reversal.partitions):
             return None
         planned = reversal.partitions[partition.number]
-        has_begun = (
-            position is not None and position.ids == ids and position.offset >= planned.source
+        if position is None or position.ids != ids:
+            return planned
+        return (
+            None if position.offset > planned.source or position.seam == planned.seam else planned
         )
-        return None if has_begun else planned
 
     async def _after_reversal(self, partition: Partition, planned: ReversedPartition) -> Outcome:
         name, source = "{}/{}".format(*partition.target), partition.topic.rule.source
@@ -169,7 +170,7 @@ class StartFinder:
                 f"offsets {planned.first_skipped} and {planned.source} there"
             )
             partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
-        return Seam(Before.REVERSED, planned.source, planned.target)
+        return planned.seam
 
     async def _after_mirrormaker(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
         name, region = "{}/{}".format(*partition.target), partition.topic.rule.source
