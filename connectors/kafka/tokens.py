@@ -124,6 +124,9 @@ class FetchedTokens(Tokens):
             if str(error) != str(self._error):
                 log.warning("kafka.no_token", error=str(error))
             self._error = error
+        except BaseException as error:  # a bug: waiters must not go on with a stale token
+            self._error = LoginRefusedError(f"no token: {type(error).__name__}")
+            raise
         else:
             with self._lock:
                 self._token, self._error = token.value, None

@@ -81,8 +81,9 @@ class AwsConfig(Section):
         None, description="AWS region; none: from the brokers' names, else AWS_REGION"
     )
     profile: str | None = Field(None, description="AWS profile; none: AWS's default credentials")
-    role_arn: str | None = Field(None, description="or a role to assume")
+    role_arn: str | None = Field(None, description="a role to assume with those credentials")
     session_name: str = Field("dwcp", description="session name of that role")
+    external_id: str | None = Field(None, description="external id, if that role needs one")
 
 
 class KerberosConfig(Section):
@@ -175,8 +176,6 @@ class KafkaClientConfig(Section):
             yield "sasl_mechanism", mechanism != other, f"the section {name} is for {other}"
         if mechanism == "AWS_MSK_IAM":
             yield "security_protocol", not self.is_encrypted, "AWS_MSK_IAM needs SASL_SSL"
-            remedy = "give profile or role_arn; a profile can name a role of its own"
-            yield "aws.role_arn", self.aws.profile and self.aws.role_arn, remedy
 
     def _oauth_checks(self) -> Iterator[tuple[str, object, str]]:
         oauth = self.oauth

@@ -12,7 +12,7 @@ from schemas.errors import ConfigError
 Location = tuple[int | str, ...]
 
 _SECRET: Final = re.compile(
-    r"pass|token|secret|jaas|pem$|store$|schema_registry\.url", re.IGNORECASE
+    r"pass|token|secret|jaas|pem$|store(\.key)?$|schema_registry\.url", re.IGNORECASE
 )
 _LIST: Final = "write a list, such as [a, b], or [] for none"
 # What pydantic says of these names no remedy.

@@ -8,6 +8,7 @@ from dwcp.mirrormaker.model import Cluster, Scope
 from schemas.errors import ConfigError
 
 _JAAS: Final = "sasl.jaas.config"
+_EVENT_HUBS: Final = ".servicebus.windows.net:"
 _OPTION: Final = r"""\s*+([\w.$-]++)\s*=\s*("(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'|[^\s;"']++)"""
 _ENTRY: Final = re.compile(
     rf"([\w.$]+)\s+(?i:required|requisite|sufficient|optional)((?:{_OPTION})*)\s*;?"
@@ -23,7 +24,7 @@ _MECHANISMS: Final = (
     "AWS_MSK_IAM",
 )
 _UNSUPPORTED_OPTIONS: Final = re.compile(
-    r"tokenauth|awsRole(ExternalId|AccessKeyId)|oauth\.(refresh|password|client\.assertion).*"
+    r"tokenauth|awsRoleAccessKeyId|oauth\.(refresh|password|client\.assertion).*"
 )
 
 
@@ -51,6 +52,8 @@ class ClientTranslator:
             client |= self._tls()
         if protocol.startswith("SASL") and "sasl_mechanism" not in client:
             client |= self._sasl()
+        if _EVENT_HUBS in self._settings.text("bootstrap.servers"):
+            client["compression"] = "gzip"  # the only codec that it takes
         return _without_blanks(client)
 
     def _secret(self, purpose: str, name: str, value: str | None = None) -> dict[str, str]:
@@ -99,6 +102,7 @@ class ClientTranslator:
                 "profile": options.get("awsProfileName"),
                 "role_arn": options.get("awsRoleArn"),
                 "session_name": options.get("awsRoleSessionName"),
+                "external_id": options.get("awsRoleExternalId"),
             }
             return {"sasl_mechanism": "AWS_MSK_IAM", "aws": aws}
         if mechanism == "OAUTHBEARER":
@@ -145,6 +149,7 @@ class ClientTranslator:
             "client_secret": self._secret("client_secret", f"{credentials}secret")
             or self._secret("client_secret", _JAAS, option("clientSecret", "oauth.client.secret")),
             "scope": settings.text(f"{prefix}scope", option("scope", "oauth.scope")),
+            "urlencode": settings.flag(f"{prefix}header.urlencode", default=False) or None,
             "audience": option("oauth.audience"),
             "extensions": extensions,
             "truststore": {

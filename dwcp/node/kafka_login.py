@@ -74,7 +74,8 @@ def _msk_tokens(name: str, aws: AwsConfig, bootstrap: str) -> Tokens:
     if not (region := aws.region or region_of(bootstrap) or from_environment):
         remedy = "the brokers' names do not tell the AWS region: set this, or AWS_REGION"
         raise ConfigError(f"{name}.region", None, remedy)
-    return FetchedTokens(MskSigner(region, aws.profile, aws.role_arn, aws.session_name).fetch, {})
+    signer = MskSigner(region, aws.profile, aws.role_arn, aws.session_name, aws.external_id)
+    return FetchedTokens(signer.fetch, {})
 
 
 def _secret(name: str, secret: SecretConfig) -> Callable[[], str]:
