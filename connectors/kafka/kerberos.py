@@ -4,6 +4,7 @@ aiokafka knows only the process's default ticket, and its clients end on the lib
 """
 
 import asyncio
+import re
 import threading
 import uuid
 from collections.abc import Generator
@@ -13,6 +14,7 @@ from typing import Any, Final, Self
 from connectors.kafka.tokens import LoginRefusedError, LoginUnavailableError
 
 _KDC_UNREACHABLE: Final = -1765328228 & 0xFFFFFFFF  # KRB5_KDC_UNREACH
+_CODES: Final = re.compile(r".*Minor \(\d+\): ")  # the cause comes last
 _NO_SECURITY_LAYER: Final = b"\x01\x00\x00\x00"  # RFC 4752, section 3.3
 
 
@@ -60,7 +62,7 @@ class KerberosExchange:
         except (GSSError, GeneralError) as error:
             is_down = getattr(error, "min_code", 0) == _KDC_UNREACHABLE
             text = f"Kerberos login of {login.principal or 'the default principal'} "
-            text += f"to {self._service}: {str(error).rpartition('Minor ')[2]}"
+            text += f"to {self._service}: {_CODES.sub('', str(error))}"
             raise (LoginUnavailableError if is_down else LoginRefusedError)(text) from error
         finally:
             login.lock.release()

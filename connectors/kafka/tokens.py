@@ -24,9 +24,13 @@ FETCH_S: Final = 15.0
 class LoginRefusedError(errors.AuthenticationFailedError):  # type: ignore[misc] # untyped
     """A token server, AWS or the KDC does not accept our credentials."""
 
+    __str__ = Exception.__str__  # aiokafka's puts the class's name first
+
 
 class LoginUnavailableError(errors.KafkaConnectionError):  # type: ignore[misc] # untyped
     """A token server, AWS or the KDC does not answer; it may in a moment."""
+
+    __str__ = Exception.__str__
 
 
 class Token(NamedTuple):

@@ -4,7 +4,7 @@ import re
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from dwcp.mirrormaker.model import Cluster, Scope
+from dwcp.mirrormaker.model import Cluster, Scope, Verdict
 from schemas.errors import ConfigError
 
 _JAAS: Final = "sasl.jaas.config"
@@ -110,6 +110,8 @@ class ClientTranslator:
         if mechanism == "GSSAPI":
             if "password" in options:
                 settings.refuse(_JAAS, "a password needs sasl.mechanism; the default is GSSAPI")
+            if "ticketCache" in options:
+                settings.warn(_JAAS, "DWCP ignores ticketCache: set KRB5CCNAME to that file")
             service_name = settings.text("sasl.kerberos.service.name") or options.get("serviceName")
             kerberos = {"principal": options.get("principal"), "keytab": options.get("keyTab")}
             return {
@@ -119,6 +121,9 @@ class ClientTranslator:
         if _JAAS not in settings:
             remedy = f"{mechanism} needs it; copy the KafkaClient entry of the JVM's JAAS file here"
             raise ConfigError(f"{self._cluster.alias}.{_JAAS}", None, remedy)
+        is_refused = settings.settings[_JAAS].verdict is Verdict.REFUSED
+        if not is_refused and not (options.get("username") and options.get("password")):
+            settings.refuse(_JAAS, f"{mechanism} needs the options username and password")
         return {
             "sasl_mechanism": mechanism,
             "username": options.get("username"),
@@ -138,6 +143,13 @@ class ClientTranslator:
             if (match := re.fullmatch(r"(?:extension_|oauth\.sasl\.extension\.)(.+)", name))
         }
         url = settings.text(f"{prefix}token.endpoint.url", option("oauth.token.endpoint.uri"))
+        if path := option("oauth.access.token.location"):
+            return {"token": {"file": path}, "extensions": extensions}
+        if not url and not option("oauth.access.token"):
+            remedy = "DWCP makes no unsecured tokens: name a token endpoint, or a file: URL"
+            settings.refuse(
+                "sasl.mechanism", f"OAUTHBEARER needs {prefix}token.endpoint.url; {remedy}"
+            )
         if url.startswith("file:"):
             return {"token": {"file": unquote(urlsplit(url).path)}, "extensions": extensions}
         credentials = f"{prefix}client.credentials.client."

@@ -196,6 +196,9 @@ def _is_valid(settings: Scope, name: str, pattern: str) -> bool:
     if re.search(r"\s#|\$\{", pattern):
         settings.refuse(name, f"{pattern[:200]!r} has a comment or an unresolved variable")
         return False
+    if pattern[0] in "\"'":
+        settings.refuse(name, f"{pattern[:200]} would match the quotes too: remove them")
+        return False
     try:
         Pattern(pattern, regex=True).check("pattern")
     except InvalidChangeError as error:

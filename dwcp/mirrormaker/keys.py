@@ -97,6 +97,8 @@ def explain_unused(setting: Setting) -> None:
                 return
     if not setting.value.strip("=") and not re.fullmatch(r"[\w>-]+(\.[a-z-]+)+", setting.key):
         setting.key = "(a line without a value)"  # perhaps the rest of a broken secret
+    elif not re.fullmatch(r"[\w.>\[\]-]+", setting.key):
+        setting.key = "(a line without a key)"
     names = (setting.key.partition(".")[2], setting.key)
     near = [match for name in names for match in difflib.get_close_matches(name, _READ, 1, 0.8)]
     setting.note = "unknown key, ignored" + (f"; did you mean {near[0]}?" if near else "")

@@ -1,6 +1,7 @@
 """Finds the flows in MirrorMaker's properties, with its precedence of prefixes. Pure."""
 
 import itertools
+import re
 from typing import Final
 
 from dwcp.mirrormaker.model import Cluster, Flow, Scope
@@ -15,6 +16,9 @@ def dedicated_flows(file: Scope) -> list[Flow]:
     if not 1 < len(aliases) <= CLUSTERS_MAX:
         remedy = f"name 2 to {CLUSTERS_MAX} cluster aliases, as in `clusters = A, B`"
         raise ConfigError("clusters", file.text("clusters") or None, remedy)
+    if any(re.search(r"[\s\"']", alias) for alias in aliases):
+        remedy = "separate the aliases by commas, without quotes; a comment needs a line of its own"
+        raise ConfigError("clusters", file.text("clusters"), remedy)
     for key in file.matching(r".*->.*\.enabled").settings:
         source, _, rest = key.partition("->")
         if source not in aliases or not rest.startswith(tuple(f"{alias}." for alias in aliases)):
@@ -55,6 +59,10 @@ def connector_flow(connector: Scope) -> Flow:
     consumer = connector.under("consumer.") | connector.under("source.consumer.")
     source = connector.under("source.cluster.") | consumer
     target = connector.under("target.cluster.") | connector.under("producer.override.")
+    for end, settings in (("source", source), ("target", target)):
+        if "bootstrap.servers" not in settings:
+            remedy = "name its brokers, and add the login if the Connect worker had it"
+            raise ConfigError(f"{end}.cluster.bootstrap.servers", None, remedy)
     # Heartbeats and checkpoints were the work of other connectors.
     defaults = Scope.of((f"emit.{kind}.enabled", "false") for kind in ("heartbeats", "checkpoints"))
     return Flow(

@@ -35,12 +35,16 @@ def read_flows(path: Path) -> tuple[Scope, list[Flow]]:
             file = Scope.of(flattened(document.get("config", document)))
         else:
             file = _properties(text)
+            if "clusters" not in file and "connector.class" not in file:
+                kinds = "JSON that begins with `{`, or a resource of kind " + KIND
+                raise TextError(None, f"give properties with a key `clusters`, {kinds}")
         if len(file.settings) > KEYS_MAX:
             raise TextError(None, f"the limit is {KEYS_MAX:,} keys")
     _resolve_variables(file)
     if is_resource:
         return file, strimzi_flows(file)
-    if "connector.class" in file and "source.cluster.bootstrap.servers" in file:
+    is_dedicated = "clusters" in file and "source.cluster.bootstrap.servers" not in file
+    if "connector.class" in file and not is_dedicated:
         return file, [connector_flow(file)]
     return file, dedicated_flows(file)
 

@@ -45,16 +45,19 @@ def optional_kdc(tmp_path_factory):
     if not all(programs) or not importlib.util.find_spec("gssapi"):
         yield None
         return
-    with Kdc(tmp_path_factory.mktemp("kdc")).running() as kdc:
+    with (
+        Kdc(tmp_path_factory.mktemp("kdc")).running() as kdc,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setenv("KRB5_CONFIG", str(kdc.config))  # for all processes: no other KDC is sought
+        patch.delenv("KRB5CCNAME", raising=False)
         yield kdc
 
 
 @pytest.fixture
-def kdc(optional_kdc, monkeypatch):
+def kdc(optional_kdc):
     if optional_kdc is None:
         pytest.skip("needs MIT Kerberos, a JDK and gssapi: .ci/install-tools, `make clean setup`")
-    monkeypatch.setenv("KRB5_CONFIG", str(optional_kdc.config))
-    monkeypatch.delenv("KRB5CCNAME", raising=False)
     return optional_kdc
 
 

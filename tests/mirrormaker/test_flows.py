@@ -1,0 +1,144 @@
+"""Keys about flows, topics and groups mean what they mean to MirrorMaker."""
+
+import pytest
+
+from streams.mirror.patterns import Pattern
+
+IDENTITY = "replication.policy.class=org.apache.kafka.connect.mirror.IdentityReplicationPolicy\n"
+
+
+def mirrored(result, *names):
+    patterns = [
+        Pattern(rule["topic"], regex=rule.get("regex", False), exclude=(*rule.get("exclude", ()),))
+        for rule in result.config["mirror"]["topics"]
+    ]
+    return [name for name in names if any(pattern.matches(name) for pattern in patterns)]
+
+
+def test_by_default_all_is_mirrored_but_internal_topics_and_the_target_s_own(flow):
+    names = ("orders", "C.orders", "B.orders", "C.B.orders", "__x", "x.replica", "heartbeats")
+    internal = ("mm2-offsets.B.internal", "B.checkpoints.internal")
+
+    assert mirrored(flow(), *names, *internal) == ["orders", "C.orders"]
+    assert mirrored(flow("topics.exclude="), *names, *internal)[2:] == ["x.replica"]
+
+
+@pytest.mark.parametrize(
+    ("lines", "expected"),
+    [
+        ("topics = a, b.*", ["a", "b", "b.1", "bx1"]),
+        ("topics = b.1", ["b.1", "bx1"]),
+        (r"topics = b\\.1", ["b.1"]),
+        ("A->B.topics = a\ntopics = b", ["a"]),
+        ("topics = a\ntopics = b", ["b"]),
+        ("B->A.topics = a", ["a", "b", "b.1", "bx1"]),
+        ("topics.blacklist = b.+", ["a", "b"]),
+        ("topics = a, b\nA->B.topics.exclude = b", ["a"]),
+    ],
+)
+def test_patterns_and_the_precedence_of_keys(flow, lines, expected):
+    assert mirrored(flow(lines), "a", "b", "b.1", "bx1") == expected
+
+
+@pytest.mark.parametrize(
+    ("lines", "option", "value"),
+    [
+        ("", "as", "A.*"),
+        ("replication.policy.separator = _", "as", "A_*"),
+        ("A->B.source.cluster.alias = east", "as", "east.*"),
+        (IDENTITY, "same_name", True),
+        ("A.consumer.auto.offset.reset = latest", "at", "latest"),
+        ("auto.offset.reset = latest", "at", None),
+        ("sync.topic.acls.enabled = FALSE", "follow_acls", None),
+        ("sync.topic.configs.enabled = false", "follow_settings", None),
+        ("config.properties.exclude = retention.ms", "follow_settings", None),
+        ("B.offset.storage.topic = positions", "mm2_offsets", "positions"),
+    ],
+)
+def test_options_of_the_rules(flow, lines, option, value):
+    assert flow(lines).config["mirror"]["topics"][0].get(option) == value
+
+
+def test_groups_are_followed_only_for_checkpoints_or_synced_offsets(flow):
+    groups = flow("groups = a, b.*\ngroups.exclude = b1").config["mirror"]["groups"]
+    assert groups == {
+        name: {"home": "a", "regex": True, "exclude": ["b1"]} for name in ("a", "b.*")
+    }
+    assert flow("emit.checkpoints.enabled = false").config["mirror"]["groups"] == {}
+
+
+def test_fan_in_makes_one_node_with_two_sources(flow):
+    result = flow("clusters = A, B, C\nC.bootstrap.servers = c:1\nC->B.enabled = true")
+
+    assert len(result.json["configs"]) == 1
+    assert [*result.config["mirror"]["sources"]] == ["a", "c"]
+    assert [group["home"] for group in result.config["mirror"]["groups"].values()] == ["a", "c"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "transforms = rename",
+        "A->B.predicates = tombstones",
+        "replication.policy.class = com.example.Policy",
+        "topic.filter.class = com.example.Filter",
+        "A.consumer.interceptor.classes = com.example.Tracing",
+        "value.converter = org.apache.kafka.connect.json.JsonConverter",
+        "replication.factor = three",
+        "replication.factor = 0",
+        "sync.group.offsets.enabled = yes",
+        "A->B.enabled = true # for now",
+        "topics = orders # and more",
+        "topics = orders payments",
+        "topics = *",
+        'topics.exclude = "secrets, test-.*"',
+        "topics = ${TOPICS}",
+        "replication.policy.separator = /",
+        "A.bootstrap.servers = user:s3cret@a",
+    ],
+)
+def test_what_cannot_be_followed_is_refused_by_name(flow, line):
+    result, key = flow(line), line.partition(" ")[0]
+
+    assert result.having("refused") == {key}
+    assert result.error.startswith(f"{key}: ")
+
+
+def test_all_refusals_come_at_once(flow):
+    assert len(flow("transforms = a\nreplication.factor = b\ntopics = [").having("refused")) == 3
+
+
+@pytest.mark.parametrize(
+    ("line", "note"),
+    [
+        ("topic.exclude = a", "did you mean topics.exclude?"),
+        ("auto.offset.reset = latest", "SOURCE.consumer.auto.offset.reset"),
+        ("A->C.enabled = true", "not both in `clusters`"),
+        ("replication.factor = 2", "a broker restart pauses"),
+        ("A.consumer.isolation.level = read_uncommitted", "never copies"),
+        ("B.bootstrap.servers = other:1", "overrides line 3"),
+    ],
+)
+def test_what_may_surprise_gets_a_warning(flow, line, note):
+    result, key = flow(line), line.partition(" ")[0]
+
+    assert result.config
+    assert note in result.keys[key]["note"]
+    assert f"warning: {key}" in result.text.stderr
+
+
+@pytest.mark.parametrize(
+    ("lines", "options", "cause"),
+    [
+        ("A->B.enabled = false", (), "no flow is enabled"),
+        ("clusters = A", (), "name 2 to 50 cluster aliases"),
+        ('clusters = "A, B"', (), "without quotes"),
+        ("B.bootstrap.servers =", (), "B.bootstrap.servers"),
+        (f"{IDENTITY}B->A.enabled = true", (), "records would loop"),
+        ("", ("--clusters", "A"), "flows lead to: B"),
+        ("", ("--region", "C=c"), "the aliases in use are: A, B"),
+        ("", ("--region", "A=b"), "a region name of its own"),
+    ],
+)
+def test_a_file_that_cannot_run_says_why(flow, lines, options, cause):
+    assert cause in flow(lines, *options).error
