@@ -63,6 +63,7 @@ class TokenIssuer:
     def reset(self):
         self.lifetime_s = 600
         self.is_down = False
+        self.secret = CLIENT_SECRET
         self.requests = []
 
     def token(self, audience=AUDIENCE):
@@ -76,7 +77,7 @@ class TokenIssuer:
             return None
         self.requests.append(form)
         login = base64.b64decode(headers["Authorization"].removeprefix("Basic ")).decode()
-        if login != f"{CLIENT_ID}:{CLIENT_SECRET}" or form["grant_type"] != "client_credentials":
+        if login != f"{CLIENT_ID}:{self.secret}" or form["grant_type"] != "client_credentials":
             return 401, json.dumps({"error": "invalid_client", "error_description": login})
         token = self.token(form.get("audience", AUDIENCE))
         return 200, json.dumps({"access_token": token, "expires_in": self.lifetime_s})

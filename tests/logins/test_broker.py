@@ -188,6 +188,19 @@ async def test_each_cluster_has_its_own_kerberos_principal(log_with, kdc):
     assert not (kdc.folder / "ccache").exists()
 
 
+async def test_a_ticket_that_is_about_to_expire_is_replaced_from_the_keytab(log_with, kdc):
+    kdc.run("kadmin.local", "addprinc", "-randkey", "-maxlife", "3s", "brief")
+    kdc.run("kadmin.local", "ktadd", "-k", kdc.keytab("brief"), "brief")
+
+    async def has_a_third_ticket():
+        await log.close()  # so that it logs in again
+        await log.list_topics()
+        return (kdc.folder / "kdc.log").read_text().count(f"brief@{REALM} for krbtgt") > 2
+
+    async with log_with(kerberos={"keytab": kdc.keytab("brief")}) as log:
+        await until(has_a_third_ticket, 60, "a third ticket")
+
+
 async def test_kerberos_by_a_ticket_cache(log_with, kdc, tmp_path, monkeypatch):
     monkeypatch.setenv("KRB5CCNAME", str(tmp_path / "tickets"))
     async with log_with(kerberos={}) as log:
@@ -262,15 +275,20 @@ def test_mirror_run_outlasts_the_token_server(clusters, broker, stores, issuer, 
     issuer.lifetime_s = 4
     logins = java_oauth("A", stores, issuer) + java_oauth("B", stores, issuer)
 
-    def is_named(module):
-        return f"{issuer.url} cannot be reached" in run.get("/status")["modules"][module]["cause"]
+    def is_named(cause):
+        modules = run.get("/status")["modules"]
+        return all(
+            f"{issuer.url} {cause}" in modules[name]["cause"] for name in ("kafka", "mirror")
+        )
 
     with mirroring(clusters, broker, stores, "orders", logins) as run:
         issuer.is_down = True
-        run.until(lambda: is_named("kafka") and is_named("mirror"), "the cause in health")
+        run.until(lambda: is_named("cannot be reached"), "the outage in health")
+        issuer.secret, issuer.is_down = "revoked", False
+        run.until(lambda: is_named("refused the client"), "the refusal in health")
         clusters.dwcp("support", "--url", run.url, "--output", str(tmp_path / "support.zip"))
         clusters.a.write("orders", [b"3"])
-        issuer.lifetime_s, issuer.is_down = 600, False
+        issuer.reset()
         run.until(lambda: clusters.b.values("A.orders") == [b"1", b"2", b"3"], "the rest")
 
     with zipfile.ZipFile(tmp_path / "support.zip") as bundle:
