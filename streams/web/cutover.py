@@ -52,7 +52,7 @@ def add_cutover_routes(
         if order.source not in peers:
             remedy = f"name a linked region: {', '.join(peers) or 'there is none'}"
             raise InvalidChangeError("from", order.source, remedy)
-        return answer(order, await reverse(mirror, order))
+        return answer(order, await reverse(mirror, order, partial(status, request)))
 
     app.router.add_post("/mirror/promote", on_promote)
     app.router.add_post("/mirror/reverse", on_reverse)

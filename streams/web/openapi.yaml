@@ -323,6 +323,18 @@ paths:
         - {name: to_offset, in: query, required: true, schema: {type: integer}}
         - {name: region, in: query, description: Ask this region over the link instead, schema: {type: string}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /mirror/promote:
+    post:
+      summary: Make a same-named mirror topic a normal topic, unless it may lack records
+      parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
+      requestBody: {content: {application/json: {schema: {type: object}, example: {from: eu-west, topic: orders, force: false}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/reverse:
+    post:
+      summary: Mirror a topic that another region has promoted back to here, and list what never left
+      parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
+      requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topic: orders, force: false}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/translate:
     get:
       summary: Offsets of a source topic as offsets of its mirror topic here, or back

@@ -379,6 +379,24 @@ async def test_reversing_again_does_not_list_records_that_came_home(regions):
 
 
 @with_regions
+async def test_a_rule_that_has_taken_over_some_partitions_is_reversed_all_the_same(regions):
+    regions.east.create(TopicSpec("mm2-offsets.west.internal", 1))  # MirrorMaker leaves one
+    regions.east.grow("t", 2)
+    regions.produce(regions.east, "p", ("t", 1))
+    await mirrored(regions)
+    await outage(regions, "s0")
+    regions.produce(regions.west, "q", ("t", 1))
+    await back_online(regions)
+    await regions.ask(regions.source, "/mirror", HOMEWARD | {"same_name": True})
+    await pause_s(30)
+    assert [
+        (row["partition"], row["records"]) for row in (await reverse(regions))["unreplicated"]
+    ] == [(0, 1)]
+    assert [regions.read(regions.east, ("t", n)) for n in range(2)] == ["a b c s0 x y", "p q"]
+    assert verdict(regions.source) == ("up", "UnreplicatedRecords")
+
+
+@with_regions
 async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regions):
     await mirrored(regions)
     await outage(regions)

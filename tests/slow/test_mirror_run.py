@@ -38,24 +38,31 @@ def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_cluste
                       pay.in
         topics.exclude: .*-test\\d+
         replication.policy.separator = _
-        emit.heartbeats.enabled = false
         offset-syncs.topic.location = target
     """)
-    at_source, at_target = topics(a), topics(b)
+    at_target, heartbeats = topics(b), ("heartbeats", "A_heartbeats")
 
     def is_copied():
-        return all(contents(b, f"A_{name}") == contents(a, name) for name in MIRRORED)
+        has_beats = all(b.values(name) for name in heartbeats)
+        return has_beats and all(contents(b, f"A_{name}") == contents(a, name) for name in MIRRORED)
+
+    def comparable(name):
+        records = contents(b, name)
+        if name in heartbeats:
+            shapes = {(record.key, record.value[:2], len(record.value)) for record in records[0]}
+            return shapes, len(records), b.settings(name)["cleanup.policy"]
+        return records, b.settings(name)["retention.ms"]
 
     def outcome():
         return {
-            name: (contents(b, name), b.settings(name)["retention.ms"])
+            name: comparable(name)
             for name in topics(b) - at_target
             if not name.startswith(("dwcp.", "mm2-", "__", "A_checkpoints"))
         }
 
     with two_clusters.mirror_maker(path):
         wait_until(is_copied, WAIT_S, "MirrorMaker's copies")
-    by_mirrormaker = outcome()
+    by_mirrormaker, at_source = outcome(), topics(a)
     for name in (*by_mirrormaker, "mm2-offsets.A.internal"):
         b.delete(name)
     wait_until(lambda: not topics(b) & {*by_mirrormaker}, WAIT_S, "an empty target")

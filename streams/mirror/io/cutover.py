@@ -86,7 +86,7 @@ async def promote(mirror: Mirror, order: Order, status: Callable[[], Awaitable[l
     return result | {"topics": topics, "promoted": not pending}
 
 
-async def reverse(mirror: Mirror, order: Order) -> Json:
+async def reverse(mirror: Mirror, order: Order, status: Callable[[], Awaitable[list[Row]]]) -> Json:
     """Mirror topics that were promoted in another region back into their originals here.
 
     Raises:
@@ -96,7 +96,16 @@ async def reverse(mirror: Mirror, order: Order) -> Json:
     source, reverser = order.source, mirror.reverser
     mirror.require_current_nodes("topic", order.topic)
     topics = await reverser.promoted_topics(source, order.topic)
-    done = {name: plan for name in topics if (plan := reverser.stored(source, name))}
+    # Under an earlier rule, a takeover may have found the place of only some partitions.
+    unplaced = {
+        row["topic"]
+        for row in await status()
+        if row["from"] == source
+        for entry in row["partitions"].values()
+        if entry.get("cause") in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
+    }
+    plans = {name: reverser.stored(source, name) for name in topics if name not in unplaced}
+    done = {name: plan for name, plan in plans.items() if plan}
     pending = [await reverser.plan(source, name) for name in topics if name not in done]
     problems = [text for plan in pending for text in plan.problems]
     for plan in pending if order.goes_ahead(problems) else ():

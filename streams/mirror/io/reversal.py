@@ -147,8 +147,9 @@ class Reverser:
 
         async def plan_partition(number: int) -> ReversedPartition:
             handover = handovers[number] if number < len(handovers) else Handover(0)
+            origin = Origin(source, topic, number)
             async with turns:
-                begun = await self._begun(Origin(source, topic, number), home, handover)
+                begun = await self._begun(origin, reply["topic_id"], home, handover)
                 return begun or await self._plan_partition(source, home, number, handover)
 
         partitions = await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
@@ -174,18 +175,19 @@ class Reverser:
         return ReversalPlan(rule, self._rules.reversals.get(rule.key), [])
 
     async def _begun(
-        self, origin: Origin, home: TopicDescription, handover: Handover
+        self, origin: Origin, topic_id: str, home: TopicDescription, handover: Handover
     ) -> ReversedPartition | None:
-        """Return the earlier plan if records have come home by it: those are not unreplicated."""
-        earlier = self._rules.reversals.get(f"{origin.region}/{origin.topic}")
-        if earlier is None or origin.partition >= len(earlier.partitions):
-            return None
+        """Keep the start of a partition whose records are coming home: those are not listed."""
         try:
             position = (await self._translator.copy(origin, home)).position
         except NotTranslatableError:
             return None
-        has_begun = position.ids == earlier[:2] and position.offset > handover.promoted_end
-        return earlier.partitions[origin.partition] if has_begun else None
+        if position.topic_id != topic_id or position.offset <= handover.promoted_end:
+            return None
+        earlier = self._rules.reversals.get(f"{origin.region}/{origin.topic}")
+        if earlier and earlier[:2] == position.ids and origin.partition < len(earlier.partitions):
+            return earlier.partitions[origin.partition]
+        return ReversedPartition(handover.promoted_end, handover.home_end, handover.home_end, 0)
 
     async def _plan_partition(
         self, source: str, home: TopicDescription, number: int, handover: Handover
