@@ -17,8 +17,8 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
     """Return the health of each module and, unless it is well, why.
 
     Args:
-        status: The node's status, with `groups` of consensus, `placement_troubles` by graph, and
-            `kafka_trouble`.
+        status: The node's status, with `groups` of consensus, `placement_troubles` by graph,
+            the mirror's `unwritten_topics`, and `kafka_trouble`.
         enabled: The modules, and whether they are on.
     """
     causes = {
@@ -30,7 +30,7 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
         ),
         "encoding": _encoding(status["links_out"]),
         "state": _state(status),
-        "mirror": _copies(status["copies"]),
+        "mirror": _copies(status["copies"], status.get("unwritten_topics", {})),
         "consensus": _groups(status.get("groups", ())),
         "forecast": (OK, []),  # a fault of it ends the node
         "placement": (
@@ -110,8 +110,8 @@ def _state(status: Json) -> tuple[str, list[str]]:
     return (DEGRADED if ownership["holds"] else FAILED), texts
 
 
-def _copies(copies: Iterable[Json]) -> tuple[str, list[str]]:
-    return DEGRADED, [
+def _copies(copies: Iterable[Json], unwritten: Mapping[str, str]) -> tuple[str, list[str]]:
+    return DEGRADED, [f"{topic} is not written: {why}" for topic, why in unwritten.items()] + [
         f"{one['from']} {one['topic']}: {one['reason'] or one['state']}"
         for one in copies
         if one["state"] in ("stopped", "down", "waiting")

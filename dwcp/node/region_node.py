@@ -425,6 +425,7 @@ class RegionNode:
         add_config_route(app.web.web_app, config.model_dump(mode="json"))
         if config.mirror.enabled:
             join_mirror(app, self._mirror, config.region, routes.forwarder, self._fail)
+            self._parts["unwritten_topics"] = self._mirror.unwritten_topics
         else:
             add_off_routes(app.web.web_app, "mirror.enabled", "/mirror")
         announce_mirror(app, self._log, is_enabled=config.mirror.enabled)

@@ -197,8 +197,10 @@ async def test_a_refused_topic_holds_up_nothing_else(regions):
     await begin(regions)
     assert (regions.row()["state"], unread(regions)) == ("up", "c")
     assert await written(regions, 10, ["east.heartbeats"]) == [10]
+    assert [*regions.target.unwritten_topics()] == ["heartbeats"]
     regions.west.denied_topics.clear()
     await pause_s(70)
+    assert not regions.target.unwritten_topics()
     assert await written(regions, 10) == [10, 10]
 
 

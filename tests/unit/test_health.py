@@ -33,6 +33,12 @@ def test_all_is_well() -> None:
     assert health() == {}
 
 
+def test_a_refused_checkpoint_topic_degrades_the_mirror():
+    assert health(unwritten_topics={"A.checkpoints.internal": "denied"}) == {
+        "mirror": ("degraded", "A.checkpoints.internal is not written: denied")
+    }
+
+
 def test_a_module_that_is_off_has_no_trouble() -> None:
     assert health({"links": False}, links_out=[LINK | {"state": "down"}]) == {"links": ("off", "")}
 

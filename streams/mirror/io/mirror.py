@@ -140,6 +140,7 @@ class Mirror:
         self._outlook = MirrorOutlook(settings.region, log_, self._lagging_rows)
         self._trim_check = TrimCheck(log_, self._slots, self.inspector, self._tasks)
         self._schema_ids: KnownIds = {}
+        self._mirrormaker_topics: dict[tuple[str, str], MirrorMakerTopic] = {}
         self._has_rules = False
         self._has_old_nodes = False
         self._rules_changed = asyncio.Event()
@@ -379,6 +380,12 @@ class Mirror:
         """Return the status of the partitions that this node mirrors or serves, by topic."""
         return [self._outlook.annotated(row) for row in self._rows()]
 
+    def unwritten_topics(self) -> dict[str, str]:
+        """Return why MirrorMaker's heartbeats or checkpoints are not written, by topic."""
+        return {
+            topic.name: topic.error for topic in self._mirrormaker_topics.values() if topic.error
+        }
+
     def _rows(self) -> list[Row]:
         region, rules = self._settings.region, self._rules.all()
         result = []
@@ -425,7 +432,9 @@ class Mirror:
         self, tasks: asyncio.TaskGroup, task: MirrorTask, flow: MirrorMakerTopics
     ) -> None:
         def topic(name: str) -> MirrorMakerTopic:
-            return MirrorMakerTopic(self._log, name, lambda: self.replication_factor)
+            made = MirrorMakerTopic(self._log, name, lambda: self.replication_factor)
+            self._mirrormaker_topics[task.source, name] = made
+            return made
 
         for name, key in flow.heartbeat_keys.items():
             interval_s = flow.heartbeat_interval_s

@@ -17,10 +17,15 @@ DENIED_RETRY_S: Final = 60.0  # each attempt is a denial in the broker's audit l
 
 
 class MirrorMakerTopic:
-    """Creates the topic when it is needed; one that MirrorMaker has left stays as it is."""
+    """Creates the topic when it is needed; one that MirrorMaker has left stays as it is.
+
+    Attributes:
+        error: Why the last step of `repeat` failed.
+    """
 
     def __init__(self, log_: Log, name: str, replication_factor: Callable[[], int]) -> None:
         self.name = name
+        self.error = ""
         self._log = log_
         self._replication_factor = replication_factor
         self._exists = False
@@ -44,16 +49,15 @@ class MirrorMakerTopic:
         return await self._log.append(self.name, 0, records)
 
     async def repeat(self, step: Callable[[], Awaitable[None]], interval_s: float) -> NoReturn:
-        """Run a step until cancelled. Its errors are logged, and never hold up the mirror."""
-        last_error = ""
+        """Run a step until cancelled. Its errors never hold up the mirror."""
         while True:
             await asyncio.sleep(interval_s)
             try:
                 await step()
-                last_error = ""
+                self.error = ""
             except (LogError, TopicMismatchError) as error:
-                if str(error) != last_error:
+                if str(error) != self.error:
                     log.warning("mirror.topic_not_written", topic=self.name, error=str(error))
-                last_error, self._exists = str(error), False
+                self.error, self._exists = str(error), False
                 is_denied = isinstance(error, KafkaAccessError)
                 await asyncio.sleep(DENIED_RETRY_S if is_denied else RETRY_S)
