@@ -33,6 +33,7 @@ def join_nodes(views: Sequence[Json]) -> Json:
     return own | {
         "nodes": [view["node"] for view in views],
         "entities": sum(view["entities"] for view in views),
+        "has_state": _has_state(views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
         "equal_ms": None if None in equal else min(equal),
@@ -79,12 +80,18 @@ def join_regions(views: Sequence[Json]) -> Json:
         "links": sorted(links.values(), key=_badness),
         "routes": routes,
         "mirrors": summary(views),
+        "has_state": _has_state(views),
         "deadletters": sum(view["deadletters"] for view in views),
         "contradictions": sum(view["contradictions"] for view in views),
         "equal_ms": own["equal_ms"],
         "lacking": own["lacking"],
         "events": newest(event for view in views for event in view["events"])[:EVENTS_SHOWN],
     }
+
+
+def _has_state(views: Sequence[Json]) -> bool:
+    """Tell whether any node holds state partitions; those of earlier releases do not say."""
+    return any(view.get("has_state", True) for view in views)
 
 
 def _routes(views: Sequence[Json]) -> list[Json]:

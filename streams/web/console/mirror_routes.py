@@ -26,14 +26,14 @@ from streams.mirror.rules import rule_for
 from streams.mirror.status import Row
 from streams.web.console.consumer_lag import commits, joined_lags, lags
 from streams.web.console.federation import Federation
-from streams.web.console.mirror_survey import NODES_S, MirrorSurvey, Shared
+from streams.web.console.mirror_survey import MirrorSurvey, Shared
 from streams.web.console.topic_detail import topic_detail
 from streams.web.console.topic_history import SPAN_S_MAX, Key, joined_columns, times
-from streams.web.server.forwarding import FORWARDED, Forwarder
+from streams.web.server.forwarding import FORWARDED, KNOWN_S, Forwarder
 from streams.web.server.paging import whole_number
 
 KAFKA_S: Final = 1.5  # for offsets and settings, here or over the link
-REGIONS_S: Final = NODES_S + KAFKA_S + 0.5  # for another region, which waits for both itself
+REGIONS_S: Final = KNOWN_S + 1.0  # another region waits for its nodes; the CLI gives us 5 s
 _SPAN_S: Final = 900
 _NO_LIMIT: Final = 1_000_000
 
@@ -85,7 +85,7 @@ class ReadinessRoute:
             )
             return region_view(self._region, rows, *groups)
         path = "/mirror/readiness?scope=region"
-        views, silent = await self._forwarder.ask_mirrors(path, within_s=NODES_S + 1)
+        views, silent = await self._forwarder.ask_mirrors(path, within_s=REGIONS_S)
         if silent and not views:
             raise NodeError(f"no node that runs the mirror answers: {', '.join(silent)}")
         return views[0] if views else region_view(self._region, (), (), (), "")
@@ -138,7 +138,7 @@ class DetailRoutes:
             return web.json_response(own)
         query = urlencode({**request.query, "until_s": until_s, "scope": "node"})
         row, (others, _) = await asyncio.gather(
-            self._row(key), self._forwarder.ask_mirrors(f"{request.path}?{query}", within_s=NODES_S)
+            self._row(key), self._forwarder.ask_mirrors(f"{request.path}?{query}", within_s=KNOWN_S)
         )
         columns = joined_columns([own, *others], len(row["partitions"]))
         return web.json_response({"at_s": times_s, **columns})

@@ -10,12 +10,11 @@ from streams.mirror.io.timing import now_s, wall_ms
 from streams.mirror.status import Row, joined_rows
 from streams.web.console.topic_history import TopicHistory
 from streams.web.groups import surveyed_groups
-from streams.web.server.forwarding import Forwarder
+from streams.web.server.forwarding import KNOWN_S, Forwarder
 
 WATCHED_S: Final = 2.0  # age up to which viewers share a sample
 UNWATCHED_S: Final = 60.0  # between samples without a viewer: only for charts and events
 SHARED_S: Final = 1.0
-NODES_S: Final = 2.0  # for the region's other nodes to answer
 
 T = TypeVar("T")
 Json = dict[str, Any]
@@ -83,14 +82,14 @@ class MirrorSurvey:
         return {"groups": sync.last_rows(), "is_current": sync.is_current}
 
     async def _topics(self) -> list[Row]:
-        others, _ = await self._forwarder.ask_mirrors("/mirror?rows=2", within_s=NODES_S)
+        others, _ = await self._forwarder.ask_mirrors("/mirror?rows=2", within_s=KNOWN_S)
         # An older sample would show partitions that this node has just taken over as unreported.
         answers = [self.sample(SHARED_S), *(answer["topics"] for answer in others)]
         return joined_rows(answers, self.mirror.expected_rows())
 
     async def _groups(self) -> Groups:
         region, path = self.mirror.inspector.region, "/mirror/readiness?scope=node"
-        others, silent = await self._forwarder.ask_mirrors(path, within_s=NODES_S)
+        others, silent = await self._forwarder.ask_mirrors(path, within_s=KNOWN_S)
         answers, doubt = [self.own_groups(), *others], ""
         if silent:
             doubt = f"node {', '.join(silent)} of {region} does not answer"

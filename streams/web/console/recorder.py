@@ -97,6 +97,7 @@ class Recorder:
             "node": self._last["node"],
             "now_ms": self._last_ms,
             "entities": self._last["entities"],
+            "has_state": bool(self._last["partitions"]),
             "retention_s": self._retention_s,
             "deadletters": sum(self._last["deadletters"].values()),
             "contradictions": sum(self._last["contradictions"].values()),

@@ -5,11 +5,12 @@ from typing import Any, Final
 
 from streams.mirror.problems import BAD_RECORD, POSITION_LOST, Cause
 from streams.mirror.readiness import brief_topic
-from streams.mirror.rules import SAFEGUARDS
+from streams.mirror.rules import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.status import Row
 
 Json = dict[str, Any]
 
+_INTENDED: Final = {**SAFEGUARDS, "max.message.bytes": str(BATCH_BYTES_MAX)}
 _RETRY: Final = "Tries the same record again. Change the mirror topic's settings first."
 _EARLIEST: Final[Mapping[str, str]] = {
     Cause.RETENTION_OVERRUN: "Continues with the oldest record left. The deleted ones are lost.",
@@ -63,7 +64,7 @@ def _differing_settings(source: Json, target: Json) -> list[Json] | None:
             "name": name,
             "source": there[name],
             "target": here[name],
-            "is_intended": SAFEGUARDS.get(name) == here[name],
+            "is_intended": _INTENDED.get(name) == here[name],
         }
         for name in sorted(there.keys() & here.keys())
         if there[name] != here[name]

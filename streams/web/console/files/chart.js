@@ -50,7 +50,7 @@ function decades(_, __, low, high) {
 
 const decade = (s) => (s < 1 ? `${Math.round(s * 1000)} ms` : `${Math.round(s)} s`);
 
-function options({ lines, bands, format, isLog, height, events, onPoint }) {
+function options({ lines, bands, format, isLog, height, minTop, events, onPoint }) {
   const axis = {
     stroke: colour("note"),
     font: `12px ${getComputedStyle(document.body).fontFamily}`,
@@ -70,7 +70,7 @@ function options({ lines, bands, format, isLog, height, events, onPoint }) {
             distr: 3,
             range: (_, __, high) => [0.01, 10 ** Math.max(1, Math.ceil(Math.log10(high || 1)))],
           }
-        : { range: (_, low, high) => [0, high > 0 ? high * 1.15 : 1] },
+        : { range: (_, low, high) => [0, Math.max(minTop, high > 0 ? high * 1.15 : 1)] },
     },
     axes: [
       {
@@ -113,6 +113,7 @@ function options({ lines, bands, format, isLog, height, events, onPoint }) {
 /**
  * title, x: seconds; lines: {label, values, colour, fill, dash, isThin}; format: a value's text;
  * bands: pairs of lines, by their place from 1, upper first, to fill between;
+ * minTop: the y axis reaches at least so far, so that its ticks are whole numbers;
  * marks: {atS, label, tone}; spans: [from, to] in seconds, as long as it was down.
  */
 export function Chart({
@@ -125,6 +126,7 @@ export function Chart({
   spans = [],
   isLog = false,
   height = 210,
+  minTop = 0,
 }) {
   const holder = useRef(null);
   const plot = useRef(null);
@@ -139,7 +141,7 @@ export function Chart({
   }, []);
   useEffect(() => {
     const made = new uPlot(
-      options({ lines, bands, format, isLog, height, events, onPoint: setPoint }),
+      options({ lines, bands, format, isLog, height, minTop, events, onPoint: setPoint }),
       [x, ...lines.map((line) => line.values)],
       holder.current,
     );

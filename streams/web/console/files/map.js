@@ -63,7 +63,7 @@ function Way({ link, from, to, box, most }) {
   const [a, b] = [edge(from, bend, box, 6), edge(to, bend, box, 8)];
   const middle = { x: (a.x + 2 * bend.x + b.x) / 4, y: (a.y + 2 * bend.y + b.y) / 4 };
   const kind = tone(link.state);
-  const text = `${MARKS[link.state] ?? ""}${link.state === "down" ? "down " : ""}${span(behind(link))}`;
+  const text = `${MARKS[link.state] ?? ""}${link.state === "down" ? "down" : span(behind(link))}`;
   const width = 1.25 + 2 * Math.sqrt((link.sent_bytes ?? 0) / (most || 1));
   const half = text.length * 3.7 + 7;
   return html`<a href=${linkHref(link)} aria-label="${link.from} to ${link.to}: ${text}"><g class=${kind}>

@@ -73,6 +73,8 @@ const PARTITION_COLUMNS = [
 function History({ query }) {
   const [spanS, setSpan] = useState(900);
   const { data, error } = useLive(`/mirror/history?${query}&span_s=${spanS}`, POLL_MS);
+  // A node that has just started would show a sliver at the right edge.
+  const first = Math.max(0, (data?.lag_records.findIndex((lag) => lag != null) ?? 0) - 1);
   const charts = useMemo(
     () =>
       data &&
@@ -84,7 +86,8 @@ function History({ query }) {
       ].map(([title, name, format]) => ({
         title,
         format,
-        lines: [{ label: "", values: data[name], fill: "blue-ground" }],
+        x: data.at_s.slice(first),
+        lines: [{ label: "", values: data[name].slice(first), fill: "blue-ground" }],
       })),
     [data],
   );
@@ -94,7 +97,7 @@ function History({ query }) {
       <${Switch} label="Time shown" choices=${SPANS} value=${spanS} onChoose=${setSpan} />
     </div>
     <div class="halves flush">
-      ${charts?.map((chart) => html`<${Chart} key=${chart.title} ...${chart} x=${data.at_s} height=${140} />`)}
+      ${charts?.map((chart) => html`<${Chart} key=${chart.title} ...${chart} height=${140} minTop=${4} />`)}
     </div>
   </section>`;
 }
@@ -207,20 +210,20 @@ export function Topic({ overview, place }) {
       <div class="buttons">${elsewhere || html`<${Actions} topic=${topic} change=${change} />`}</div>
     </div>
     ${topic.ways_out.length > 0 && html`<${WaysOut} topic=${topic} change=${change} elsewhere=${elsewhere} />`}
-    <div class="columns narrow">
-      <${History} query=${query} />
-      <aside>
-        <section><h2>Source → mirror topic</h2><${Facts} rows=${facts(topic)} /></section>
-        <section class="stack">
-          <h2>Compare the records</h2>
-          ${!elsewhere && topic.partition_count > 0 && html`<${Verify} topic=${topic} />`}
-          ${mirrorCommand("verify", topic)}
-        </section>
-      </aside>
-    </div>
     ${
       topic.partition_count > 0 &&
-      html`<section class="group">
+      html`<div class="columns narrow">
+          <${History} query=${query} />
+          <aside>
+            <section><h2>Source → mirror topic</h2><${Facts} rows=${facts(topic)} /></section>
+            <section class="stack">
+              <h2>Compare the records</h2>
+              ${!elsewhere && html`<${Verify} topic=${topic} />`}
+              ${mirrorCommand("verify", topic)}
+            </section>
+          </aside>
+        </div>
+        <section class="group">
           <h2>${plural(topic.partition_count, "partition")}</h2>
           <${Table} columns=${PARTITION_COLUMNS} rows=${troubledFirst(topic.partitions)} keyOf=${(row) => row.partition} />
         </section>

@@ -35,13 +35,14 @@ function verdict({ links, contradictions, routes }) {
   return ["up", links.length ? `All ${links.length} links are up` : "This region has no links yet"];
 }
 
-function Sentence({ overview: { links, contradictions, routes, now_ms: nowMs } }) {
+function Sentence({ overview: { links, contradictions, routes, has_state: hasState, now_ms: nowMs } }) {
   const [worst] = links;
   if (contradictions)
     return html`They applied the same writes but hold different state. They repair this themselves:
       confirm with <code>dwcp state verify</code>, and keep <code>dwcp support</code> of both.`;
   if (!worst)
     return html`Name other regions under <code>peers</code> in the configuration, and they appear here.`;
+  if (!hasState) return worst.reason;
   const [missing] = missingOrigins({ routes });
   if (worst.state === "up" && missing) return `${missing.reason}.`;
   const forwardedS = (routes ?? []).filter((route) => !route.is_peer).map((route) => route.staleness_s);
@@ -117,6 +118,7 @@ export default function Overview({ overview }) {
   const { links, events } = overview;
   const mirror = useCurrent(`/mirror/readiness?limit=${ROWS_SHOWN}`);
   const [state, words, explanation] = lead(overview, mirror);
+  const showsState = overview.has_state && links.length > 0;
   const [raw, sent] = [sum(links, "raw_bytes"), sum(links, "sent_bytes")];
   return html`
     <div class="top ruled">
@@ -138,8 +140,8 @@ export default function Overview({ overview }) {
       }
     </div>
     ${mirror.data?.directions.length > 0 && html`<${Readiness} readiness=${mirror.data} />`}
-    <div class="columns">
-      <div>
+    <div class=${showsState ? "columns" : "group timeline"}>
+      <div hidden=${!showsState}>
         <${RegionMap} overview=${overview} />
         <p class="note">
           Arrows show the lag of state replication; thicker ones carry more bytes.
@@ -148,7 +150,7 @@ export default function Overview({ overview }) {
       </div>
       <aside>
         ${mirror.data?.verdict === "not mirrored" && html`<${NothingMirrored} />`}
-        ${links.length > 0 && html`<${SameState} overview=${overview} />`}
+        ${showsState && html`<${SameState} overview=${overview} />`}
         <section>
           <h2>Events</h2>
           ${!events.length && html`<p class="note">None since the nodes started.</p>`}
