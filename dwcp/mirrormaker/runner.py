@@ -60,7 +60,15 @@ def node_configs(
             config = parse_config(_merged(defaults | content, {"web": {"port": port}}))
             announce(port, config.region, config.web_url, translation.regions)
             configs[alias] = config
-        yield configs
+        urls = {config.region: config.web_url for config in configs.values()}
+        yield {alias: _with_regions(config, urls) for alias, config in configs.items()}
+
+
+def _with_regions(config: RegionConfig, urls: Mapping[str, str]) -> RegionConfig:
+    """Let each target's console show the flows into the other targets, too."""
+    others = {region: url for region, url in urls.items() if region != config.region}
+    web = config.web.model_copy(update={"regions": others | config.web.regions})
+    return config.model_copy(update={"web": web})
 
 
 def _merged(base: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:

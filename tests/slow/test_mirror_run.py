@@ -96,6 +96,8 @@ def test_both_directions_with_a_failover_and_a_failback(two_clusters):
         run.until(lambda: a.values("B.events") == [b"b0"], "the copy in A")
         run.until(lambda: unread(b, "A.events") == [b"a1", b"a2"], "the group's offset in B")
         assert dwcp("mirror", "verify", "events", "--from", "A", "--to", "B")["records"] == 3
+        run.until(lambda: run.get("/mirror/readiness")["verdict"] == "ready", "readiness")
+        assert [one["to"] for one in run.get("/mirror/readiness")["directions"]] == ["b", "a"]
         assert dwcp("mirror", "failover", "billing", "--to", "B")["exact"]
         b.commit("billing", "A.events", max(b.read("A.events")[0]))
         run.until(lambda: unread(a, "events") == [b"a2"], "the group's offset back in A")

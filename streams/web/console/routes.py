@@ -117,9 +117,10 @@ class Console:
         self._federation = Federation(neighbours, settings.regions)
         self._mirror_regions = Federation(neighbours, settings.regions, REGIONS_S)
         self._forwarder = Forwarder(neighbours)
-        self._survey = sources.mirror and MirrorSurvey(
-            sources.mirror, self._forwarder, self._recorder.observe_mirrors
-        )
+        self._survey: MirrorSurvey | None = None
+        if sources.mirror is not None:
+            on_sample = self._recorder.observe_mirrors
+            self._survey = MirrorSurvey(sources.mirror, self._forwarder, on_sample)
         self._delays_ms: dict[str, list[float]] = {}
         self._overview: asyncio.Future[Json] | None = None
         self._overview_s = 0.0
