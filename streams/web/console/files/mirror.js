@@ -19,7 +19,7 @@ export const known = (value, format = count) => (value == null ? UNKNOWN : forma
 export const age = (seconds) => (seconds === 0 ? "0 s" : span(seconds));
 
 /** A sum of which some parts may be unknown. */
-export const atLeast = (total, partial) =>
+export const partialSum = (total, partial) =>
   total == null && partial ? html`<span class="warn">at least ${count(partial)}</span>` : known(total);
 
 export const sentence = (text) => text && text[0].toUpperCase() + text.slice(1);

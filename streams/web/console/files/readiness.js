@@ -1,6 +1,6 @@
 // The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
 import { count, html, plural, span } from "./kit.js";
-import { age, atLeast, briefly, groupHref, known, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
+import { age, briefly, groupHref, known, partialSum, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
 
 export const ROWS_SHOWN = 5;
 
@@ -46,7 +46,7 @@ function Direction({ row }) {
     .filter(([name]) => row.groups[name])
     .map(([name, text]) => `${count(row.groups[name])} ${text}`);
   const isUnheard = row.seconds_at_risk == null && row.checked_s > UNHEARD_S;
-  const records = atLeast(row.records_at_risk, row.known_records_at_risk);
+  const records = partialSum(row.records_at_risk, row.known_records_at_risk);
   return html`<tr class=${row.verdict === "at risk" ? "bad-row" : ""}>
     <td><b>${row.from}</b> <span class="arrow">→</span> ${row.to ?? "no other region"}</td>
     <td><${State} state=${row.verdict} /></td>
@@ -78,7 +78,7 @@ const Topics = ({ topics }) => html`<table class="list dense">
       (topic) => html`<tr key=${topicHref(topic)}>
         <td><a href=${topicHref(topic)}>${topic.topic}</a> <i class="note whole">${topic.from} → ${topic.to}</i></td>
         <td class="below"><${TopicState} topic=${topic} /></td>
-        <td class="number">${atLeast(topic.lag_records, topic.known_lag_records)}</td>
+        <td class="number">${partialSum(topic.lag_records, topic.known_lag_records)}</td>
         <td class="number less">${known(topic.lag_s, age)}</td>
       </tr>`,
     )}

@@ -18,10 +18,10 @@ import {
 } from "./kit.js";
 import {
   age,
-  atLeast,
   briefly,
   InRegion,
   known,
+  partialSum,
   POLL_MS,
   TopicState,
   topicHref,
@@ -202,7 +202,7 @@ export function Topic({ overview, place }) {
       <div>
         <h1>${topic.topic}</h1>
         <p class="verdict">
-          <${TopicState} topic=${topic} />, lag ${atLeast(topic.lag_records, topic.known_lag_records)}
+          <${TopicState} topic=${topic} />, lag ${partialSum(topic.lag_records, topic.known_lag_records)}
           ${topic.lag_s > 0 && ` (${span(topic.lag_s)})`}${hasReason && `. ${briefly(topic.reason)}.`}
         </p>
         <${Warnings} texts=${[...topic.warnings.slice(0, NUMBERS_SHOWN), ...notes]} />

@@ -1,6 +1,6 @@
 // All mirrored topics, the worst first; or one of them: #/topics/<from>/<to>/<topic>.
 import { count, Empty, html, plural, useLive, useState } from "../files/kit.js";
-import { age, atLeast, briefly, known, POLL_MS, TopicState, topicHref, useCurrent } from "../files/mirror.js";
+import { age, briefly, known, partialSum, POLL_MS, TopicState, topicHref, useCurrent } from "../files/mirror.js";
 import { AddTopic, TopicRules } from "../files/rules.js";
 import { contains, Search, Table } from "../files/table.js";
 import { Topic } from "../files/topic.js";
@@ -38,7 +38,7 @@ const COLUMNS = [
     title: "Lag, records",
     kind: "number",
     value: (row) => row.lag_records,
-    cell: (row) => atLeast(row.lag_records, row.known_lag_records),
+    cell: (row) => partialSum(row.lag_records, row.known_lag_records),
   },
   { title: "Lag, time", kind: "number less", value: (row) => row.lag_s, cell: (row) => known(row.lag_s, age) },
 ];
