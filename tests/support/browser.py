@@ -33,19 +33,23 @@ class Browser:
         kinds = "self::a or self::label or self::button[not(@disabled)]"
         found = f"//*[{kinds}][starts-with(normalize-space(), '{text}')]"
 
-        async def is_there() -> bool:
-            return bool(await asyncio.to_thread(self.driver.find_elements, "xpath", found))
+        script = (  # in one step, because a live page may replace the element
+            "const element = document.evaluate(arguments[0], document).iterateNext();"
+            "element?.click(); return Boolean(element)"
+        )
 
-        await until(is_there, SLOW_S, f"{text} to click")
-        element = await asyncio.to_thread(self.driver.find_element, "xpath", found)
-        await asyncio.to_thread(self.driver.execute_script, "arguments[0].click()", element)
+        async def is_clicked() -> bool:
+            return bool(await asyncio.to_thread(self.driver.execute_script, script, found))
+
+        await until(is_clicked, SLOW_S, f"{text} to click")
 
     async def fill(self, selector: str, text: str) -> None:
         """Type into the input that a CSS selector finds."""
 
         def type_in() -> bool:
             for element in self.driver.find_elements("css selector", selector):
-                element.clear()
+                # `clear` fires no input event, so the next render would restore the old text.
+                self.driver.execute_script("arguments[0].focus(); arguments[0].select()", element)
                 element.send_keys(text)
                 return True
             return False
