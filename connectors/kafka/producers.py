@@ -57,6 +57,8 @@ def _give_up(producer: AIOKafkaProducer) -> None:
     queues = [*accumulator._batches.values(), accumulator._pending_batches]  # noqa: SLF001
     held = [batch for queue in queues for batch in queue]
     accumulator.fail_all(errors.ProducerClosed())
+    # A batch that waits for a retry is not in this set, yet its callback removes it from there.
+    accumulator._pending_batches.update(held)  # noqa: SLF001
     for batch in held:  # seen; who still wants to know was told, and asyncio need not complain
         batch.future.exception()
         batch._drain_waiter.exception()  # noqa: SLF001

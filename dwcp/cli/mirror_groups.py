@@ -3,12 +3,13 @@
 import asyncio
 import time
 from collections.abc import Callable, Coroutine
+from operator import itemgetter
 from typing import Any, Final
 
 import click
 from rich.table import Table
 
-from dwcp.cli.client import access_options, asks_node, region_url, region_url_option
+from dwcp.cli.client import access_options, asks_node, region_url, region_url_option, urls_option
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import (
     FAILED,
@@ -16,10 +17,12 @@ from dwcp.cli.output import (
     emit_json,
     json_option,
     progress_console,
+    report_silent,
 )
-from dwcp.client.http import NodeAccess, get_json, post_json
+from dwcp.client.http import NodeAccess, get_from_all, post_json
 
 POLL_S: Final = 1.0
+SYNC_S: Final = 60.0  # a node syncs the groups first, and may wait for a silent home
 
 regex_option = click.option(
     "--regex", is_flag=True, help="Patterns are regular expressions that match whole names."
@@ -66,25 +69,37 @@ def remove_group(group: str, url: str, access: NodeAccess, *, as_json: bool) -> 
         console.print(f"{', '.join(found.get('removed', [group]))}: removed")
 
 
-@click.command()
-@asks_node
-def groups(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Show consumer groups, their homes, and the state of their offset sync in this region."""
-    found = asyncio.run(get_json(url, "/mirror/groups", access))
+@click.command(epilog="Exit code 1: a node did not answer.")
+@urls_option
+@access_options
+@json_option
+def groups(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
+    """Show consumer groups, their homes, and the state of their offset sync in each region."""
+    answers, silent = asyncio.run(get_from_all(urls, "/mirror/groups", access, SYNC_S))
     if as_json:
-        emit_json(found)
-        return
-    rows = [*found["groups"], *found.get("unmatched", ())]
-    table = Table("group", "home", "state", "members in", box=None)
+        emit_json(answers[0] | {"regions": answers, "silent_nodes": silent})
+    else:
+        _show_groups(answers)
+    report_silent(silent)
+
+
+def _show_groups(answers: list[dict[str, Any]]) -> None:
+    rows = [
+        row | {"region": answer.get("region", "-")}  # release 0.1.0 does not name it
+        for answer in answers
+        for row in (*answer["groups"], *answer.get("unmatched", ()))
+    ]
+    table = Table("group", "home", "region", "state", "members in", box=None)
     table.add_column("partitions", justify="right")
-    for row in rows:
+    for row in sorted(rows, key=itemgetter("group")):
         members = ", ".join(row.get("members_in", ())) or "-"
         partitions = str(len(row.get("partitions", ())))
-        table.add_row(row["group"], row["home"], row.get("state", "-"), members, partitions)
+        names = (row["group"], row["home"], row["region"])
+        table.add_row(*names, row.get("state", "-"), members, partitions)
     console.print(table)
     for row in rows:
         if row.get("reason"):
-            console.print(f"{visible(row['group'])}: {row['reason']}")
+            console.print(f"{visible(row['group'])} in {row['region']}: {row['reason']}")
 
 
 def _moving(name: str, text: str) -> click.Command:

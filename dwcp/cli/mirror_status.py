@@ -1,5 +1,6 @@
 """The table of `dwcp mirror status`."""
 
+from collections import Counter
 from collections.abc import Iterator
 from datetime import timedelta
 from typing import Any, Final
@@ -40,9 +41,11 @@ def show_rows(rows: list[Row]) -> None:
         numbers = (_lag(row), _catch_up(row), f"{row['records']:,}")
         table.add_row(state, row["topic"], row["from"], row["to"], *numbers)
     console.print(table)
+    counts = Counter(row["topic"] for row in rows)
     for row in rows:
+        way = f", {row['from']} to {row['to']}" if counts[row["topic"]] > 1 else ""
         for note in _notes(row):
-            console.print(f"{row['topic']}: {note}")
+            console.print(f"{row['topic']}{way}: {note}")
 
 
 def _lag(row: Row) -> str:

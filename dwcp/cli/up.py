@@ -28,8 +28,9 @@ Examples:
 def up(regions: str, topology: str | None, *, as_json: bool) -> None:
     """Start linked regions on this machine, each with a broker and a node.
 
-    They run until `dwcp down`. Data is kept between runs, and so are ports if still free. The first
-    start downloads Kafka (45 MB).
+    They run until `dwcp down`. Data is kept between runs in $XDG_DATA_HOME/dwcp/local (on Linux by
+    default under ~/.local/share), and so are ports if still free. The first start downloads Kafka
+    (45 MB).
     """
     from dwcp.cli.jars import fetch_jars  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.local import down_regions, find_local, local_folder, start_local  # noqa: PLC0415

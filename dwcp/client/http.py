@@ -69,20 +69,21 @@ async def get_json(url: str, path: str, access: NodeAccess = _NOTHING) -> dict[s
 
 
 async def get_from_all(
-    urls: Iterable[str], path: str, access: NodeAccess = _NOTHING
+    urls: Iterable[str], path: str, access: NodeAccess = _NOTHING, timeout_s: float | None = None
 ) -> tuple[list[dict[str, Any]], list[str]]:
-    """Ask several nodes at once; return their answers, and why others gave none within 5 seconds.
+    """Ask several nodes at once; return their answers, and why others gave none in time.
 
     Raises:
         NodeError: None of them answered.
     """
+    timeout_s = timeout_s or STATUS_S
 
     async def ask(url: str) -> dict[str, Any]:
         try:
-            async with asyncio.timeout(STATUS_S):
+            async with asyncio.timeout(timeout_s):
                 return await get_json(url, path, access)
         except TimeoutError as error:
-            raise NodeError(f"{url}: no answer in {STATUS_S:g} s") from error
+            raise NodeError(f"{url}: no answer in {timeout_s:g} s") from error
 
     found = await asyncio.gather(*map(ask, urls), return_exceptions=True)
     for one in found:

@@ -2,12 +2,34 @@
 
 import logging
 import sys
+import time
 
 import structlog
 from structlog.typing import EventDict
 
 # Expected while brokers start and stop, and repeated many times a second.
 _QUIET = ("aiokafka", "faust", "mode", "aiohttp")
+_TIME_FORMAT = "%Y-%m-%dT%H:%M:%SZ"
+REPEAT_S = 10.0
+REMEMBERED_MAX = 1_000
+
+
+class RepeatFilter(logging.Filter):
+    """Passes a library's message once in `REPEAT_S`: aiokafka logs each attempt to reconnect."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._passed_s: dict[str, float] = {}
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Tell whether to log it."""
+        text = record.getMessage()
+        if not record.exc_info and record.created < self._passed_s.get(text, 0.0) + REPEAT_S:
+            return False
+        if len(self._passed_s) >= REMEMBERED_MAX:
+            self._passed_s.clear()
+        self._passed_s[text] = record.created
+        return True
 
 
 def configure_logs(*, as_json: bool, level: str = "info") -> None:
@@ -34,9 +56,12 @@ def configure_logs(*, as_json: bool, level: str = "info") -> None:
         logger_factory=structlog.PrintLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )
-    logging.basicConfig(
-        level=logging.WARNING, stream=sys.stderr, format="%(levelname)s %(name)s %(message)s"
-    )
+    handler = logging.StreamHandler(sys.stderr)
+    handler.addFilter(RepeatFilter())
+    formatter = logging.Formatter("%(asctime)s %(levelname)s %(name)s %(message)s", _TIME_FORMAT)
+    formatter.converter = time.gmtime
+    handler.setFormatter(formatter)
+    logging.basicConfig(level=logging.WARNING, handlers=[handler])
     for name in _QUIET:
         logging.getLogger(name).setLevel(logging.ERROR)
 

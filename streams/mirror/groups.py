@@ -163,7 +163,7 @@ def move_report(
     partitions = [one for row in rows for one in row["partitions"]]
     problems = [f"{row['group']}: {text}" for row in rows for text in _problems(row, region)]
     if not rows:
-        problems = [f"{group}: nothing is known in {region} of what it has read in {home}"]
+        problems = [f"{group}: {region} knows no offsets of it; does the group exist in {home}?"]
     warnings = [f"{row['group']}: {text}" for row in rows for text in _warnings(row)]
     repeats = [partition.get("may_repeat") for partition in partitions]
     may_repeat = None if None in repeats or not repeats else sum(repeats)

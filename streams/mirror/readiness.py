@@ -108,15 +108,24 @@ def _topics(views: Sequence[Json]) -> Iterator[Json]:
     for view in views:
         for row in view["topics"]:
             by_topic[row["from"], row["to"], row["topic"]][view["region"]] = row
+    mirrored = {(source, topic) for source, _, topic in by_topic}
     for (source, target, _), ends in by_topic.items():
         row, at_source = ends.get(target) or ends[source], ends.get(source, {})
         names = ["retention_loss_s", *(_LAG if row["state"] == DOWN else ())]
         row = row | {name: at_source[name] for name in names if name in at_source}
-        yield row | {"verdict": _topic_verdict(row)}
+        if _is_promoted(row) and (target, row["target"]) not in mirrored:
+            reason = f"it was promoted in {target} and has no standby: run `dwcp mirror reverse`"
+            yield row | {"verdict": Verdict.AT_RISK, "reason": reason}
+        else:
+            yield row | {"verdict": _topic_verdict(row)}
+
+
+def _is_promoted(row: Json) -> bool:
+    return row.get("cause") == Cause.PROMOTED
 
 
 def _topic_verdict(row: Json) -> Verdict:
-    if row.get("cause") == Cause.PROMOTED:
+    if _is_promoted(row):
         return Verdict.NOT_MIRRORED
     is_known = None not in (row["lag_records"], row["lag_s"])
     if not is_known and row["state"] in ("starting", UP):
@@ -129,7 +138,7 @@ def _groups(views: Sequence[Json], topics: Sequence[Json]) -> Iterator[Json]:
     """Yield each group once for each home: after a forced failover, two regions may claim it."""
     targets: dict[str, set[str]] = defaultdict(set)
     for topic in topics:
-        if topic["verdict"] != Verdict.NOT_MIRRORED:
+        if not _is_promoted(topic):
             targets[topic["from"]].add(topic["to"])
     by_group: dict[tuple[str, str], dict[str, Json]] = defaultdict(dict)
     for view in views:
@@ -174,8 +183,11 @@ def _directions(topics: Sequence[Json], groups: Sequence[Json]) -> Iterator[Json
     rows: dict[tuple[str, str | None], list[Json]] = defaultdict(list)
     moves: dict[tuple[str, str | None], Counter[Move]] = defaultdict(Counter)
     for topic in topics:
-        if topic["verdict"] != Verdict.NOT_MIRRORED:
+        if not _is_promoted(topic):
             rows[topic["from"], topic["to"]].append(topic)
+        elif topic["verdict"] == Verdict.AT_RISK:  # nothing measures what is written to it now
+            unmeasured = {"lag_records": None, "lag_s": None, "known_lag_records": 0}
+            rows[topic["to"], topic["from"]].append(topic | unmeasured)
     for group in groups:
         for standby in group["standbys"]:
             moves[group["home"], standby["region"]][standby["move"]] += 1

@@ -83,7 +83,8 @@ class GroupRoutes:
         rules = [home for home in self._mirror.homes.all() if matches(home.group, pattern)]
         silent_homes = self._mirror.group_sync.remote.silent
         unmatched = unmatched_rules(rules, survey["groups"], silent_homes)
-        return web.json_response({"homes": homes, **survey, "unmatched": unmatched})
+        answer = {"region": self._region, "homes": homes, **survey, "unmatched": unmatched}
+        return web.json_response(answer)
 
     async def _survey(
         self, request: web.Request, pattern: str, *, check: bool, commit: bool = False

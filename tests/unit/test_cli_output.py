@@ -80,3 +80,17 @@ def test_an_unknown_region_is_refused_instead_of_asking_another(command):
 
     assert result.exit_code == 3
     assert "no[/where]" in json.loads(result.stdout)["error"]["message"]
+
+
+def test_groups_are_shown_for_every_region_that_is_asked(monkeypatch):
+    async def get_json(url, *_):
+        state = "home" if url == "a" else "synced"
+        return {"region": url, "groups": [{"group": "billing", "home": "a", "state": state}]}
+
+    monkeypatch.setattr("dwcp.client.http.get_json", get_json)
+    command = ["mirror", "groups", "--url", "a", "--url", "b"]
+    lines = CliRunner().invoke(main, command).stdout.splitlines()
+    result = json.loads(CliRunner().invoke(main, [*command, "--json"]).stdout)
+
+    assert [line.split()[2:4] for line in lines[1:]] == [["a", "home"], ["b", "synced"]]
+    assert [result["groups"]] == [answer["groups"] for answer in result["regions"][:1]]

@@ -82,7 +82,16 @@ def test_the_worst_topic_is_first_and_a_partial_sum_is_a_lower_bound():
 def test_neither_silence_nor_nothing_is_ready():
     assert readiness([view("west", [row()])], ["north"])["verdict"] == "unknown"
     assert readiness([view("west")])["verdict"] == "not mirrored"
-    assert readiness([view("west", [row("paused", None, cause="Promoted")])])["directions"] == []
+
+
+def test_a_promoted_topic_is_at_risk_until_it_has_a_standby():
+    promoted = row("paused", 0, cause="Promoted")
+    onward = topic_row("west", "north", "copy", {0: CopyStatus("x", "up", "", 0, 0, 0.0)})
+    (direction,) = readiness([view("west", [promoted])])["directions"]
+
+    assert (direction["from"], direction["to"]) == ("west", "east")
+    assert totals(view("west", [promoted])) == ("at risk", None, None)
+    assert totals(view("west", [promoted, onward])) == ("ready", 0, 0)
 
 
 @pytest.mark.parametrize(
