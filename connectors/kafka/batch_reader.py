@@ -43,7 +43,7 @@ RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is ask
 WAITING_BYTES_MAX: Final = 32 << 20  # of all results that wait to be read
 RETRY_S: Final = 0.2
 PACE_S: Final = 0.000_3  # between two fetches from a broker, for each partition in them
-PACE_MAX_S: Final = 0.25
+PACE_MAX_S: Final = 0.5
 WAIT_MAX_MS: Final = 2_000  # an idle fetch is held for a millisecond for each partition
 SETTLED_S: Final = 10.0  # but only if no partition was added for so long
 

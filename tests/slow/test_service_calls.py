@@ -153,6 +153,7 @@ def test_go_client(regions):
     with go(regions, GO, "test", "-tags=live", "-count=1", "-timeout=4m", "-v") as tests:
         assert tests.wait() == 0
 
+    regions.heal()  # waits for the links that the Go tests had cut
     erased = dwcp(regions["east"], "erase", "patients/go")
     assert erased.returncode == 0, erased.stdout
     assert "nothing readable" in erased.stdout

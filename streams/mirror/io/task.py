@@ -71,7 +71,7 @@ class MirrorTask:
         missing: Mirror topics whose source topics have left that list, by source topic.
         assignment_error: Why new topics cannot be shared out among the nodes.
         asked_s: When the source was last asked for other topics.
-        lagging_topics: Those with a partition that was not `up` at the last tick.
+        lagging_topics: Those with a partition that had lag and was not `up` at the last tick.
     """
 
     def __init__(self, source: str, context: TaskContext) -> None:
@@ -243,7 +243,9 @@ class MirrorTask:
         }
         self.router.publish(lambda place: copies.get(place) or self.status_of(place), up)
         self.lagging_topics = {
-            place[0] for place, copy in copies.items() if copy.state != status.UP
+            place[0]
+            for place, copy in copies.items()
+            if copy.lag_records and copy.state != status.UP
         }
         held_up = {
             (place[0], copy.cause): (place[1], copy)
