@@ -87,8 +87,13 @@ class Traffic:
             topics = [NewTopic(name, PER_TOPIC, 1) for name in self.topics[first : first + 50]]
             for created in self._admin.create_topics(topics).values():
                 created.result(TIMEOUT_S)
-        self.mark()
         deadline_s = time.monotonic() + TIMEOUT_S
+        # The producer drops the records of a topic that the broker does not list for 30 s.
+        while not self._admin.list_topics(timeout=TIMEOUT_S).topics.keys() >= {*self.topics}:
+            if time.monotonic() > deadline_s:
+                raise TimeoutError("the source's broker does not list the topics")
+            time.sleep(0.5)
+        self.mark()
         for group in range(GROUPS):
             # The admin client does not repeat a request that finds no coordinator yet.
             while error := self._commit(group).exception(TIMEOUT_S):
@@ -104,6 +109,8 @@ class Traffic:
                 self._send(place)
             if self._producer.flush(TIMEOUT_S):
                 raise TimeoutError("the source's broker takes no records")
+            if self._stored != self._sent:
+                raise RuntimeError("the source did not store all records, so the run is invalid")
         return now_ms
 
     @contextlib.contextmanager
