@@ -70,7 +70,7 @@ class MirrorSettings:
         partition_count: Partitions of `dwcp.state`, equal in all regions.
         has_window: Encode by `window`, not `raw`.
         window_bytes: What may be under way of one class of traffic and not yet durable.
-        flush_s: Least time between units of a session.
+        flush_s: Least time between small reads of a session.
         commit_s: Least time between transactions.
         residency: What must not leave the region.
         always: Topics of ours that are taken from every region, without a rule.

@@ -18,6 +18,7 @@ from transport.amst.traffic import Traffic
 from transport.hde.controller import EncodingController
 
 UNIT_BYTES: Final = 1 << 20  # a larger batch has a unit of its own
+SMALL_BYTES: Final = 256 << 10  # after a smaller read, more records may gather
 ENCODED_INLINE_BYTES: Final = 65_536  # more is encoded in a thread
 PARTITION_SHARE: Final = 4  # one partition may fill this part of the window, one in so many
 BURST_S: Final = 1.0  # a topic with a rate limit may be this far ahead of it
@@ -147,7 +148,8 @@ class Shipper:
                     flight.failure = fetch
                     self._stop_fetching(fetch[:2])
                     self._report_failure(fetch[:2], flight)
-            await asyncio.sleep(due_s - now_s())
+            is_small = sum(len(batch) for fetch in fetches for batch in fetch.batches) < SMALL_BYTES
+            await asyncio.sleep(due_s - now_s() if is_small else 0)
 
     def _report_failure(self, place: Place, flight: Flight) -> None:
         """A message overtakes units, and the target drops the ranges of a failed request."""

@@ -55,7 +55,7 @@ class SourceSettings:
     Attributes:
         has_window: Encode by `window`, not `raw`.
         window_bytes: What may be under way of one class of traffic and not yet durable.
-        flush_s: Least time between units, so that small batches travel together.
+        flush_s: Least time between small reads, so that small batches travel together.
         regions: All peers of this region.
         own_rules: What this region itself takes from others.
         residency: What must not leave the region.
