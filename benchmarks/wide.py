@@ -128,7 +128,7 @@ class Turn:
                 row[f"p{percentile}_ms"] = round(delays_ms[len(delays_ms) * percentile // 100])
             await _kill(self._replicator.processes[-1:])
             await self._start("resume", await asyncio.to_thread(traffic.mark))
-        await self._copied(await asyncio.to_thread(traffic.mark))
+        await asyncio.to_thread(traffic.mark)
         row |= await asyncio.to_thread(traffic.verify)
 
     async def _start(self, phase: str, since_ms: int) -> None:
@@ -141,7 +141,10 @@ class Turn:
             self.row[f"{phase}_connections"] = _accepted_connections() - connections
 
     async def _copied(self, since_ms: int) -> None:
-        """Wait until each mirror partition has a committed record of this time or later."""
+        """Wait until each mirror partition has a committed record of this time or later.
+
+        A transaction marker counts too, so the newest records may still be in flight.
+        """
         settings = {"bootstrap_servers": self._site.target.bootstrap, "request_timeout_ms": 30_000}
         cluster, times = Cluster(settings), dict.fromkeys(range(PER_TOPIC), since_ms)
 

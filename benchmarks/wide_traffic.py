@@ -13,7 +13,6 @@ from typing import Any, Final
 from confluent_kafka import (
     Consumer,
     ConsumerGroupTopicPartitions,
-    KafkaError,
     Producer,
     TopicPartition,
 )
@@ -57,6 +56,10 @@ class Audit:
         else:
             self._next[place] = number + 1
             self._counts["missing"] -= 1
+
+    def is_at_end(self, place: Place) -> bool:
+        """Tell whether a partition's last record has come."""
+        return self._next[place] == self._sent[place]
 
     def to_json(self) -> dict[str, int]:
         """Return the counts."""
@@ -142,7 +145,7 @@ class Traffic:
         return sorted(delays)
 
     def verify(self) -> dict[str, int]:
-        """Read every mirror partition to its end, and count the groups that exist there."""
+        """Read every mirror partition up to its last record, and count the groups that exist there."""
         audit, unread = Audit(self._sent), {*self._places}
         deadline_s = time.monotonic() + TIMEOUT_S
         with contextlib.closing(self._consumer(self._places)) as consumer:
@@ -151,7 +154,7 @@ class Traffic:
                     place = ((message.topic() or "").removeprefix(PREFIX), message.partition())
                     if not message.error():
                         audit.note(place, message.value())
-                    elif message.error().code() == KafkaError._PARTITION_EOF:  # noqa: SLF001 - public
+                    elif audit.is_at_end(place):  # the end of the log, and nothing is in flight
                         unread.discard(place)
         admin = AdminClient({"bootstrap.servers": self._target})
         groups = admin.list_consumer_groups().result(TIMEOUT_S).valid
