@@ -145,7 +145,7 @@ class Traffic:
         return sorted(delays)
 
     def verify(self) -> dict[str, int]:
-        """Read every mirror partition up to its last record, and count the groups that exist there."""
+        """Read every mirror partition to its last record, and count the groups there."""
         audit, unread = Audit(self._sent), {*self._places}
         deadline_s = time.monotonic() + TIMEOUT_S
         with contextlib.closing(self._consumer(self._places)) as consumer:
