@@ -31,12 +31,15 @@ DEFAULTS: Final = StateConfig()
 DOCUMENT_BYTES: Final = 700
 
 
+def _wall_ms() -> int:
+    return APPENDED_MS + round(asyncio.get_running_loop().time() * 1_000)
+
+
 class Workload:
     """Puts to one state partition."""
 
     def __init__(self) -> None:
-        loop = asyncio.get_running_loop()
-        self._cluster = MemoryCluster(lambda: APPENDED_MS + round(loop.time() * 1_000))
+        self._cluster = MemoryCluster(_wall_ms)
         for spec in topics.topic_specs(topics.TopicSettings(partition_count=1)):
             self._cluster.create(spec)
         self.replica = Replica("ams", 1, MemoryLog(self._cluster))
@@ -45,9 +48,9 @@ class Workload:
     async def put(self, entity: int) -> None:
         """Append a new document, and apply it."""
         document = json.dumps({"data": self.random.randbytes(DOCUMENT_BYTES // 2).hex()})
-        offset = self.end(topics.STATE)
-        self._cluster.append(topics.STATE, 0, NewRecord(None, event(put(f"vm-{entity}", document))))
-        await self.replica.fold_state(0, *self.records(topics.STATE, offset))
+        value = event(put(f"vm-{entity}", document))
+        offset = self._cluster.append(topics.STATE, 0, NewRecord(None, value))
+        await self.replica.fold_state(0, LogRecord(offset, _wall_ms(), None, value, ()))
 
     def end(self, topic: str) -> int:
         """Return the end offset."""
