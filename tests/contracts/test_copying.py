@@ -70,7 +70,8 @@ async def test_a_copy_stops_right_before_a_refused_record(
     log, writer, batch_size, change, is_too_large
 ):
     topic = await new_topic(log, 2, cleanup_policy="compact", max_message_bytes="5000")
-    records = source_records(10)
+    # Distinct keys, because the broker's cleaner may run at any time.
+    records = [record._replace(key=record.value) for record in source_records(10)]
     records[6] = records[6]._replace(**change)
 
     results = await copy(writer, topic, in_batches(records, batch_size))

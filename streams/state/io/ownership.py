@@ -99,12 +99,15 @@ class PartitionOwnership:
         self._is_handing_over = True
         self._replica.is_marking = False
         self._announce(frozenset())
-        for partition in sorted(self._replica.held):
-            try:
-                await self._replica.snapshot_partition(partition)
-            except LogError as error:
-                # The log still has everything: the successor replays a little more.
-                log.warning("snapshot.failed", partition=partition, error=str(error))
+        # At once: each bucket is a transaction, and the time to stop is limited.
+        await asyncio.gather(*map(self._write_last_snapshot, sorted(self._replica.held)))
+
+    async def _write_last_snapshot(self, partition: int) -> None:
+        try:
+            await self._replica.snapshot_partition(partition)
+        except LogError as error:
+            # The log still has everything: the successor replays a little more.
+            log.warning("snapshot.failed", partition=partition, error=str(error))
 
     async def close(self) -> None:
         """Give everything up, within `CLOSE_S`."""
