@@ -123,10 +123,14 @@ func TestPartitionRecoversWithThePostedBaseline(t *testing.T) {
 	must(east.Write(ctx, Change{Entity: "vm-2", Document: object{"power": "off"}}, ""))
 	check(t, east.Sync(ctx, "vm-2", 50*time.Second))
 
-	check(t, east.HandlePartition(ctx, "west"))
-	must(east.Write(ctx, Change{Entity: "vm-2", Document: object{"power": "on"}}, ""))
-	check(t, east.RecoverFromPartition(ctx, "west"))
-	check(t, east.Sync(ctx, "vm-2", 50*time.Second, "west"))
-	eventually(t, "a session that uses it", hasHits(1))
+	// East uses a baseline only after west's acknowledgement, which the first partition may cut off.
+	eventually(t, "a session that uses it", func() bool {
+		check(t, east.HandlePartition(ctx, "west"))
+		must(east.Write(ctx, Change{Entity: "vm-2", Document: object{"power": "on"}}, ""))
+		check(t, east.RecoverFromPartition(ctx, "west"))
+		check(t, east.Sync(ctx, "vm-2", 50*time.Second, "west"))
+		time.Sleep(time.Second) // lets a repeated baseline be acknowledged
+		return hasHits(1)()
+	})
 	equal(t, must(east.Metrics(ctx)).Counters.BytesSent > 0, true)
 }
