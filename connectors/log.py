@@ -174,7 +174,7 @@ class Written(NamedTuple):
         return int.from_bytes(self.rest[0][:8]) if self.rest else None  # a batch begins with it
 
 
-Checkpoint = Callable[[list[Written]], Sequence[NewRecord]]
+Checkpoint = Callable[[list[Written]], Sequence[Sequence[NewRecord]]]
 """Returns the records that say how far a transaction got; they are committed with it."""
 
 
@@ -334,7 +334,10 @@ class AtomicWriter(FencedWriter, Protocol):
         ...
 
     async def append_some(
-        self, appends: Sequence[Append], checkpoint_tp: TopicPartition, checkpoint: Checkpoint
+        self,
+        appends: Sequence[Append],
+        checkpoint_tps: Sequence[TopicPartition],
+        checkpoint: Checkpoint,
     ) -> list[Written]:
         """Commit as many batches as one transaction has time for, together with a checkpoint.
 
@@ -343,8 +346,9 @@ class AtomicWriter(FencedWriter, Protocol):
 
         Args:
             appends: Batches only, and at most one append for each partition.
-            checkpoint_tp: Where the checkpoint's records go.
-            checkpoint: Called once, after the batches are written and before the commit.
+            checkpoint_tps: Where the checkpoint's records go.
+            checkpoint: Called once, after the batches are written and before the commit. Returns
+                the records for each of `checkpoint_tps`.
 
         Raises:
             TopicIdChangedError: A topic is not the one that its append names.
@@ -371,8 +375,8 @@ class AtomicWriter(FencedWriter, Protocol):
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """Fence all writers that claimed this key in this partition before, whatever their names.
 
-        From now on each append has to write to this partition, too. It fails rather than wait for
-        a partition that takes no writes.
+        A claim guards the transactions that write to its partition, and a writer may hold one in
+        each of several. From now on it fails rather than wait for a partition that takes no writes.
 
         Writers that claim the same `generation`, if it is not empty, do not fence each other.
 

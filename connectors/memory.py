@@ -352,7 +352,8 @@ class MemoryWriter:
         self._log = log
         self._cluster = cluster
         self._name = name
-        self._epochs = {name: cluster.fence(name)}  # and of what it claims
+        self._epoch = cluster.fence(name)
+        self._claims: dict[TopicPartition, tuple[str, int]] = {}  # name and epoch
         self._failure: LogError | None = None
         self._ends: dict[tuple[str, int], EpochOffset] = {}  # by topic id and partition
 
@@ -379,7 +380,7 @@ class MemoryWriter:
     async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
         """See `FencedWriter`."""
         self._raise_failure()
-        self._check()
+        self._check(append[:2] for append in appends)
         contents = [
             [*one.records, *(_new(r) for batch in one.batches for r in read_records(batch))]
             for one in appends
@@ -402,22 +403,29 @@ class MemoryWriter:
         return found
 
     async def append_some(
-        self, appends: Sequence[Append], checkpoint_tp: TopicPartition, checkpoint: Checkpoint
+        self,
+        appends: Sequence[Append],
+        checkpoint_tps: Sequence[TopicPartition],
+        checkpoint: Checkpoint,
     ) -> list[Written]:
         """See `AtomicWriter`; it goes through `append_all`, where tests inject their faults."""
         for append in appends:
             await self.check_partition(append.topic, append.partition)
         results = [self._accepted(append) for append in appends]
         filled = [index for index, result in enumerate(results) if result.batches]
+        checkpoints: list[Sequence[NewRecord]] = []
 
-        def make_checkpoint(offsets: list[list[int]]) -> Sequence[NewRecord]:
-            for index, firsts in zip(filled, offsets, strict=True):
-                end = self._ends[self._log_id(appends[index])]
-                results[index] = results[index]._replace(offsets=firsts, end=end)
-            return checkpoint(results)
+        def next_checkpoint(offsets: list[list[int]]) -> Sequence[NewRecord]:
+            if not checkpoints:
+                for index, firsts in zip(filled, offsets, strict=True):
+                    end = self._ends[self._log_id(appends[index])]
+                    results[index] = results[index]._replace(offsets=firsts, end=end)
+                checkpoints.extend(checkpoint(results))
+            return checkpoints[len(offsets) - len(filled)]
 
         accepted = [appends[index]._replace(batches=results[index].batches) for index in filled]
-        await self.append_all([*accepted, Append(*checkpoint_tp, _Deferred(make_checkpoint))])
+        deferred = [Append(*tp, _Deferred(next_checkpoint)) for tp in checkpoint_tps]
+        await self.append_all([*accepted, *deferred])
         return results
 
     def _accepted(self, append: Append) -> Written:
@@ -465,7 +473,7 @@ class MemoryWriter:
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """See `AtomicWriter`."""
         name = f"the writer of {key!r} in {topic}/{partition}"
-        self._epochs[name] = self._cluster.fence(name, generation)
+        self._claims[topic, partition] = (name, self._cluster.fence(name, generation))
         ((offset,),) = await self.append_all(
             [Append(topic, partition, [claim_record(key, generation)])]
         )
@@ -476,12 +484,14 @@ class MemoryWriter:
         self._failure = self._failure or LogUnavailableError(f"{self._name} is closed")
 
     async def _append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
-        self._check()
+        self._check([(topic, partition)])
         return await self._log.append(topic, partition, records)
 
-    def _check(self) -> None:
-        for name, epoch in self._epochs.items():
-            self._cluster.check_epoch(name, epoch)
+    def _check(self, partitions: Iterable[TopicPartition]) -> None:
+        self._cluster.check_epoch(self._name, self._epoch)
+        for tp in partitions:
+            if tp in self._claims:
+                self._cluster.check_epoch(*self._claims[tp])
 
     def _raise_failure(self) -> None:
         if self._failure is not None:

@@ -123,7 +123,8 @@ class KafkaWriter:
         self._append_timeout_s = append_timeout_s
         self._waiting: deque[_Write] = deque()
         self._committing: asyncio.Task[None] | None = None
-        self._claim: _Claim | None = None
+        self._claims: dict[TopicPartition, _Claim] = {}
+        self._is_patient = True  # until its first claim
         self._failure: BaseException | None = None
         self._is_closed = False
         self.transactions = 0
@@ -151,12 +152,16 @@ class KafkaWriter:
         return await asyncio.shield(done)
 
     async def append_some(
-        self, appends: Sequence[Append], checkpoint_tp: TopicPartition, checkpoint: Checkpoint
+        self,
+        appends: Sequence[Append],
+        checkpoint_tps: Sequence[TopicPartition],
+        checkpoint: Checkpoint,
     ) -> list[Written]:
         """See `AtomicWriter`."""
         self._check_open()
         parts = await self._batch_parts(appends)
-        await self._batch_limit(checkpoint_tp, 0)
+        for tp in checkpoint_tps:
+            await self._batch_limit(tp, 0)
         self._check_open()
         queues = {
             part.place: BatchQueue(
@@ -173,13 +178,15 @@ class KafkaWriter:
                 queues, topic_ids, asyncio.get_running_loop().time() + budget_s
             )
             results = [queue.result(ends.get(tp)) for tp, queue in queues.items()]
-            last = await self._part(Append(*checkpoint_tp, checkpoint(results)))
-            queue = BatchQueue(checkpoint_tp, last.batches, last.limit_bytes)
+            checkpoints = {}
+            for tp, records in zip(checkpoint_tps, checkpoint(results), strict=True):
+                part = await self._part(Append(*tp, records))
+                checkpoints[tp] = BatchQueue(tp, part.batches, part.limit_bytes)
             # A broker that throttles the records' connection would let the transaction time out.
-            await self._producer.write({checkpoint_tp: queue}, lane=Lane.CHECKPOINTS)
+            await self._producer.write(checkpoints, lane=Lane.CHECKPOINTS)
             return results
 
-        task = shared_task(self._transact({*topic_ids, checkpoint_tp}, write))
+        task = shared_task(self._transact({*topic_ids, *checkpoint_tps}, write))
         self._copying.add(task)
         task.add_done_callback(self._copying.discard)
         return await asyncio.shield(task)
@@ -202,8 +209,10 @@ class KafkaWriter:
         """See `AtomicWriter`."""
         await self.check_partition(topic, partition)
         record = claim_record(key, generation)
+        self._claims.pop((topic, partition), None)
         (offset,) = await self.append(topic, partition, [record])
-        self._claim = _Claim((topic, partition), record, offset + 1)
+        self._claims[topic, partition] = _Claim((topic, partition), record, offset + 1)
+        self._is_patient = False
         return offset
 
     async def close(self) -> None:
@@ -314,11 +323,11 @@ class KafkaWriter:
                 # A quota is waited out here, where it does not count towards the timeout.
                 await asyncio.sleep(producer.cluster.connections.throttled_until_s - loop.time())
                 async with asyncio.timeout(self._append_timeout_s):
-                    await producer.begin(partitions, is_patient=self._claim is None)
+                    await producer.begin(partitions, is_patient=self._is_patient)
                     began_s = loop.time()
                     result = await write()
-                    if self._claim is not None:
-                        await self._check_claim(self._claim)
+                    for claim in [*self._claims.values()]:
+                        await self._check_claim(claim)
                     is_ending = True
                     await producer.end(commit=True)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - raised as ours
@@ -352,7 +361,7 @@ class KafkaWriter:
 
         One that stands behind them does no harm: its writer reads what this transaction wrote.
         """
-        if not self._producer.receipts:
+        if claim.place not in self._producer.receipts:
             return
         headers = [receipt.header for receipt in self._producer.receipts[claim.place]]
         if headers[0].base_offset < claim.checked_to:  # truncated or recreated: the claim is gone

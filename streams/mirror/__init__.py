@@ -17,14 +17,15 @@ module              holds
 `evidence`, `lag`   a partition's status at the target, and at the source
 `status`            the rows that all readers share
 `messages`, `units` what crosses the link
-`positions`         the records of `dwcp.mirror`
+`positions`         the records of `dwcp.mirror`; `slot_contents`: what a commit changes in them
 `offsets`, `groups` offset translation, and consumer groups that change region
 `io.task`           a node's partitions of one source region; outlives its upstreams
 `io.router`         which `io.upstream` (a link, or the source's Kafka) feeds each
 `io.provisioner`    creates and checks mirror topics; `io.target_checks`: their ends
 `io.start_finder`   first offsets (`seams`) for `at`, `io.takeover` and `io.reversal`
 `io.cutover`        the commands promote and reverse
-`io.writer`         transactions, on the writers and positions of `io.slots`
+`io.writer`         transactions over all slots; `io.starter` opens each and starts its partitions
+`io.slots`          claims and reads positions, with one `io.shared_writer` for a source region
 `io.source`         serves one session: `io.catalog`, `io.shipper`, `io.lag_reporter`
 `io.group_sync`     group offsets: `io.home_groups` reads, `io.group_carrier` commits
 `io.checkpoints`    and `io.heartbeats`, in the format of `mirrormaker_records`

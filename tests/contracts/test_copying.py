@@ -39,8 +39,8 @@ async def copy(writer, topic, batches, topic_id=""):
     while batches and not (results and results[-1].refused):
         results += await writer.append_some(
             [Append(topic, 0, batches=batches, topic_id=topic_id)],
-            (topic, 1),
-            lambda written: [NewRecord(b"at", f"{written[0].resume_offset}".encode())],
+            [(topic, 1)],
+            lambda written: [[NewRecord(b"at", f"{written[0].resume_offset}".encode())]],
         )
         batches = results[-1].rest
     return results
@@ -202,3 +202,19 @@ async def test_only_a_claim_of_another_generation_fences(log, writer, next_gener
 
     with pytest.raises(WriterFencedError):
         await writer.append(topic, 0, values("too late"))
+
+
+@pytest.mark.parametrize("lost", [0, 1])
+async def test_a_transaction_fails_if_any_of_its_claims_is_lost(log, writer, lost):
+    topic = await new_topic(log, 2)
+    both = [(topic, 0), (topic, 1)]
+    for tp in both:
+        await writer.claim(*tp, b"slot")
+    await writer.append_some([], both, lambda _: [values("first"), values("second")])
+    successor = await log.open_writer(unique_topic("successor"))
+    await successor.claim(topic, lost, b"slot")
+    await successor.close()
+
+    await writer.append(topic, 1 - lost, values("still ours"))
+    with pytest.raises(WriterFencedError):
+        await writer.append_some([], both, lambda _: [values("too"), values("late")])

@@ -1,11 +1,13 @@
 """How the nodes of a region share the partitions of mirrored topics."""
 
 import asyncio
+import contextlib
 
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
+from connectors.record_batch import build_batch
 from schemas.errors import LogUnavailableError, WriterFencedError
 from streams import topics
 from streams.mirror.io.slots import Position, Slots, Stored
@@ -14,6 +16,7 @@ from streams.ownership.assignment import (
     MIRROR,
     ROLES,
     STATE,
+    Assignment,
     Member,
     assign,
     assign_state,
@@ -117,6 +120,37 @@ async def test_a_survivor_takes_over_positions_and_fences_the_expelled_node():
         await slots[1].commit(writes[1:])
     with pytest.raises(LogUnavailableError, match="revoked"):
         await slots[0].open()
+
+
+@pytest.mark.parametrize("held", [{0, 1, 2, 3}, {2, 3}])
+async def test_a_node_fences_the_transactional_ids_of_its_slots_and_no_others(held):
+    """Release 0.1.0 has an id for each slot, and an open transaction holds up committed readers."""
+    log, (node,) = await region(1)
+    node.assign(Assignment(frozenset(held)))
+    old_writers = [await log.open_writer(f"dwcp-west-mirror-east-{n}") for n in range(4)]
+
+    for number in held:
+        await node.get("east", number).open()
+
+    for number, writer in enumerate(old_writers):
+        with pytest.raises(WriterFencedError) if number in held else contextlib.nullcontext():
+            await writer.append("copy", 0, [NewRecord(None, b"late")])
+
+
+async def test_after_a_rebalance_all_slots_save_their_maps_before_the_new_writer_fences_them():
+    _, nodes = await region(1)
+    for partition in (0, 1):
+        slot = nodes[0].of("east", partition)
+        await slot.open()
+        batch = build_batch([NewRecord(None, b"v")])
+        await slot.commit([Stored(("orders", partition), "copy", [batch], Position(1, "", ""))])
+
+    rebalance(nodes)
+
+    for partition in (0, 1):
+        slot = nodes[0].of("east", partition)
+        await slot.open()
+        assert slot.map(("orders", partition)).spans
 
 
 @pytest.mark.parametrize(

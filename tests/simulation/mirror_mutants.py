@@ -11,8 +11,8 @@ MIRRORING: Final = (
     Mutant(  # found in the real code
         "mirror: positions are read up to the end that a broker tells",
         f"{_SLOT}._read_positions",
-        "{self._number: offset + 1}",
-        "await self._log.end_offsets(topics.MIRROR, [self._number])",
+        "{self.number: offset + 1}",
+        "await self._log.end_offsets(topics.MIRROR, [self.number])",
     ),
     Mutant(  # found in the real code
         "mirror: an operator's decision is carried out by each node",
@@ -22,20 +22,21 @@ MIRRORING: Final = (
     ),
     Mutant(
         "mirror: positions are stored behind the records, not with them",
-        f"{_SLOT}._commit",
-        "(topics.MIRROR, self._number), checkpoint)",
-        "(topics.MIRROR, self._number), lambda written: checkpoint(written)[:0]); "
-        "await writer.append_all([self._append(checkpoint([results[p] for p in appends]))])",
+        "streams.mirror.io.slots:_commit",
+        "slot_tps, checkpoint)",
+        "slot_tps, lambda written: [[] for _ in checkpoint(written)]); "
+        "await writer.append_all([Append(*tp, records) for tp, records in "
+        "zip(slot_tps, checkpoint([results[p] for p in appends]))])",
     ),
     Mutant(
         "mirror: writers of a slot with different transactional ids do not fence each other",
-        f"{_SLOT}._read_positions",
-        "claim_key(self._source)",
+        f"{_SLOT}._claim",
+        "claim_key(self.source)",
         "claim_key(writer._name)",
     ),
     Mutant(
         "mirror: writers of different group generations do not fence each other",
-        f"{_SLOT}._read_positions",
+        f"{_SLOT}._claim",
         "self._generation",
         "self._generation and b'any'",
     ),

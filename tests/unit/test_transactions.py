@@ -118,8 +118,8 @@ async def drain(broker, batches):
         try:
             (written,) = await writer.append_some(
                 [Append("orders", 0, batches=batches)],
-                ("orders", 1),
-                lambda _: [NewRecord(b"", b"")],
+                [("orders", 1)],
+                lambda _: [[NewRecord(b"", b"")]],
             )
             batches, commits = written.rest, commits + 1
         except WriterFencedError:

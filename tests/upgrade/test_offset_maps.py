@@ -10,6 +10,7 @@ from connectors.log import LogRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.record_batch import rebuilt
 from streams import topics
+from streams.mirror import slot_contents
 from streams.mirror.io import slots
 from tests.support.releases import PREVIOUS, unpack_release
 
@@ -45,7 +46,7 @@ def read_by(release, cluster):
 
 @pytest.mark.slow
 async def test_a_rollback_finds_the_whole_map_or_after_a_kill_its_beginning(tmp_path, monkeypatch):
-    monkeypatch.setattr(slots, "MAP_S", 0)
+    monkeypatch.setattr(slot_contents, "MAP_S", 0)
     release, cluster = unpack_release(PREVIOUS, tmp_path), MemoryCluster(lambda: 0)
     log = MemoryLog(cluster)
     await log.create_topics([TopicSpec(topics.MIRROR, 1), TopicSpec("copy", 1)])

@@ -1,60 +1,44 @@
-"""Writers and positions of copied partitions.
+"""The stored positions of mirrored partitions, and who may change them.
 
 The position of partition q of a mirrored topic is stored in partition q modulo the partition count
 of `dwcp.mirror`, its slot, in the same transaction as the records. A node has one transactional
-writer for each source region and slot in which it has work, however many topics there are.
+writer for each source region, however many topics and slots there are.
 
 Partitions are dealt to the nodes in turn (`TopicOrder`), so several nodes write to one slot. A
 writer begins with a claim in the slot, which fences all earlier writers except those of the same
 group generation: their partitions are other ones. A writer without a share, as in release 0.1.0,
 owns the whole slot; it fences all others and is fenced by any.
 
-A partition that fails within a transaction blocks the writer's transactional id until it is back.
-The slot then goes on with a spare id.
+Each slot is claimed and read on its own, so one that is unavailable holds up no other.
 """
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Final, NamedTuple, NoReturn
+from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from typing import Any, Final, NoReturn, TypeVar
 
 import structlog
 
 from connectors.log import Append, AtomicWriter, Log, LogRecord, NewRecord, Written
-from connectors.record_batch import read_header
 from connectors.records import records_until
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.kafka_access import group_of
+from streams.mirror.io.shared_writer import SharedWriter
+from streams.mirror.io.timing import now_s
 from streams.mirror.io.topic_order import TopicOrder
-from streams.mirror.offsets import OffsetMap, Span, spans_of
-from streams.mirror.positions import (
-    Place,
-    Position,
-    claim_key,
-    map_record,
-    map_update,
-    position_record,
-    read_positions,
-)
+from streams.mirror.offsets import OffsetMap, Span
+from streams.mirror.positions import Place, Position, claim_key
+from streams.mirror.slot_contents import Change, SlotContents, Stored
 from streams.ownership.assignment import Assignment, Share
 
 __all__ = ["Place", "Position", "Slot", "Slots", "Stored"]
 
 log = structlog.get_logger(__name__)
 
-MAP_S: Final = 10.0  # least time between two writes of a partition's offset map
-SPARE_IDS: Final = 7  # transactional ids of a slot beside its first one
 REFRESH_S: Final = 2.0  # between looks for topics that other nodes have registered
 
-
-class Stored(NamedTuple):
-    """Batches for one partition, and the position that they reach."""
-
-    place: Place
-    target: str
-    batches: Sequence[bytes]
-    position: Position
+_T = TypeVar("_T")
 
 
 class Slot:
@@ -65,39 +49,63 @@ class Slot:
         region: Our region; `source` is the other one.
         number: Its partition of `dwcp.mirror`.
         share: This node's, if other nodes write to the slot too.
+        shared: The writer of the node's other slots; without it, the slot has its own.
 
     Attributes:
-        positions: What has been copied; known after `open`, and current for our partitions only.
-        openings: How many writers it has opened.
+        contents: Known after `open`, and current for our partitions only.
+        transaction: The last one that it took part in.
+        openings: How many times it has been claimed and read.
         is_revoked: The assignment has changed; it does not open again.
-        predecessor: This node's slot of the previous assignment, until `open` has closed it.
+        predecessors: This node's slots of earlier assignments, until `open` has closed them.
     """
 
     def __init__(
-        self, log_: Log, region: str, source: str, number: int, share: Share | None = None
+        self,
+        log_: Log,
+        region: str,
+        source: str,
+        number: int,
+        share: Share | None = None,
+        *,
+        shared: SharedWriter | None = None,
     ) -> None:
-        self.positions: dict[Place, Position] = {}
+        self.source = source
+        self.number = number
+        self.contents = SlotContents(source)
+        self.transaction: asyncio.Future[Any] | None = None
         self.openings = 0
         self.is_revoked = False
-        self.predecessor: Slot | None = None
-        self._maps: dict[Place, OffsetMap] = {}
-        self._maps_due: dict[Place, float] = {}  # of those that changed
-        self._written: set[Place] = set()  # by this writer; the other maps may be outdated
+        self.predecessors: Sequence[Slot] = ()
         self._log = log_
-        self._name = f"{group_of(region)}-mirror-{source}-{number}"
-        if share is not None and share.number:
-            self._name += f"_{share.number}"
+        self._name = _transactional_id(region, source, number, share)
+        self.shared = shared or SharedWriter(log_, self._name)
+        # Release 0.1.0, and a node that held other slots than we do, wrote under this slot's id.
+        self._must_fence = share is None and self._name != self.shared.transactional_id
         self._generation = b"" if share is None else share.generation.encode()
-        self._source = source
-        self._number = number
         self._writer: AtomicWriter | None = None
-        self._committing: asyncio.Future[list[Written]] | None = None
         self._opening = asyncio.Lock()
 
     @property
     def is_open(self) -> bool:
         """Whether it has a writer, so that `positions` can be trusted."""
-        return self._writer is not None
+        return self._writer is not None and self._writer is self.shared.current
+
+    @property
+    def writer(self) -> AtomicWriter:
+        """The writer that holds its claim; raises `LogUnavailableError` unless it is open."""
+        if self._writer is None or not self.is_open:
+            raise LogUnavailableError(f"{self._name} was closed")
+        return self._writer
+
+    @property
+    def positions(self) -> dict[Place, Position]:
+        """What has been copied."""
+        return self.contents.positions
+
+    @property
+    def has_due_maps(self) -> bool:
+        """Whether a commit would save an offset map."""
+        return bool(self.contents.due_maps(now_s()))
 
     async def open(self) -> None:
         """Fence the slot's earlier writers and read its positions, unless it is open.
@@ -105,22 +113,24 @@ class Slot:
         Raises:
             LogError: Kafka does not let us, or is not there.
         """
-        async with self._opening:  # two writers of ours would shut each other out
-            if self._committing is not None:  # of a session that ended meanwhile
-                await asyncio.wait({self._committing})
+        async with self._opening:
+            if self.transaction is not None:  # of a session that ended meanwhile
+                await asyncio.wait({self.transaction})
             if self.is_revoked:
                 raise LogUnavailableError(f"{self._name} was revoked by a rebalance")
-            if self._writer is not None:
+            if self.is_open:
                 return
-            if self.predecessor is not None:
-                await self.predecessor.close()
-                self.predecessor = None
-            spares = (f"{self._name}.{number + 1}" for number in range(SPARE_IDS))
-            writer = await self._log.open_writer(self._name, *spares)
+            await asyncio.gather(*map(Slot.close, self.predecessors))
+            self.predecessors = ()
+            if self._must_fence:
+                await self.shared.fence(self._name)
+                self._must_fence = False
+            self._writer = None
+            writer = await self.shared.take(self)
             try:
                 await self._read_positions(writer)
             except BaseException:
-                await writer.close()
+                await self.shared.release(self)
                 raise
             self._writer = writer
             self.openings += 1
@@ -128,14 +138,15 @@ class Slot:
     def unchecked(self, targets: Sequence[Place]) -> set[Place]:
         """Return the mirror partitions for which `check` is needed before a commit."""
         writer = self._writer
-        if writer is None or not writer.is_writable(topics.MIRROR, self._number):
+        if writer is None or not writer.is_writable(topics.MIRROR, self.number):
             return {*targets}
         return {target for target in targets if not writer.is_writable(*target)}
 
     async def check(self, copy: str, partition: int, wanted_bytes: int = 0) -> int:
         """See `AtomicWriter.check_partition`; `open` again after an error."""
-        async with self._writing() as writer:  # a new writer also finds brokers that have moved
-            await writer.check_partition(topics.MIRROR, self._number)
+        writer = self.writer
+        async with self.shared.watching(writer):  # a new writer also finds brokers that have moved
+            await writer.check_partition(topics.MIRROR, self.number)
         return await writer.check_partition(copy, partition, wanted_bytes)
 
     def map(self, place: Place) -> OffsetMap:
@@ -143,7 +154,7 @@ class Slot:
 
         After a kill, what was copied in the last `MAP_S` or so is not in it.
         """
-        return self._maps.get(place) or OffsetMap()
+        return self.contents.maps.get(place) or OffsetMap()
 
     async def ranges(self, place: Place, copy: str, count: int) -> list[tuple[int, int, int, int]]:
         """Return about so many ranges that hold the same records, as the fields of a `Hole`.
@@ -154,11 +165,11 @@ class Slot:
         Raises:
             LogError: Kafka is away, or the copy is gone.
         """
-        found, last = self.map(place).ranges(count), self._committing
-        if found and self._writer is not None and (last is None or last.done()):
+        found, last = self.map(place).ranges(count), self.transaction
+        if found and self.is_open and (last is None or last.done()):
             reached = self.positions[place].offset
             end = (await self._log.end_offsets(copy, [place[1]]))[place[1]]
-            if self._committing is last:
+            if self.transaction is last:
                 from_offset, _, target_from, _ = found[-1]
                 found[-1] = (from_offset, reached, target_from, end)
         return found
@@ -171,9 +182,8 @@ class Slot:
         Raises:
             LogError: Something may have been written: `open` again and look at the positions.
         """
-        self._committing = asyncio.ensure_future(self._commit(stored))
-        self._committing.add_done_callback(lambda it: None if it.cancelled() else it.exception())
-        return await asyncio.shield(self._committing)
+        written = await commit_together({self: stored})
+        return [written[item.place] for item in stored]
 
     async def save_maps(self) -> None:
         """Save the offset maps that are due, where no commit does it because nothing comes.
@@ -181,113 +191,44 @@ class Slot:
         Raises:
             LogError: As `commit`.
         """
-        if self._committing is not None:  # of a session that ended meanwhile
-            await asyncio.wait({self._committing})
-        now_s = asyncio.get_running_loop().time()
-        if self._writer is not None and any(due_s <= now_s for due_s in self._maps_due.values()):
+        if self.transaction is not None:  # of a session that ended meanwhile
+            await asyncio.wait({self.transaction})
+        if self.is_open and self.has_due_maps:
             await self.commit(())
 
     async def close(self) -> None:
         """Finish what is under way and let go of the writer."""
         async with self._opening:  # what is being opened is closed, too
-            if self._committing is not None:
-                await asyncio.wait({self._committing})
-            writer, self._writer = self._writer, None
-            if writer is None:
-                return
+            if self.transaction is not None:
+                await asyncio.wait({self.transaction})
             try:
-                # Whole, so that release 0.1.0 finds them complete after a rollback.
-                in_parts = {place for place in self._written if self._maps[place].increment_count}
-                if maps := [*map(self._map_record, sorted(in_parts | self._maps_due.keys()))]:
-                    await writer.append_all([self._append(maps)])
+                if self.is_open and (maps := self.contents.last_records()):
+                    writer, self._writer = self.writer, None
+                    async with self.shared.watching(writer):
+                        await writer.append_all([Append(topics.MIRROR, self.number, maps)])
             except LogError as error:  # another node has the slot, or Kafka is away
                 log.info("mirror.offsets_not_saved", slot=self._name, error=str(error))
             finally:
-                await writer.close()
-
-    @contextlib.asynccontextmanager
-    async def _writing(self) -> AsyncIterator[AtomicWriter]:
-        """Yield the writer, and give it up if it fails."""
-        writer = self._writer
-        if writer is None:
-            raise LogUnavailableError(f"{self._name} was closed")
-        try:
-            yield writer
-        except LogError:
-            if self._writer is writer:
                 self._writer = None
-            await writer.close()
-            raise
+                await self.shared.release(self)
 
-    async def _commit(self, stored: Sequence[Stored]) -> list[Written]:
-        """Write batches, then positions and due maps, commit, and only then update our own view."""
-        appends = {
-            place: Append(target, place[1], batches=batches, topic_id=position.target_id)
-            for place, target, batches, position in stored
-            if batches
-        }
-        now_s = asyncio.get_running_loop().time()
-        due_maps = [place for place, due_s in self._maps_due.items() if due_s <= now_s]
-        new_maps = await self._begun(stored)
-        results = {item.place: Written([], [], []) for item in stored}
-        reached: dict[Place, Position] = {}
-
-        def checkpoint(written: list[Written]) -> list[NewRecord]:
-            results.update(zip(appends, written, strict=True))
-            reached.update(
-                {item.place: self._reached(item, results[item.place]) for item in stored}
-            )
-            positions = [position_record(self._source, *item) for item in reached.items()]
-            return [*positions, *map(self._map_update, due_maps)]
-
-        async with self._writing() as writer:
-            await writer.append_some([*appends.values()], (topics.MIRROR, self._number), checkpoint)
-        for place in due_maps:
-            del self._maps_due[place]
-            self._maps[place].note_saved()
-        self._written.update(due_maps)
-        self._maps |= new_maps
-        self._maps_due |= dict.fromkeys(new_maps, now_s)
-        for place in appends:
-            map_ = self._maps[place] = self.map(place)
-            written = results[place]
-            # Where a copy begins is saved soon: what a kill takes from the end can be made up for.
-            self._maps_due.setdefault(place, now_s + MAP_S if map_.spans else now_s)
-            map_.add_transaction(spans_of(map(read_header, written.batches), written.offsets))
-        self.positions |= reached
-        return [*results.values()]
-
-    @staticmethod
-    def _reached(item: Stored, written: Written) -> Position:
-        position = item.position._replace(target_end=written.end or item.position.target_end)
-        if not written.rest:
-            return position
-        unwritten = read_header(written.rest[0])
-        return position._replace(offset=unwritten.base_offset, leader_epoch=unwritten.leader_epoch)
-
-    async def _begun(self, stored: Sequence[Stored]) -> dict[Place, OffsetMap]:
-        """Return new maps for copies whose offsets mean other records from now on."""
-        begun = [item for item in stored if _is_anew(self.positions.get(item.place), item.position)]
-        maps = {item.place: OffsetMap() for item in begun}
+    async def begin(self, stored: Sequence[Stored]) -> Change:
+        """Return the slot's part of a transaction; raises LogError."""
+        change = self.contents.begin(stored, now_s())
         # Where no record is written yet, the next one will follow what the copy holds already.
-        empty = {(item.target, item.place[1]): item for item in begun if not item.batches}
-        for target, bounds in (
-            await self._log.partition_offsets([*empty]) if empty else {}
-        ).items():
+        empty = {
+            (item.target, item.place[1]): item
+            for item in stored
+            if item.place in change.new_maps and not item.batches
+        }
+        ends = await self._log.partition_offsets([*empty]) if empty else {}
+        for target, bounds in ends.items():
             if isinstance(bounds, LogError):
                 raise bounds
             offset = empty[target].position.offset
-            maps[empty[target].place].add(Span(offset, offset, bounds.last_stable_offset, 0))
-        return maps
-
-    def _append(self, records: Sequence[NewRecord]) -> Append:
-        return Append(topics.MIRROR, self._number, records)
-
-    def _map_record(self, place: Place) -> NewRecord:
-        return map_record(self._source, place, self.positions[place], self._maps[place])
-
-    def _map_update(self, place: Place) -> NewRecord:
-        return map_update(self._source, place, self.positions[place], self._maps[place])
+            span = Span(offset, offset, bounds.last_stable_offset, 0)
+            change.new_maps[empty[target].place].add(span)
+        return change
 
     async def _read_positions(self, writer: AtomicWriter) -> None:
         """Read all that our predecessors wrote: all that stands before our claim.
@@ -295,23 +236,64 @@ class Slot:
         The end that Kafka tells is not enough. It may lie before an open transaction of another
         region's writer, or come from a broker that was paused and does not know its successor.
         """
-        key = claim_key(self._source)
-        offset = await writer.claim(topics.MIRROR, self._number, key, self._generation)
-        starts = await self._log.start_offsets(topics.MIRROR, [self._number])
+        await writer.check_partition(topics.MIRROR, self.number)  # the other slots keep the writer
+        offset = await _finishing(self._claim(writer), [self])
+        starts = await self._log.start_offsets(topics.MIRROR, [self.number])
         newest: dict[bytes | None, LogRecord] = {}
-        ends = {self._number: offset + 1}
+        ends = {self.number: offset + 1}
         async for _, record in records_until(self._log, topics.MIRROR, starts, ends):
             if record.value:
                 newest[record.key] = record
-        self.positions, self._maps = read_positions(self._source, newest.values())
-        self._maps_due, self._written = {}, set()
+        self.contents = SlotContents(self.source, newest.values())
+
+    async def _claim(self, writer: AtomicWriter) -> int:
+        async with self.shared.watching(writer):
+            key = claim_key(self.source)
+            return await writer.claim(topics.MIRROR, self.number, key, self._generation)
 
 
-def _is_anew(before: Position | None, now: Position) -> bool:
-    """Tell whether the offsets mean other records: of another topic, or of a log that was cut."""
-    if before is None or now.seam not in (None, before.seam):
-        return True
-    return before.ids != now.ids or now.offset < before.offset
+async def commit_together(stored: Mapping[Slot, Sequence[Stored]]) -> dict[Place, Written]:
+    """As `Slot.commit`, in one transaction for several slots that share a writer."""
+    return await _finishing(_commit(stored), stored)
+
+
+async def _commit(stored: Mapping[Slot, Sequence[Stored]]) -> dict[Place, Written]:
+    """Write batches, then positions and due maps, commit, and only then update our own view."""
+    changes = {slot: await slot.begin(items) for slot, items in stored.items()}
+    results = {item.place: Written([], [], []) for items in stored.values() for item in items}
+    appends = {
+        place: Append(target, place[1], batches=batches, topic_id=position.target_id)
+        for items in stored.values()
+        for place, target, batches, position in items
+        if batches
+    }
+
+    def checkpoint(written: list[Written]) -> list[list[NewRecord]]:
+        results.update(zip(appends, written, strict=True))
+        return [slot.contents.checkpoint(change, results) for slot, change in changes.items()]
+
+    ((shared, writer),) = {(slot.shared, slot.writer) for slot in stored}
+    slot_tps = [(topics.MIRROR, slot.number) for slot in stored]
+    async with shared.watching(writer):
+        await writer.append_some([*appends.values()], slot_tps, checkpoint)
+    for slot, change in changes.items():
+        slot.contents.note_commit(change, results, now_s())
+    return results
+
+
+async def _finishing(transaction: Awaitable[_T], slots: Iterable[Slot]) -> _T:
+    """Let a transaction go on if its caller is cancelled, so that its outcome is noticed."""
+    task = asyncio.ensure_future(transaction)
+    task.add_done_callback(lambda _: task.cancelled() or task.exception())
+    for slot in slots:
+        slot.transaction = task
+    return await asyncio.shield(task)
+
+
+def _transactional_id(region: str, source: str, number: int, share: Share | None) -> str:
+    """Return the id of a writer whose first slot has this number."""
+    name = f"{group_of(region)}-mirror-{source}-{number}"
+    return f"{name}_{share.number}" if share is not None and share.number else name
 
 
 class Slots:
@@ -334,6 +316,7 @@ class Slots:
         self._share: Share | None = None
         self._order = TopicOrder(log_)
         self._slots: dict[tuple[str, int], Slot] = {}
+        self._writers: dict[str, SharedWriter] = {}  # by source region
         self._revoked: list[Slot] = []
         self._assigned = asyncio.Event()
 
@@ -356,9 +339,9 @@ class Slots:
         self.held, self._share = assignment.partitions, assignment.share
         self._order = TopicOrder(self._log)  # read anew, as a node that has just joined does
         for slot in self._slots.values():
-            if not slot.is_revoked:
-                slot.is_revoked = True
-                self._revoked.append(slot)
+            slot.is_revoked = True
+        self._revoked += self._slots.values()
+        self._slots, self._writers = {}, {}
         self._assigned.set()
 
     async def register(self, source: str, partition_counts: Mapping[str, int]) -> None:
@@ -398,12 +381,16 @@ class Slots:
 
     def get(self, source: str, number: int) -> Slot:
         """Return a slot by its number, open or not."""
-        slot = previous = self._slots.get((source, number))
-        if slot is None or slot.is_revoked:
-            slot = Slot(self._log, self._region, source, number, self.share)
-            slot.predecessor = previous and (previous.predecessor or previous)
-            self._slots[source, number] = slot
-        return slot
+        if (source, number) not in self._slots:
+            if source not in self._writers:
+                first = 0 if self._share is not None else min(self.held, default=number)
+                name = _transactional_id(self._region, source, first, self.share)
+                self._writers[source] = SharedWriter(self._log, name)
+            slot = self._slots[source, number] = Slot(
+                self._log, self._region, source, number, self.share, shared=self._writers[source]
+            )
+            slot.predecessors = [old for old in self._revoked if old.source == source]
+        return self._slots[source, number]
 
     async def run(self) -> NoReturn:
         """Close revoked slots and follow other nodes' topics; closes all slots when cancelled."""

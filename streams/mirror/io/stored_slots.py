@@ -4,7 +4,7 @@ from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from streams import topics
 from streams.mirror.io.slots import Slot, Slots
-from streams.mirror.positions import read_positions
+from streams.mirror.slot_contents import SlotContents
 
 
 class StoredSlot(Slot):
@@ -20,14 +20,14 @@ class StoredSlot(Slot):
         """Read what was stored since the last time, unless `is_current`; raises LogError."""
         if self.is_current:
             return
-        number = self._number
+        number = self.number
         starts = await self._log.start_offsets(topics.MIRROR, [number])
         ends = await self._log.end_offsets(topics.MIRROR, [number])
         if starts[number] <= self._read_to <= ends[number]:
             starts = {number: self._read_to}
         async for _, record in records_until(self._log, topics.MIRROR, starts, ends):
             self._records[record.key] = record
-        self.positions, self._maps = read_positions(self._source, self._records.values())
+        self.contents = SlotContents(self.source, self._records.values())
         self._read_to, self.is_current = ends[number], True
 
 

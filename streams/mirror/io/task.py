@@ -22,7 +22,7 @@ from streams.mirror.io.start_finder import StartFinder
 from streams.mirror.io.target_checks import TargetChecks
 from streams.mirror.io.timing import Wakeup, now_s
 from streams.mirror.io.upstream import Upstream
-from streams.mirror.io.writer import SlotWriter
+from streams.mirror.io.writer import TaskWriter
 from streams.mirror.messages import Listing
 from streams.mirror.partition import Partition, Phase
 from streams.mirror.positions import Place
@@ -47,7 +47,7 @@ class TaskContext:
     Attributes:
         region: Our region.
         replication_factor: Returns that of new mirror topics.
-        commit_s: Least time between two transactions of a slot.
+        commit_s: Least time between two transactions of a task.
         own_topics: Those that we write ourselves, so that no pattern may mirror into them.
     """
 
@@ -102,19 +102,16 @@ class MirrorTask:
             context.rules,
             context.inspector,
             self._provisioner,
-            lambda partition: self._writer(partition).starting.set(),
+            lambda partition: self._writer.starter(partition).starting.set(),
             lambda: {upstream.gives_evidence for upstream in self.router.upstreams} == {False},
         )
         self._checks.defers = self._finder.defers
-        self._writers = [
-            SlotWriter(
-                partial(context.slots.get, source, number),
-                self._checks,
-                self.router,
-                context.commit_s,
-            )
-            for number in range(context.slots.count)
-        ]
+        self._writer = TaskWriter(
+            [partial(context.slots.get, source, number) for number in range(context.slots.count)],
+            self._checks,
+            self.router,
+            context.commit_s,
+        )
         self._revoked: dict[Place, Partition] = {}
 
     @property
@@ -125,8 +122,7 @@ class MirrorTask:
     async def run(self) -> None:
         """Run until cancelled. Errors of Kafka and of links end up in the status."""
         async with asyncio.TaskGroup() as tasks:
-            for writer in self._writers:
-                tasks.create_task(writer.run())
+            tasks.create_task(self._writer.run())
             tasks.create_task(self._finder.run())
             tasks.create_task(self._keep_provisioning())
             tasks.create_task(self._keep_watching())
@@ -197,7 +193,7 @@ class MirrorTask:
     def on_range(self, partition: Partition, part: Range) -> None:
         """See `Receiver`."""
         partition.queue.append(part)
-        self._writer(partition).schedule(partition)
+        self._writer.schedule(partition)
 
     def on_problem(self, partition: Partition, problem: Problem) -> None:
         """See `Receiver`."""
@@ -205,13 +201,10 @@ class MirrorTask:
         self._ticking.set()
 
     def _status(self, partition: Partition, outage: Problem | None) -> CopyStatus:
-        committed_s = self._writer(partition).committed_s
+        committed_s = self._writer.starter(partition).committed_s
         return status_of(
             partition, Surroundings(self._context.region, now_s(), outage, committed_s)
         )
-
-    def _writer(self, partition: Partition) -> SlotWriter:
-        return self._writers[self._context.slots.number(partition.number)]
 
     def _partitions_of(self, topic: MirroredTopic) -> list[Partition]:
         places = ((topic.name, number) for number in range(topic.source.info.partition_count))
@@ -233,7 +226,7 @@ class MirrorTask:
         self.router.deliver_reports()
         for partition in self.partitions.values():
             if partition.has_writes:
-                self._writer(partition).schedule(partition)
+                self._writer.schedule(partition)
         outage = self.router.outage
         up = set() if outage else plainly_up(self.partitions.values(), now_s())
         copies = {
@@ -261,8 +254,8 @@ class MirrorTask:
 
     def _reroute(self) -> None:
         if self.router.reroute():
-            for writer in self._writers:
-                writer.starting.set()
+            for starter in self._writer.starters:
+                starter.starting.set()
 
     def _match_topics(self) -> None:
         """Apply the rules to the source's topics."""
@@ -314,7 +307,7 @@ class MirrorTask:
 
     def _remove(self, partition: Partition) -> None:
         del self.partitions[partition.place]
-        self._writer(partition).remove(partition)
+        self._writer.remove(partition)
 
     async def _keep_provisioning(self) -> None:
         while True:
@@ -352,7 +345,8 @@ class MirrorTask:
                     partition = self._revoked.get(place)
                     if partition is None or partition.topic is not topic:
                         partition = Partition(topic, number, self.router.transitions, now_s())
-                    self.partitions[place] = self._writer(partition).partitions[place] = partition
+                    self.partitions[place] = partition
+                    self._writer.starter(partition).partitions[place] = partition
         self._revoked.clear()
         self._reroute()
 
@@ -370,7 +364,7 @@ class MirrorTask:
             if damage is not None:
                 partition.warn(damage)
             if partition.is_due(now_s()):
-                self._writer(partition).starting.set()
+                self._writer.starter(partition).starting.set()
 
     async def _keep_finding_missing(self) -> None:
         context = self._context
