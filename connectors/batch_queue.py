@@ -5,15 +5,19 @@ a round trip for each record.
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from connectors.errors import RecordRefusedError, UnreadableBatchError
 from connectors.log import EpochOffset, TopicPartition, Written
 from connectors.record_batch import (
     CODEC_MASK,
+    HEADER_BYTES,
     BatchHeader,
     RawRecord,
+    can_share_batch,
+    compressed,
+    compressed_together,
     raw_records,
     read_header,
     renumbered,
@@ -25,7 +29,6 @@ SMALL_BYTES: Final = 16_384
 SMALL_RECORDS: Final = 100
 JOINED_BYTES: Final = 262_144  # before compression
 _RECORD_PREFIX_BYTES: Final = 21  # at most: length, attributes, time and offset
-_TIME_MAX: Final = 1 << 62  # differences of larger timestamps may not fit into a record
 
 
 class BatchQueue:
@@ -127,7 +130,7 @@ class BatchQueue:
             except UnreadableBatchError:  # it goes alone, and unopened
                 break
             room -= sum(len(record.body) + _RECORD_PREFIX_BYTES for record in more)
-            if room < 0 or any(abs(record.time_ms) >= _TIME_MAX for record in more):
+            if room < 0 or not can_share_batch(more):
                 break
             headers.append(header)
             records += more
@@ -136,3 +139,43 @@ class BatchQueue:
         self._offered = [header.record_count for header in headers]
         # Producers leave a batch uncompressed if it is too small to gain, so codecs alternate.
         return renumbered(records, max(headers, key=lambda header: header.attributes & CODEC_MASK))
+
+
+def compress_joining(expanded_batches: Sequence[bytes]) -> Iterator[bytes]:
+    """As `compressed` for each batch, but join small ones first, while they are open anyway.
+
+    Otherwise a `BatchQueue` would decompress and compress them once more. Records keep their
+    offsets, codec and leader epoch.
+
+    Raises:
+        LogError: As `compressed`.
+    """
+    runs: list[list[bytes]] = []
+    previous, room = None, 0
+    for batch in expanded_batches:
+        header = read_header(batch) if len(batch) >= HEADER_BYTES else None
+        if header and not _is_worth_joining(header):
+            header = None
+        room -= len(batch)
+        if header and previous and room >= 0 and _continues(previous, header):
+            runs[-1].append(batch)
+        else:
+            runs.append([batch])
+            room = JOINED_BYTES - len(batch)
+        previous = header
+    for run in runs:
+        joined = compressed_together(run) if len(run) > 1 else None
+        yield from map(compressed, run) if joined is None else (joined,)
+
+
+def _is_worth_joining(header: BatchHeader) -> bool:
+    is_compressed = bool(header.attributes & CODEC_MASK)  # else its own checksum still covers it
+    return is_compressed and not header.has_gaps and 0 < header.record_count <= SMALL_RECORDS
+
+
+def _continues(previous: BatchHeader, header: BatchHeader) -> bool:
+    return (
+        header.base_offset == previous.next_offset
+        and header.leader_epoch == previous.leader_epoch
+        and header.attributes == previous.attributes
+    )

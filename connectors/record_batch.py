@@ -13,6 +13,7 @@ is always verified first.
 import struct
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Final, NamedTuple
 
 import zstandard
@@ -40,6 +41,7 @@ _CRC_AT: Final = 17
 _CHECKED_AT: Final = 21  # the checksum covers all from here on
 _MAGIC: Final = 2
 _NO_TIMESTAMP: Final = -1
+_TIME_MAX: Final = 1 << 62
 
 EXPANDED_BYTES_MAX: Final = 128 << 20  # of the records of a batch that is opened
 CODEC_MASK: Final = 0x07
@@ -432,6 +434,21 @@ def compressed(batch: bytes) -> bytes:
     return sealed(batch[:HEADER_BYTES] + _ENCODERS[named](batch[HEADER_BYTES:]))
 
 
+def compressed_together(batches: Sequence[bytes]) -> bytes | None:
+    """Make one batch of consecutive expanded ones; None if their records do not allow that."""
+    headers = [*map(read_header, batches)]
+    try:
+        records = [*chain.from_iterable(map(_parse_records, headers, batches))]
+    except (ValueError, CorruptRecordException):
+        return None
+    return _assemble(records, headers[0]) if can_share_batch(records) else None
+
+
+def can_share_batch(records: Iterable[RawRecord]) -> bool:
+    """Tell whether the differences of their timestamps are sure to fit into a record."""
+    return all(-_TIME_MAX < record.time_ms < _TIME_MAX for record in records)
+
+
 def sealed(batch: bytes) -> bytes:
     """Return a batch that was changed with the length and checksum that it has now."""
     whole = bytearray(batch)
@@ -440,14 +457,20 @@ def sealed(batch: bytes) -> bytes:
     return bytes(whole)
 
 
-def payloads(plain: bytearray) -> Iterator[tuple[int, int, bool]]:
-    """Yield where each key and value of an expanded batch begins, its size, and if it is a key."""
+def _record_bodies(plain: bytearray) -> Iterator[int]:
+    """Yield where the key's length stands in each record of an expanded batch."""
     end = HEADER_BYTES
     for _ in range(read_header(plain).record_count):
         length, start = decode_varint(plain, end)
         end = start + length
         _, at = decode_varint(plain, start + 1)  # behind the attributes: its time
-        _, at = decode_varint(plain, at)  # its offset
+        yield decode_varint(plain, at)[1]  # behind its offset
+
+
+def payloads(plain: bytearray) -> Iterator[tuple[int, int, bool]]:
+    """Yield where each key and value of an expanded batch begins, its size, and if it is a key."""
+    for start in _record_bodies(plain):
+        at = start
         for is_key in (True, False):
             size, at = decode_varint(plain, at)
             if size >= 0:  # else it is null
@@ -457,13 +480,8 @@ def payloads(plain: bytearray) -> Iterator[tuple[int, int, bool]]:
 
 def header_values(plain: bytearray) -> Iterator[tuple[bytes, int, int, list[int]]]:
     """Yield each header's name, where its value begins, its size, and where key and value begin."""
-    end = HEADER_BYTES
-    for _ in range(read_header(plain).record_count):
-        length, start = decode_varint(plain, end)
-        end = start + length
-        _, at = decode_varint(plain, start + 1)  # behind the attributes: its time
-        _, at = decode_varint(plain, at)  # its offset
-        payloads_at = []
+    for start in _record_bodies(plain):
+        at, payloads_at = start, []
         for _ in ("key", "value"):
             size, at = decode_varint(plain, at)
             payloads_at.append(at)

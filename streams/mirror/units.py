@@ -1,16 +1,17 @@
 """What crosses the link: ranges of whole batches in units. Pure.
 
 With the encoding `window`, batches are decompressed, all units of a flow go through one zstd
-window, and the target compresses each batch again as its producer did. With `raw` they travel as
-they are: less CPU, more bytes. What the window cannot make smaller travels so, too.
+window, and the target joins small batches and compresses again in the producer's codec. With `raw`
+they travel as they are: less CPU, more bytes. What the window cannot make smaller travels so, too.
 """
 
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
+from connectors.batch_queue import compress_joining
 from connectors.errors import UnreadableBatchError
-from connectors.record_batch import compressed, expanded, pieces, read_header
+from connectors.record_batch import expanded, pieces, read_header
 from schemas.errors import EventError, LogError, MalformedMessageError
 from schemas.registry import decode_bare, encode_bare
 from transport.hde.controller import RAW, Mode, window_modes
@@ -188,7 +189,7 @@ class UnitReader:
             self._window = WindowReader(WINDOW_LOG)
         found = _unpack(self._window.read(unit[start:], plain_bytes), self._capabilities)
         try:
-            return [one._replace(batches=[*map(compressed, one.batches)]) for one in found]
+            return [one._replace(batches=[*compress_joining(one.batches)]) for one in found]
         except LogError as error:
             raise MalformedMessageError(f"a batch of a mirror unit: {error}") from error
 

@@ -3,8 +3,18 @@
 import json
 import random
 
+import pytest
+
 from connectors.log import LogRecord
-from connectors.record_batch import build_batch, read_records
+from connectors.record_batch import (
+    HEADER_BYTES,
+    build_batch,
+    compressed,
+    expanded,
+    read_header,
+    read_records,
+    rebuilt,
+)
 from streams.mirror.units import Range, UnitReader, UnitWriter
 
 ZSTD = 4
@@ -39,3 +49,45 @@ def test_what_does_not_shrink_goes_around_the_window_until_it_does_again() -> No
     ]
     sizes = [send(one) for one in documents]
     assert sizes[-1] < documents[-1][0].size_bytes / 1.5
+
+
+def batch_of(offsets, codec=ZSTD, epoch=1, time_ms=5):
+    records = [LogRecord(n, time_ms, b"k", b"value" * 9, (("h", b"%d" % n),)) for n in offsets]
+    return rebuilt(records, offsets[-1] + 1, codec, epoch)
+
+
+def through_window(batches):
+    unit = UnitWriter(has_window=True).write([Range("orders", 0, 1, 0, 999, batches)])
+    return UnitReader().read(unit)[0].batches
+
+
+@pytest.mark.parametrize(
+    ("second", "count"),
+    [
+        (batch_of([2, 3], time_ms=1), 1),
+        (batch_of([3, 4]), 2),  # after a transaction marker
+        (batch_of([2, 4]), 2),  # compacted
+        (batch_of([2, 3], epoch=2), 2),
+        (batch_of([2, 3], codec=1), 2),
+        (batch_of([2, 3], time_ms=-(1 << 63) + 1), 2),
+        (batch_of(range(2, 200)), 2),
+    ],
+    ids=["next", "marker", "gap", "epoch", "codec", "time", "large"],
+)
+def test_only_small_batches_that_continue_each_other_are_joined(second, count):
+    sent = [batch_of([0, 1]), second]
+
+    received = through_window(sent)
+
+    assert len(received) == count
+    assert [r for b in received for r in read_records(b)] == [
+        r for b in sent for r in read_records(b)
+    ]
+    assert read_header(received[-1]).leader_epoch == read_header(second).leader_epoch
+
+
+def test_a_malformed_batch_is_joined_with_no_other():
+    malformed = compressed(expanded(batch_of([2, 3]))[:HEADER_BYTES] + b"\xff" * 50)
+    sent = [batch_of([0, 1]), malformed]
+
+    assert through_window(sent) == sent
