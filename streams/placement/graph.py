@@ -5,8 +5,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-import networkx as nx
-
 from schemas.errors import TaskGraphError
 
 DEFAULT_BYTES_PER_S: Final = 125_000_000.0  # 1 Gbit/s
@@ -96,6 +94,8 @@ class TaskGraph:
 
         A component comes after all that it reads from; most have one task.
         """
+        import networkx as nx  # noqa: PLC0415 - 12 MB, and most nodes never place a graph
+
         digraph = nx.DiGraph()
         digraph.add_nodes_from(range(len(self.tasks)))
         for file in self.files:

@@ -10,7 +10,7 @@ from transport.aio.memory import keep_large_buffers
 T = TypeVar("T")
 
 # With Python's 700, each pass over thousands of partitions starts many needless collections.
-YOUNG_OBJECTS_MAX: Final = 20_000
+YOUNG_OBJECTS_MAX: Final = 60_000
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
