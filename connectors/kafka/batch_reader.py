@@ -36,7 +36,8 @@ from connectors.record_batch import first_batch_bytes, scan_fetch
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
 
 SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
-SMALL_BYTES: Final = 65_536  # of a response
+SMALL_BYTES: Final = 256 << 10  # after a larger response, the next fetch is sent before it is read
+RESPONSE_BYTES_MIN: Final = 65_536
 FETCH_BYTES: Final = 1 << 20  # of one partition; one larger batch still passes
 RESPONSE_BYTES: Final = 16 << 20
 RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
@@ -80,12 +81,20 @@ class _Followed:
     leader_epoch: int | None
     leader: Leader | None = None
     fetch: PartitionFetch | None = None
-    status: ReadStatus = field(default_factory=ReadStatus)
+    high_watermark: int | None = None
+    last_stable_offset: int | None = None
+    answered_s: float | None = None
+    error: LogError | None = None
     is_paused: bool = False
     has_ended: bool = False
     large_bytes: int = 0
     missing_since_s: float | None = None
     results: list[tuple[FetchedBatches, int | None]] = field(default_factory=list)
+
+    def note_answer(self, data: PartitionData, answered_s: float) -> None:
+        """Keep the parts of a `ReadStatus`; most are replaced before anybody asks for them."""
+        self.high_watermark, self.last_stable_offset = data.high_watermark, data.last_stable_offset
+        self.answered_s, self.error = answered_s, None
 
 
 _Fetches = dict[TopicPartition, tuple[_Followed, PartitionFetch]]
@@ -153,7 +162,10 @@ class KafkaBatchReader:
     def status(self, topic: str, partition: int) -> ReadStatus:
         """See `BatchReader`."""
         followed = self._followed.get((topic, partition))
-        return followed.status if followed else ReadStatus()
+        if followed is None:
+            return ReadStatus()
+        watermarks = followed.high_watermark, followed.last_stable_offset
+        return ReadStatus(*watermarks, followed.answered_s, followed.error)
 
     def pause(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
@@ -206,7 +218,7 @@ class KafkaBatchReader:
             await self._needs_leaders.wait()
             self._needs_leaders.clear()
             lost = {tp: f for tp, f in self._followed.items() if not (f.leader or f.has_ended)}
-            is_retry = any(followed.status.error for followed in lost.values())
+            is_retry = any(followed.error for followed in lost.values())
             try:
                 await self._cluster.refresh(topic for topic, _ in lost)
             except FAILURES as error:
@@ -310,7 +322,7 @@ class KafkaBatchReader:
             raise_for(response.error_code)
         except FAILURES as error:
             if isinstance(error, errors.RequestTimedOutError):  # perhaps too much for a slow link
-                self._response_bytes = max(SMALL_BYTES, self._response_bytes // 4)
+                self._response_bytes = max(RESPONSE_BYTES_MIN, self._response_bytes // 4)
             for tp, (followed, _) in fetches.items():
                 self._retry(followed, leader_error(tp, error))
             return
@@ -331,18 +343,22 @@ class KafkaBatchReader:
             if not data or followed.offset != fetch.offset:
                 continue
             if not (data.records or data.error_code or data.diverging):
-                followed.status = ReadStatus(
-                    data.high_watermark, data.last_stable_offset, answered_s
-                )
+                followed.note_answer(data, answered_s)
             elif self._followed.get(tp) is followed:
                 size += len(data.records)
-                self._take(tp, followed, data, is_first=fetch is first)
+                self._take(tp, followed, data, answered_s, is_first=fetch is first)
             has_more |= followed.offset < data.last_stable_offset
         self._is_behind = size > SMALL_BYTES
         return has_more
 
     def _take(
-        self, tp: TopicPartition, followed: _Followed, data: PartitionData, *, is_first: bool
+        self,
+        tp: TopicPartition,
+        followed: _Followed,
+        data: PartitionData,
+        answered_s: float,
+        *,
+        is_first: bool,
     ) -> None:
         """Queue what came of a partition."""
         at, followed.fetch = followed.offset, None
@@ -352,7 +368,7 @@ class KafkaBatchReader:
         if data.diverging:  # right at our offset: nothing had been written in our epoch
             followed.leader_epoch = data.diverging.leader_epoch
         stable, high_watermark = data.last_stable_offset, data.high_watermark
-        followed.status = ReadStatus(high_watermark, stable, asyncio.get_running_loop().time())
+        followed.note_answer(data, answered_s)
         if not data.records:
             return
         self._followed[tp] = self._followed.pop(tp)  # the others come first in the next fetch
@@ -392,7 +408,7 @@ class KafkaBatchReader:
             self._end(tp, followed, error)
 
     def _retry(self, followed: _Followed, error: LogError) -> None:
-        followed.leader, followed.status = None, followed.status._replace(error=error)
+        followed.leader, followed.error = None, error
         self._needs_leaders.set()
 
     def _end(self, tp: TopicPartition, followed: _Followed, error: LogError) -> None:

@@ -20,7 +20,7 @@ from aiokafka.protocol.types import (
     TaggedFields,
 )
 
-from connectors.kafka.wire import Remembered, Rows
+from connectors.kafka.wire import Remembered, TopicRows, UsualTail
 from connectors.log import TopicPartition
 
 READ_UNCOMMITTED: Final = 0
@@ -78,20 +78,13 @@ class Produce(FixedRequest):
     """
 
     API_KEY, API_VERSION = 0, 8
+    _PARTITION = UsualTail(
+        ">ihqqq",  # partition, error code, base offset, append time, start offset
+        _schema(record_errors=_array(index=Int32, message=_TEXT), message=_TEXT),
+        ((), None),
+    )
     RESPONSE_TYPE = _response(
-        topics=_array(
-            topic=_TEXT,
-            partitions=_array(
-                partition=Int32,
-                error_code=Int16,
-                base_offset=Int64,
-                append_time_ms=Int64,
-                start_offset=Int64,
-                record_errors=_array(index=Int32, message=_TEXT),
-                message=_TEXT,
-            ),
-        ),
-        throttle_time_ms=Int32,
+        topics=_array(topic=_TEXT, partitions=Array(_PARTITION)), throttle_time_ms=Int32
     )
 
     def __init__(
@@ -119,14 +112,11 @@ class ListOffsets(FixedRequest):
     SCHEMA = _schema(
         replica_id=Int32,
         isolation_level=Int8,
-        topics=_array(topic=_TEXT, partitions=Rows(">iiq")),  # partition, current epoch, time
+        topics=TopicRows(">iiq"),  # partition, current epoch, time
     )
     RESPONSE_TYPE = _response(
         throttle_time_ms=Int32,
-        topics=_array(
-            topic=_TEXT,
-            partitions=Rows(">ihqqi"),  # partition, error code, time, offset, epoch
-        ),
+        topics=TopicRows(">ihqqi"),  # partition, error code, time, offset, epoch
     )
 
 
@@ -191,13 +181,10 @@ class OffsetFetch(FixedRequest):
         require_stable=Boolean,
         tags=TaggedFields,
     )
-    _PARTITION = _schema(
-        partition=Int32,
-        offset=Int64,
-        epoch=Int32,
-        metadata=_COMPACT_TEXT,
-        error_code=Int16,
-        tags=TaggedFields,
+    _PARTITION = UsualTail(
+        ">iqi",  # partition, offset, epoch
+        _schema(metadata=_COMPACT_TEXT, error_code=Int16, tags=TaggedFields),
+        ("", 0, {}),
     )
     _TOPIC = _schema(topic=_COMPACT_TEXT, partitions=CompactArray(_PARTITION), tags=TaggedFields)
     _GROUP = _schema(topics=CompactArray(_TOPIC), error_code=Int16, tags=TaggedFields)
@@ -235,16 +222,11 @@ class OffsetForLeaderEpoch(FixedRequest):
     API_KEY, API_VERSION = 23, 3
     SCHEMA = _schema(
         replica_id=Int32,
-        topics=_array(
-            topic=_TEXT, partitions=_array(partition=Int32, current_epoch=Int32, epoch=Int32)
-        ),
+        topics=TopicRows(">iii"),  # partition, current epoch, epoch
     )
     RESPONSE_TYPE = _response(
         throttle_time_ms=Int32,
-        topics=_array(
-            topic=_TEXT,
-            partitions=_array(error_code=Int16, partition=Int32, epoch=Int32, end_offset=Int64),
-        ),
+        topics=TopicRows(">hiiq"),  # error code, partition, epoch, end offset
     )
 
 

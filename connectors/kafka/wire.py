@@ -2,31 +2,73 @@
 
 import struct
 from collections.abc import Sequence
-from io import BytesIO
+from io import SEEK_CUR, BytesIO
 from itertools import starmap
 from typing import Any, Final
 
 from aiokafka.protocol.types import Int32, Schema
 
 REMEMBERED_BYTES_MAX: Final = 16 << 20  # for each kind of entry, as encoded
+_COUNT: Final = struct.Struct(">i")
 _ENTRY_BYTES: Final = 100  # counted on top, so that empty entries are bounded too
 
 
-class Rows:
-    """An array whose entries hold only numbers, given as a `struct` format."""
+class TopicRows:
+    """An array of topics, each with an array whose entries hold only numbers.
+
+    Args:
+        layout: Of an entry, as a `struct` format.
+    """
 
     def __init__(self, layout: str) -> None:
         self._row = struct.Struct(layout)
 
-    def encode(self, rows: Sequence[Sequence[int]]) -> bytes:
+    def encode(self, topics: Sequence[tuple[str, Sequence[Sequence[int]]]]) -> bytes:
         """Return the array's bytes."""
-        return len(rows).to_bytes(4) + b"".join(starmap(self._row.pack, rows))
+        parts = [len(topics).to_bytes(4)]
+        for topic, rows in topics:
+            name = topic.encode()
+            parts += (len(name).to_bytes(2), name, len(rows).to_bytes(4))
+            parts += starmap(self._row.pack, rows)
+        return b"".join(parts)
 
-    def decode(self, data: BytesIO) -> list[tuple[int, ...]]:
+    def decode(self, data: BytesIO) -> list[tuple[str, list[tuple[int, ...]]]]:
         """Read an array."""
-        return [*self._row.iter_unpack(data.read(max(0, Int32.decode(data)) * self._row.size))]
+        topics, read, row = [], data.read, self._row
+        for _ in range(Int32.decode(data)):
+            size = int.from_bytes(read(2))
+            head = read(size + 4)
+            (count,) = _COUNT.unpack_from(head, size)
+            topics.append(
+                (head[:size].decode(), [*row.iter_unpack(read(max(0, count) * row.size))])
+            )
+        return topics
 
     repr = staticmethod(repr)
+
+
+class UsualTail(Schema):  # type: ignore[misc] # aiokafka is untyped
+    """An entry that begins with numbers, and is decoded in one step if it ends as usual.
+
+    Args:
+        layout: Of the numbers, as a `struct` format.
+        tail: The fields after them.
+        usual: Their values in most entries. They are shared: do not change them.
+    """
+
+    def __init__(self, layout: str, tail: Schema, usual: tuple[Any, ...]) -> None:
+        super().__init__()
+        self._head, self._tail, self._usual = struct.Struct(layout), tail, usual
+        self._usual_bytes = tail.encode(usual)
+
+    def decode(self, data: BytesIO) -> tuple[Any, ...]:
+        """Read an entry."""
+        size = self._head.size
+        entry = data.read(size + len(self._usual_bytes))
+        if entry[size:] == self._usual_bytes:
+            return self._head.unpack_from(entry) + self._usual
+        data.seek(size - len(entry), SEEK_CUR)
+        return (*self._head.unpack_from(entry), *self._tail.decode(data))
 
 
 class Remembered(Schema):  # type: ignore[misc] # aiokafka is untyped

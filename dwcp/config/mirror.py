@@ -141,7 +141,7 @@ class MirrorConfig(Section):
         16, ge=1, le=1_024, description="maximum in-flight MiB per peer node and priority"
     )
     flush_ms: int = Field(
-        40, ge=0, le=10_000, description="wait for more after a small fetch, like linger.ms"
+        100, ge=0, le=10_000, description="wait for more after a small fetch, like linger.ms"
     )
     commit_ms: int = Field(
         100, ge=0, le=10_000, description="least time between transactions at the target"

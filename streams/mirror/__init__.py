@@ -16,6 +16,7 @@ module              holds
 `problems`          causes, and their remedies
 `evidence`, `lag`   a partition's status at the target, and at the source
 `status`            the rows that all readers share
+`pacing`            how long thin traffic gathers
 `messages`, `units` what crosses the link
 `positions`         the records of `dwcp.mirror`; `slot_contents`: what a commit changes in them
 `offsets`, `groups` offset translation, and consumer groups that change region

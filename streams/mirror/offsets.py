@@ -13,12 +13,14 @@ written there.
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from connectors.record_batch import BatchHeader
 
 SPANS_MAX: Final = 256  # of one partition; of older ones every second, fourth, ... is kept
 INCREMENTS_MAX: Final = 16  # then a map is stored whole again
+_SOURCE, _TARGET, _RECORD_COUNT = map(itemgetter, (0, 2, 3))  # of a `Span`
 
 
 class Span(NamedTuple):
@@ -89,6 +91,12 @@ class OffsetMap:
         is_smaller = 2 * len(self._unsaved) < len(self.spans)
         return self._unsaved if is_smaller and self.increment_count < INCREMENTS_MAX else []
 
+    def snapshot(self) -> "OffsetMap":
+        """Return the spans as they are now."""
+        snapshot = OffsetMap()
+        snapshot.spans = self.spans.copy()
+        return snapshot
+
     def note_saved(self) -> None:
         """Note that `increment` was stored or, if it is empty, the whole map."""
         self.increment_count = self.increment_count + 1 if self.increment else 0
@@ -118,9 +126,10 @@ class OffsetMap:
 
     def unexplained(self, copied_to: int) -> list[Hole]:
         """Return the flagged gaps, and the end of the copy if the map does not reach it."""
+        has_flags = not all(map(_RECORD_COUNT, self.spans[1:]))  # rarely, and asked very often
         holes = [
             Hole(flag.source, after.source, flag.target, after.target)
-            for flag, after in pairwise(self.spans[1:])
+            for flag, after in pairwise(self.spans[1:] if has_flags else ())
             if not flag.record_count
         ]
         last = self.spans[-1] if self.spans else Span(0, 0, 0, 0)
@@ -162,7 +171,7 @@ class OffsetMap:
 
     def to_target(self, position: int) -> int:
         """Return where a reader of the copy goes on that has read the source up to a position."""
-        at = bisect_right(self.spans, position, key=lambda span: span.source) - 1
+        at = bisect_right(self.spans, position, key=_SOURCE) - 1
         if at < 0:
             return 0
         span = self.spans[at]
@@ -172,7 +181,7 @@ class OffsetMap:
 
     def to_source(self, position: int) -> int:
         """Return where a reader of the source goes on that has read the copy up to a position."""
-        at = bisect_right(self.spans, position, key=lambda span: span.target) - 1
+        at = bisect_right(self.spans, position, key=_TARGET) - 1
         if at < 0:
             return 0
         span = self.spans[at]
@@ -198,16 +207,17 @@ class OffsetMap:
             in_copy: See `position`.
         """
         side = 2 if in_copy else 0
-        at = bisect_right(self.spans, position, key=lambda span: span[side]) - 1
+        at = bisect_right(self.spans, position, key=itemgetter(side)) - 1
         before = self.spans[at] if at >= 0 else Span(0, 0, 0, 0)
-        inside = Hole(before.source, before.source_end, before.target, before.target_end)
-        if before[side] < position < (before.target_end if in_copy else before.source_end):
-            return None if before.is_exact else inside
+        end = before.target_end if in_copy else before.source_end
+        if before[side] < position < end and not before.is_exact:
+            return Hole(before.source, before.source_end, before.target, before.target_end)
+        if position <= end:
+            return None
         after = self.spans[at + 1 : at + 2]
         source_end, target_end = (after[0].source, after[0].target) if after else (copied_to, None)
         hole = Hole(before.source_end, source_end, before.target_end, target_end)
-        is_behind = position > (hole.target if in_copy else hole.source)
-        return hole if is_behind and hole.source < source_end else None
+        return hole if hole.source < source_end else None
 
 
 def spans_of(headers: Iterable[BatchHeader], targets: Iterable[int]) -> Iterator[Span]:

@@ -19,7 +19,7 @@ from collections import deque
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from connectors.log import EpochOffset, TopicPartition, Written
+from connectors.log import EpochOffset, PartitionOffsets, TopicPartition, Written
 from connectors.record_batch import read_header
 from schemas.errors import MalformedMessageError
 from streams.mirror.positions import Place, Position
@@ -91,6 +91,7 @@ class Partition:
         report: The source's last word, which was still true at `source_checked_s`.
         target_checked_s: When the end of the mirror partition was last found intact.
         target_problem: Why the latest such check failed.
+        target_bounds: What the last successful one found.
         target_start: Its start offset; `trimmed` warns if the source retains earlier records.
         accounted_to: The mirror partition holds no unnoticed foreign record before this offset...
         unexplained: ...except perhaps in these ranges between our transactions.
@@ -116,6 +117,7 @@ class Partition:
         self.source_checked_s: float | None = None
         self.target_checked_s: float | None = None
         self.target_problem: Problem | None = None
+        self.target_bounds: PartitionOffsets | None = None
         self.target_start = 0
         self.trimmed: Problem | None = None
         self.accounted_to = 0

@@ -4,11 +4,11 @@ import random
 from io import BytesIO
 
 import pytest
-from aiokafka.protocol.types import Array, Int8, Schema
+from aiokafka.protocol.types import Array, Int8, Int32, Schema, String
 from hypothesis import given
 from hypothesis import strategies as st
 
-from connectors.kafka.wire import Remembered
+from connectors.kafka.wire import Remembered, TopicRows, UsualTail
 from connectors.log import LogRecord
 from streams.mirror.offsets import OffsetMap, Span
 from streams.mirror.positions import (
@@ -18,15 +18,30 @@ from streams.mirror.positions import (
     position_record,
     read_positions,
 )
-from streams.mirror.rotation import ROUNDS, Rotation
+from streams.mirror.rotation import PER_ROUND_MIN, RECENT_ROUNDS, ROUNDS, Rotation
 
 PLACE, POSITION = ("orders", 0), Position(0, "source", "target")
+NUMBERS = st.integers(-1, 1)
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.lists(st.integers(0, 1), max_size=2))))
 def test_remembered_entries_are_never_stale(entries):
     array = Array(Remembered(Schema(("key", Int8)), Schema(("values", Array(Int8)))))
     assert array.decode(BytesIO(array.encode(entries))) == entries
+
+
+@given(st.lists(st.tuples(st.text(max_size=3), st.lists(st.tuples(NUMBERS, NUMBERS), max_size=3))))
+def test_topic_rows_agree_with_aiokafka(topics):
+    generic = Array(("topic", String("utf-8")), ("rows", Array(("a", Int8), ("b", Int32))))
+    assert TopicRows(">bi").encode(topics) == generic.encode(topics)
+    assert TopicRows(">bi").decode(BytesIO(generic.encode(topics))) == topics
+
+
+@given(st.lists(st.tuples(NUMBERS, st.sampled_from([None, "", "usual", "usually"]), NUMBERS)))
+def test_entries_with_and_without_the_usual_tail_agree_with_aiokafka(entries):
+    tail = (("text", String("utf-8")), ("code", Int8))
+    encoded = Array(("number", Int32), *tail).encode(entries)
+    assert Array(UsualTail(">i", Schema(*tail), ("usual", 0))).decode(BytesIO(encoded)) == entries
 
 
 class CompactedSlot:
@@ -80,3 +95,15 @@ def test_every_group_has_its_turn(count):
     rotation, names = Rotation(), {*map(str, range(count))}
     assert rotation.due(names) == names
     assert {name for _ in range(ROUNDS) for name in rotation.due(names)} == names
+
+
+@pytest.mark.parametrize("count", [PER_ROUND_MIN, 200])
+def test_a_change_postpones_a_groups_turn_only_among_many(count):
+    rotation, names = Rotation(), {*map(str, range(count))}
+    rotation.due(names)
+    rotation.note_changes(names)
+
+    rounds = [rotation.due(names) for _ in range(RECENT_ROUNDS + ROUNDS)]
+
+    assert rounds[0] == (set() if count > PER_ROUND_MIN else names)
+    assert set().union(*rounds) == names

@@ -1,5 +1,6 @@
 """Commits here, for one group at a time, the positions that it has at its home."""
 
+import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -133,6 +134,7 @@ class GroupCarrier:
         """Translate and commit this node's partitions of a group; raises LogError."""
         ours = [origin for origin in group.positions if self._translator.slots.owns(*origin)]
         partitions = []
+        await asyncio.sleep(0)  # translating seldom waits, and many groups would hold up records
         for origin in ours:
             home, target = (
                 group.positions[origin],
@@ -155,10 +157,7 @@ class GroupCarrier:
         return partitions
 
     def _target(self, origin: Origin) -> str:
-        if origin.region == self._region:
-            return origin.topic
-        status = self._translator.status(origin)
-        return "" if status is None else status.target
+        return origin.topic if origin.region == self._region else self._translator.target_of(origin)
 
     def _bounds_of(self, carried: Carried) -> PartitionOffsets:
         bounds = self._bounds.get(carried.tp) or NotTranslatableError("its mirror is starting")
@@ -196,7 +195,7 @@ class GroupCarrier:
         passed = max(start, carried.commit.offset if carried.commit else 0)
         foreign = await self._translator.first_foreign(copy, passed, carried.translated)
         carried.wanted = carried.translated if foreign is None else foreign
-        if status := self._translator.status(origin):
+        if status := copy.status:
             carried.lag = status.lag_records
             if status.state == STOPPED:
                 carried.warning = f"its mirror is stopped: {status.reason}"

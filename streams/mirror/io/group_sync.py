@@ -234,6 +234,8 @@ class GroupSync:
                     results.append(settled.result)
                 else:
                     changed.append((name, home))
+            if not is_fresh:
+                self._rotation.note_changes(name for name, _ in changed if name not in due)
             await self._carrier.survey(groups[key] for key in changed)
             # In portions, so that what was read here is still recent when it is replaced.
             for first in range(0, len(changed), READ_TOGETHER):

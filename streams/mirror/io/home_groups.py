@@ -89,7 +89,7 @@ class HomeGroups:
             raise LogUnavailableError("this node has not read dwcp.settings yet: try again")
         share = self._translator.slots.share if now_s() >= self._unshared_until_s else None
         active: dict[str, bool] = {}
-        changed = {}
+        changed, due = {}, set[str]()
         if self._region in self._homes.regions(*patterns):
             async with self._log.consumer_groups() as kafka:
                 # Members first: the offsets of a group that had none are final.
@@ -120,6 +120,7 @@ class HomeGroups:
         self._only_local.update(name for name in fresh if self._is_only_local(fresh[name]))
         if is_poll:
             self._share = share
+            self._rotation.note_changes(changed.keys() - due)
 
     async def _group(
         self,

@@ -15,6 +15,8 @@ from streams.mirror.positions import Place
 from streams.mirror.problems import Cause, Problem
 from streams.mirror.units import NOTHING
 
+EXAMINED_MAX: Final = 1_500  # partitions; more are examined for every second report only
+
 # A target of release 0.1.0 sends no states. All we know is whether it asks for records.
 _REQUESTED: Final[Record] = {
     "is_routed": True,
@@ -49,7 +51,7 @@ class LagReporter:
         self._has_evidence = has_evidence
         self._states: dict[Place, Record] = {}
         self._topics: Mapping[str, TopicInfo] = {}
-        self._is_listed = False
+        self._is_listed = self._is_resting = False
         self._sent: dict[Place, Record] = {}
         self._unfetched: dict[Place, Lag] = {}
 
@@ -112,6 +114,9 @@ class LagReporter:
         for place, state in self._states.items():
             if (lag := self._lags.get(place)) is not None:
                 lag.target_state, lag.linked_ms = state, now_ms
+        self._is_resting = not self._is_resting and len(self.requests) > EXAMINED_MAX
+        if self._is_resting:
+            return []
         reports, self._unfetched = {}, {}
         loop_s = now_s()
         for place, position in self.requests.items():

@@ -129,7 +129,14 @@ class Mirror:
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         self._copies = rows.Copies(self._tasks)
         self.inspector = Inspector(settings.region, log_, Queries(), self._refusal)
-        translator = Translator(log_, self._slots, self.inspector, self._copies, self._origin_of)
+        translator = Translator(
+            log_,
+            self._slots,
+            self.inspector,
+            self._copies,
+            self._origin_of,
+            target_of=self._copies.target_of,
+        )
         self.group_sync = GroupSync(settings.region, log_, self.homes, translator)
         self.group_sync.unsynced = {
             source for source, flow in settings.mirrormaker.items() if not flow.sync_group_offsets

@@ -47,14 +47,20 @@ class Router:
     @property
     def outage(self) -> Problem | None:
         """Set unless some upstream has answered recently."""
-        times = [self._heard_s, *(upstream.heard_s for upstream in self.upstreams)]
-        heard_s = max((time_s for time_s in times if time_s is not None), default=None)
-        if heard_s is not None and now_s() - heard_s <= FRESH_S:
+        return self.outage_at(now_s())
+
+    def outage_at(self, time_s: float) -> Problem | None:
+        """Return `outage` to a caller that has read the clock."""
+        heard_s = self._heard_s
+        for upstream in self.upstreams:
+            if upstream.heard_s is not None and (heard_s is None or upstream.heard_s > heard_s):
+                heard_s = upstream.heard_s
+        if heard_s is not None and time_s - heard_s <= FRESH_S:
             return None
         silence = (
             f"{self._source} does not answer"
             if heard_s is None
-            else f"no answer for {now_s() - heard_s:.0f} s"
+            else f"no answer for {time_s - heard_s:.0f} s"
         )
         hint = "is its mirror enabled?" if self.upstreams else "no link is open, see `dwcp status`"
         return Problem(Cause.NO_LINK, f"{silence}: {hint}")

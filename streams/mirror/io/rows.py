@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from streams.mirror import status
 from streams.mirror.evidence import OVERDUE_S, Verdict
+from streams.mirror.groups import Origin
 from streams.mirror.io.missing_topics import unlisted
 from streams.mirror.io.task import MirrorTask
 from streams.mirror.io.timing import now_s
@@ -30,6 +31,12 @@ class Copies(Mapping[tuple[str, Place], CopyStatus]):
 
     def __len__(self) -> int:
         return sum(len(task.partitions) for task in self._tasks.values())
+
+    def target_of(self, origin: Origin) -> str:
+        """Return a status's `target` without deriving the rest; empty if there is no status."""
+        task = self._tasks.get(origin.region)
+        partition = None if task is None else task.partitions.get(origin[1:])
+        return "" if partition is None else partition.topic.target_name
 
 
 def topic_rows(

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from connectors.log import BatchReader, FetchedBatches
 from streams.mirror.io.timing import now_s, wall_ms
 from streams.mirror.lag import Lag
+from streams.mirror.pacing import flush_intervals
 from streams.mirror.partition import Start
 from streams.mirror.positions import Place
 from streams.mirror.rules import BATCH_BYTES_MAX, PRIORITIES
@@ -18,7 +19,6 @@ from transport.amst.traffic import Traffic
 from transport.hde.controller import EncodingController
 
 UNIT_BYTES: Final = 1 << 20  # a larger batch has a unit of its own
-SMALL_BYTES: Final = 256 << 10  # after a smaller read, more records may gather
 ENCODED_INLINE_BYTES: Final = 65_536  # more is encoded in a thread
 PARTITION_SHARE: Final = 4  # one partition may fill this part of the window, one in so many
 BURST_S: Final = 1.0  # a topic with a rate limit may be this far ahead of it
@@ -138,7 +138,7 @@ class Shipper:
         """Ship until cancelled."""
         while True:
             fetches = await self.reader.read()
-            due_s = now_s() + self._settings.flush_s
+            read_s = now_s()
             failed = [(fetch, self.flights.get(fetch[:2])) for fetch in fetches if fetch.error]
             for traffic, ranges in self._ranges(fetches).items():
                 for group in _groups(await self._fitted(ranges)):
@@ -148,8 +148,9 @@ class Shipper:
                     flight.failure = fetch
                     self._stop_fetching(fetch[:2])
                     self._report_failure(fetch[:2], flight)
-            is_small = sum(len(batch) for fetch in fetches for batch in fetch.batches) < SMALL_BYTES
-            await asyncio.sleep(due_s - now_s() if is_small else 0)
+            size = sum(len(batch) for fetch in fetches for batch in fetch.batches)
+            pause_s = self._settings.flush_s * flush_intervals(len(fetches), size)
+            await asyncio.sleep(read_s + pause_s - now_s())
 
     def _report_failure(self, place: Place, flight: Flight) -> None:
         """A message overtakes units, and the target drops the ranges of a failed request."""

@@ -113,9 +113,10 @@ class Slot:
         Raises:
             LogError: Kafka does not let us, or is not there.
         """
+        if self.is_open and not (self.is_revoked or self._opening.locked() or self._is_writing):
+            return
         async with self._opening:
-            if self.transaction is not None:  # of a session that ended meanwhile
-                await asyncio.wait({self.transaction})
+            await self._settle()
             if self.is_revoked:
                 raise LogUnavailableError(f"{self._name} was revoked by a rebalance")
             if self.is_open:
@@ -166,7 +167,7 @@ class Slot:
             LogError: Kafka is away, or the copy is gone.
         """
         found, last = self.map(place).ranges(count), self.transaction
-        if found and self.is_open and (last is None or last.done()):
+        if found and self.is_open and not self._is_writing:
             reached = self.positions[place].offset
             end = (await self._log.end_offsets(copy, [place[1]]))[place[1]]
             if self.transaction is last:
@@ -191,16 +192,14 @@ class Slot:
         Raises:
             LogError: As `commit`.
         """
-        if self.transaction is not None:  # of a session that ended meanwhile
-            await asyncio.wait({self.transaction})
+        await self._settle()
         if self.is_open and self.has_due_maps:
             await self.commit(())
 
     async def close(self) -> None:
         """Finish what is under way and let go of the writer."""
         async with self._opening:  # what is being opened is closed, too
-            if self.transaction is not None:
-                await asyncio.wait({self.transaction})
+            await self._settle()
             try:
                 if self.is_open and (maps := self.contents.last_records()):
                     writer, self._writer = self.writer, None
@@ -229,6 +228,15 @@ class Slot:
             span = Span(offset, offset, bounds.last_stable_offset, 0)
             change.new_maps[empty[target].place].add(span)
         return change
+
+    @property
+    def _is_writing(self) -> bool:
+        return self.transaction is not None and not self.transaction.done()
+
+    async def _settle(self) -> None:
+        """Wait for the transaction in flight, whose caller may be gone."""
+        if self.transaction is not None and self._is_writing:
+            await asyncio.wait({self.transaction})
 
     async def _read_positions(self, writer: AtomicWriter) -> None:
         """Read all that our predecessors wrote: all that stands before our claim.

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final
-from weakref import WeakKeyDictionary
 
 import structlog
 
@@ -58,7 +57,6 @@ class TargetChecks:
         self._id_prefix = f"{group_of(region)}-mirror-"
         self._slots = slots
         self._provisioner = provisioner
-        self._last_bounds: WeakKeyDictionary[Partition, PartitionOffsets] = WeakKeyDictionary()
         self._scans = asyncio.Semaphore(SCANS_MAX)
 
     async def start(
@@ -146,32 +144,30 @@ class TargetChecks:
     async def watch(self, partitions: Sequence[Partition]) -> None:
         """Renew the evidence that the mirror partitions are intact; raises LogError."""
         asked_s = now_s()
-        before = {
-            partition: (partition.generation, partition.target_end) for partition in partitions
-        }
-        bounds = await self._log.partition_offsets([partition.target for partition in partitions])
-        answered, suspects = {}, []
-        for partition, (_, end) in before.items():
-            offsets, last = bounds[partition.target], self._last_bounds.get(partition)
+        targets = [partition.target for partition in partitions]
+        before = [(partition.generation, partition.target_end) for partition in partitions]
+        bounds = await self._log.partition_offsets(targets)
+        answered, suspects = [], []
+        for partition, target, (generation, end) in zip(partitions, targets, before, strict=True):
+            offsets, last = bounds[target], partition.target_bounds
             if isinstance(offsets, LogError):
                 partition.target_problem = Problem.of(offsets)
                 if isinstance(offsets, UnknownPartitionError):
                     self.check_topics()
                 continue
-            answered[partition] = offsets
+            answered.append((partition, generation, end, offsets))
             has_new_leader = last is None or last.leader_epoch != offsets.leader_epoch
             if end is not None and (has_new_leader or offsets.high_watermark < end.offset):
                 suspects.append(partition)
         await self.check_ends(suspects)
-        for partition, offsets in answered.items():
-            generation, end = before[partition]
+        for partition, generation, end, offsets in answered:
             if partition.generation == generation:
                 is_hidden = end is not None and offsets.last_stable_offset < end.offset
                 partition.target_problem = (
                     self._open_transaction(partition, offsets) if is_hidden else None
                 )
                 partition.target_checked_s, partition.target_start = asked_s, offsets.start_offset
-                self._last_bounds[partition] = offsets
+                partition.target_bounds = offsets
                 # With an empty queue no transaction of ours is under way.
                 if not partition.queue and offsets.last_stable_offset > partition.accounted_to:
                     partition.unexplained.append(
@@ -185,7 +181,7 @@ class TargetChecks:
         for partition in partitions:
             if not partition.unexplained:
                 continue
-            bounds = self._last_bounds.get(partition)
+            bounds = partition.target_bounds
             if any(warning.startswith(Cause.FOREIGN_RECORDS) for warning in partition.warnings):
                 partition.unexplained.clear()
             while bounds and partition.unexplained and now_s() < deadline_s:
@@ -277,7 +273,7 @@ class TargetChecks:
 
     def _open_transaction(self, partition: Partition, offsets: PartitionOffsets) -> Problem | None:
         """Name a transaction that was already open at the last check; ours end sooner."""
-        last, stable = self._last_bounds.get(partition), offsets.last_stable_offset
+        last, stable = partition.target_bounds, offsets.last_stable_offset
         if last is None or not last.high_watermark > last.last_stable_offset == stable:
             return None
         name, number = partition.target

@@ -2,7 +2,8 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Container, Iterator
+from collections import Counter
+from collections.abc import Callable, Collection, Container, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -35,9 +36,12 @@ from streams.mirror.units import Range
 log = structlog.get_logger(__name__)
 
 TICK_S: Final = 1.0
+REST_S: Final = 0.000_7  # after a tick, for each partition that it has visited
+REST_MAX_S: Final = 2.0  # well within `status.FRESH_S`
 WATCH_S: Final = 3.0  # between checks of the mirror partitions' ends
 PROVISION_S: Final = 5.0  # between checks of the mirror topics' ids and settings
 GATHER_S: Final = 0.1  # least time between two rounds of a loop that is woken often
+LOGGED_MAX: Final = 10  # topics that are held up at once; the others are only counted
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,10 +131,12 @@ class MirrorTask:
             tasks.create_task(self._keep_provisioning())
             tasks.create_task(self._keep_watching())
             tasks.create_task(self._keep_finding_missing())
+            rest_s = 0.0
             while True:
-                await self._ticking.sleep(TICK_S)
+                await self._ticking.sleep(max(0.0, TICK_S - rest_s))
                 self._tick()
-                await asyncio.sleep(GATHER_S)
+                rest_s = min(max(GATHER_S, REST_S * len(self.partitions)), REST_MAX_S)
+                await asyncio.sleep(rest_s)
 
     @contextlib.contextmanager
     def attached(self, upstream: Upstream) -> Iterator[None]:
@@ -146,13 +152,14 @@ class MirrorTask:
 
     def status_of(self, place: Place) -> CopyStatus:
         """Return the status of one of our partitions."""
-        return self._status(self.partitions[place], self.router.outage)
+        time_s = now_s()
+        return self._status(self.partitions[place], self.router.outage_at(time_s), time_s)
 
     def statuses(self, topics: Container[str] | None = None) -> dict[Place, CopyStatus]:
         """Return the status of our partitions, of all topics or of some."""
-        outage = self.router.outage
+        outage, time_s = self.router.outage, now_s()
         return {
-            place: self._status(partition, outage)
+            place: self._status(partition, outage, time_s)
             for place, partition in self.partitions.items()
             if topics is None or place[0] in topics
         }
@@ -200,11 +207,9 @@ class MirrorTask:
         partition.fail(problem, now_s())
         self._ticking.set()
 
-    def _status(self, partition: Partition, outage: Problem | None) -> CopyStatus:
+    def _status(self, partition: Partition, outage: Problem | None, time_s: float) -> CopyStatus:
         committed_s = self._writer.starter(partition).committed_s
-        return status_of(
-            partition, Surroundings(self._context.region, now_s(), outage, committed_s)
-        )
+        return status_of(partition, Surroundings(self._context.region, time_s, outage, committed_s))
 
     def _partitions_of(self, topic: MirroredTopic) -> list[Partition]:
         places = ((topic.name, number) for number in range(topic.source.info.partition_count))
@@ -227,10 +232,10 @@ class MirrorTask:
         for partition in self.partitions.values():
             if partition.has_writes:
                 self._writer.schedule(partition)
-        outage = self.router.outage
-        up = set() if outage else plainly_up(self.partitions.values(), now_s())
+        outage, time_s = self.router.outage, now_s()
+        up = set() if outage else plainly_up(self.partitions.values(), time_s)
         copies = {
-            place: self._status(partition, outage)
+            place: self._status(partition, outage, time_s)
             for place, partition in self.partitions.items()
             if partition not in up
         }
@@ -240,16 +245,22 @@ class MirrorTask:
             for place, copy in copies.items()
             if copy.lag_records and copy.state != status.UP
         }
+        self._log_held_up(copies)
+
+    def _log_held_up(self, copies: Mapping[Place, CopyStatus]) -> None:
         held_up = {
             (place[0], copy.cause): (place[1], copy)
             for place, copy in copies.items()
             if copy.state in (status.STOPPED, status.WAITING)
         }
-        for topic, cause in sorted(held_up.keys() - self._logged):
+        unlogged = sorted(held_up.keys() - self._logged)
+        for topic, cause in unlogged[:LOGGED_MAX]:
             number, copy = held_up[topic, cause]
             log.warning(
                 "mirror.held_up", topic=topic, partition=number, state=copy.state, text=copy.reason
             )
+        if more := Counter(cause for _, cause in unlogged[LOGGED_MAX:]):
+            log.warning("mirror.more_held_up", source=self.source, topics_by_cause=dict(more))
         self._logged = {*held_up}
 
     def _reroute(self) -> None:

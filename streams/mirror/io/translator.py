@@ -36,12 +36,17 @@ class NothingMirroredError(NotTranslatableError):
 
 
 class Copy(NamedTuple):
-    """A mirrored partition at one moment: its topic's name here, its position and its map."""
+    """A mirrored partition at one moment: its topic's name here, its position and its map.
+
+    Attributes:
+        status: None unless this node mirrors it.
+    """
 
     origin: Origin
     name: str
     position: Position
     map: OffsetMap
+    status: CopyStatus | None = None
 
     @property
     def end(self) -> int | None:
@@ -89,6 +94,7 @@ class Translator:
         inspector: Reads records where the offset map is not exact.
         statuses: Of this node's mirrored partitions, by source region and place.
         origin_of: Returns the region that a topic of ours is of, and its name there.
+        target_of: Returns the mirror topic of a partition; empty unless this node mirrors it.
     """
 
     def __init__(
@@ -98,10 +104,13 @@ class Translator:
         inspector: Inspector,
         statuses: Mapping[tuple[str, Place], CopyStatus],
         origin_of: Callable[[str], tuple[str, str]],
+        *,
+        target_of: Callable[[Origin], str] = lambda _: "",
     ) -> None:
         self.slots = slots
         self.inspector = inspector
         self.origin_of = origin_of
+        self.target_of = target_of
         self._log = log_
         self._statuses = statuses
         self._known: dict[Hashable, int | None] = {}
@@ -116,7 +125,7 @@ class Translator:
         if self.slots.owns(*origin):
             slot = self.slots.of(origin.region, origin.partition)
             await slot.open()
-            position, offset_map = slot.positions.get(place), OffsetMap(slot.map(place).spans)
+            position, offset_map = slot.positions.get(place), slot.map(place).snapshot()
         else:
             position, offset_map = await self._stored(origin)
         if position is None:
@@ -126,7 +135,7 @@ class Translator:
         status = self.status(origin)
         if status is not None and status.cause in (Cause.LOG_TRUNCATED, Cause.TARGET_TRUNCATED):
             raise NotTranslatableError(status.reason)
-        return Copy(origin, name, position, offset_map)
+        return Copy(origin, name, position, offset_map, status)
 
     async def translate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> int:
         """Return the offset that `locate` finds."""

@@ -16,16 +16,12 @@ from streams.mirror.io.slots import Slot, Stored, commit_together
 from streams.mirror.io.starter import RETRY_S, SlotStarter
 from streams.mirror.io.target_checks import TargetChecks
 from streams.mirror.io.timing import Wakeup, now_s
+from streams.mirror.pacing import commit_intervals
 from streams.mirror.partition import Partition
 
 log = structlog.get_logger(__name__)
 
 COMMIT_BYTES: Final = 8 << 20  # offered to one transaction; it takes less if time runs out
-# Each partition in a transaction costs a marker and a position, however few records it gets. So
-# a transaction with many partitions and few bytes is followed by a longer interval.
-PARTITIONS_PER_INTERVAL: Final = 16
-INTERVALS_MAX: Final = 5
-THIN_BYTES: Final = 1 << 20
 SUSPECT_GROUPS: Final = 16  # into which the partitions of a failed transaction are divided
 
 
@@ -120,10 +116,7 @@ class TaskWriter:
         for partition in taken:
             if partition.has_writes:
                 self.schedule(partition)
-        if room <= 0 or not taken:
-            return 0
-        is_thin = 0 < COMMIT_BYTES - room < THIN_BYTES
-        return min(max(1, len(taken) / PARTITIONS_PER_INTERVAL), INTERVALS_MAX) if is_thin else 1
+        return commit_intervals(len(taken), COMMIT_BYTES - room) if taken and room > 0 else 0
 
     def _is_loaded(self, partition: Partition) -> bool:
         """If it is not, the partition is scheduled again once its slot is open."""

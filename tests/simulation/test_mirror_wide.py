@@ -1,11 +1,13 @@
-"""All slots of a node share a writer, and trouble with one of them stays there."""
+"""Many partitions share transactions, and trouble with one of them or with one slot stays there."""
 
 import pytest
+from structlog.testing import capture_logs
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryWriter
 from schemas.errors import LogUnavailableError
 from streams import topics
+from streams.mirror.io.task import LOGGED_MAX
 from streams.mirror.io.writer import SUSPECT_GROUPS
 from tests.simulation.mirror import SLOTS
 from tests.simulation.mirror_pair import with_pair
@@ -102,3 +104,49 @@ async def test_a_culprit_that_kafka_does_not_name_is_found_in_few_transactions(p
     transactions.poisoned = None
     await pause_s(60)
     assert lacking(pair, "a") == []
+
+
+@with_pair
+async def test_thin_traffic_over_many_partitions_is_committed_less_often(pair, transactions):
+    await mirror_wide(pair)
+    transactions.clear()
+
+    for _ in range(20):
+        write_all(pair, "a")
+        await pause_s(0.05)
+    await pause_s(1)
+
+    assert lacking(pair, " ".join("a" * 20)) == []
+    assert len(transactions) <= 6  # with few partitions there would be 10
+
+
+@with_pair
+async def test_at_the_pace_for_many_partitions_status_neither_flaps_nor_is_late(pair, monkeypatch):
+    monkeypatch.setattr("streams.mirror.io.lag_reporter.EXAMINED_MAX", 1)
+    monkeypatch.setattr("streams.mirror.io.task.REST_S", 1)
+    pair.east.create(TopicSpec("wide", 8))
+    await pair.mirror("", "wide")
+    for _ in range(40):
+        await pause_s(0.45)
+        assert [pair.row("wide", node)["state"] for node in (pair.source, pair.target)] == [
+            "up"
+        ] * 2
+
+    pair.east.leaderless.add(("wide", 7))
+
+    assert await pair.verdict("wide") == ("waiting", "NoLeader")
+
+
+@with_pair
+async def test_many_topics_that_are_held_up_are_counted_in_the_log(pair):
+    for number in range(30):
+        pair.east.create(TopicSpec(f"many-{number}", 1))
+    await pair.mirror("", "many-*")
+
+    with capture_logs() as lines:
+        pair.east.leaderless.update((f"many-{number}", 0) for number in range(30))
+        await pause_s(15)
+
+    assert sum(line["event"] == "mirror.held_up" for line in lines) == LOGGED_MAX
+    (summary,) = (line for line in lines if line["event"] == "mirror.more_held_up")
+    assert summary["topics_by_cause"] == {"NoLeader": 30 - LOGGED_MAX}
