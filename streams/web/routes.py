@@ -46,6 +46,7 @@ from streams.web.state.watching import Watching, begin_lines, error_line
 from streams.web.state.writing import StateWriter
 
 WATCHERS_MAX: Final = 64
+_CLIENT_CLOSED: Final = 499  # as nginx logs it; nobody receives it
 _LINES_PER_CHUNK: Final = 200
 
 
@@ -83,7 +84,7 @@ class Routes:
 
     def add_to(self, app: web.Application) -> None:
         """Add the routes."""
-        app.middlewares.append(errors_as_json)
+        app.middlewares.extend((_client_may_leave, errors_as_json))
         add_residency(app, self.forwarder.residency)
         app.router.add_get("/state/{entity:.+}", self._reader.get)
         app.router.add_get("/state", self.get_state)
@@ -163,6 +164,18 @@ class Routes:
     async def get_metrics(self, _: web.Request) -> web.Response:
         """Answer with the metrics in Prometheus' text format."""
         return web.Response(body=generate_latest(self._registry), content_type="text/plain")
+
+
+@web.middleware
+async def _client_may_leave(request: web.Request, handler: Any) -> web.StreamResponse:
+    """That is how a watch usually ends, and aiohttp would log a traceback."""
+    try:
+        response: web.StreamResponse = await handler(request)
+    except ConnectionError:
+        if request.transport is not None and not request.transport.is_closing():
+            raise
+        return web.Response(status=_CLIENT_CLOSED)
+    return response
 
 
 @web.middleware

@@ -226,6 +226,17 @@ async def test_a_watch_tells_of_changes_as_they_come(node: Node) -> None:
     assert last == put("vm-1", None)
 
 
+async def test_a_client_that_leaves_a_streamed_answer_is_no_error(node, monkeypatch, caplog):
+    monkeypatch.setattr(watching, "KEEP_ALIVE_S", 0.02)
+    node.client.server.runner.server.handler_cancellation = False  # as in a node
+    async with node.client.get("/watch"):
+        pass
+
+    await until(lambda: not node.client.server.runner.server.connections, 5, "the handler's end")
+    await until(lambda: not node.replica.watchers, 5, "the watcher's end")
+    assert [record.message for record in caplog.records if record.exc_info] == []
+
+
 async def test_a_watcher_that_left_is_forgotten(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
