@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from connectors.memory import MemoryGroups
+from connectors.memory import MemoryGroups, MemoryWriter
 from streams.mirror.groups import Home
 from streams.ownership.assignment import Assignment, Share
 from tests.simulation.mirror_pair import COPY, SOURCE, STATUS_S, with_pair
@@ -73,3 +73,25 @@ async def test_nodes_share_the_polling_and_stand_in_for_an_unlinked_one(pair, mo
     commit(pair, 2)
     await pause_s(ROUNDS_S)
     assert (offsets(pair), states(pair)) == ({2: 200}, {"synced": 200})
+
+
+@with_pair
+async def test_groups_are_synced_while_a_backlog_fills_every_transaction(pair, monkeypatch):
+    append_all = MemoryWriter.append_all
+
+    async def slow(writer, appends):
+        await pause_s(1)
+        return await append_all(writer, appends)
+
+    await synced(pair)
+    monkeypatch.setattr(MemoryWriter, "append_all", slow)
+    pair.west.batches_per_transaction = 1
+    for _ in range(30):
+        pair.write("more")
+        await pause_s(0.1)
+
+    commit(pair, 2)
+    await pause_s(ROUNDS_S)
+
+    assert pair.row()["lag_records"] > 0
+    assert offsets(pair) == {2: len(NAMES)}

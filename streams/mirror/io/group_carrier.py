@@ -170,7 +170,8 @@ class GroupCarrier:
         if home.offset is None:
             raise NotTranslatableError(home.error or "the node in charge at its home is silent")
         topic, bounds = described(self._topics, carried.target), self._bounds_of(carried)
-        copy = None if origin.region == self._region else await self._translator.copy(origin, topic)
+        is_origin = origin.region == self._region
+        copy = None if is_origin else await self._translator.copy(origin, topic, up_to=0)
         if home.topic_id not in ("", copy.position.topic_id if copy else topic.info.topic_id):
             raise NotTranslatableError("the source topic was recreated: see `dwcp mirror status`")
         carried.copy, carried.is_compacted = copy, is_compacted(topic)

@@ -183,7 +183,7 @@ class HomeGroups:
                     offset=committed, topic_id=topic.info.topic_id, is_compacted=is_compacted(topic)
                 )
             position = position._replace(is_compacted=is_compacted(topic))
-            copy = await self._translator.copy(origin, topic)
+            copy = await self._translator.copy(origin, topic, up_to=committed)
             offset = await self._translator.translate(
                 copy, committed, in_copy=True, is_final=is_final
             )

@@ -113,8 +113,6 @@ class Slot:
         Raises:
             LogError: Kafka does not let us, or is not there.
         """
-        if self.is_open and not (self.is_revoked or self._opening.locked() or self._is_writing):
-            return
         async with self._opening:
             await self._settle()
             if self.is_revoked:

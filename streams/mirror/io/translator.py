@@ -119,12 +119,17 @@ class Translator:
         """Return the status of a partition that this node mirrors."""
         return self._statuses.get((origin.region, origin[1:]))
 
-    async def copy(self, origin: Origin, topic: TopicDescription) -> Copy:
-        """Return a partition's position and map, provided that they describe the present topic."""
+    async def copy(self, origin: Origin, topic: TopicDescription, up_to: int | None = None) -> Copy:
+        """Return a partition's position and map, provided that they describe the present topic.
+
+        It waits for the transaction in flight, unless only offsets of the mirror partition `up_to`
+        a committed one are wanted: during a backlog, one is always in flight.
+        """
         place, name = origin[1:], topic.info.name
         if self.slots.owns(*origin):
             slot = self.slots.of(origin.region, origin.partition)
-            await slot.open()
+            if up_to is None or not slot.is_open or _is_beyond(slot.positions.get(place), up_to):
+                await slot.open()
             position, offset_map = slot.positions.get(place), slot.map(place).snapshot()
         else:
             position, offset_map = await self._stored(origin)
@@ -297,6 +302,11 @@ class Translator:
         newest = {r.key: r async for _, r in records_until(self._log, topics.MIRROR, starts, ends)}
         positions, maps = read_positions(origin.region, newest.values())
         return positions.get(origin[1:]), maps.get(origin[1:]) or OffsetMap()
+
+
+def _is_beyond(position: Position | None, offset: int) -> bool:
+    end = None if position is None else position.target_end
+    return offset > (0 if end is None else end.offset + 1)  # with the commit marker
 
 
 def _header_until(batch: bytes, end: int) -> BatchHeader:
