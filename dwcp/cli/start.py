@@ -2,6 +2,7 @@
 
 import asyncio
 import cProfile
+import os
 import signal
 import sys
 import time
@@ -40,7 +41,7 @@ Examples:
     default=1,
     help="Run and supervise this many nodes, on consecutive link and web ports; one uses one core.",
 )
-@click.option("--worker-index", type=click.IntRange(0), default=0, hidden=True)
+@click.option("--worker-index", type=click.IntRange(0), hidden=True)
 @click.option("--log-json", is_flag=True, help="Log JSON lines.")
 @json_option
 def start(  # noqa: PLR0913 - one for each option
@@ -49,7 +50,7 @@ def start(  # noqa: PLR0913 - one for each option
     profile: Path | None,
     *,
     workers: int,
-    worker_index: int,
+    worker_index: int | None,
     log_json: bool,
     as_json: bool,
 ) -> None:
@@ -58,13 +59,18 @@ def start(  # noqa: PLR0913 - one for each option
 
     from dwcp.config.loading import examine  # noqa: PLC0415
     from dwcp.config.region import RegionConfig  # noqa: PLC0415
-    from dwcp.node.logs import configure_logs  # noqa: PLC0415
+    from dwcp.node.logs import configure_logs, name_in_logs  # noqa: PLC0415
     from dwcp.node.workers import worker_config  # noqa: PLC0415
     from transport.aio.loop import run  # noqa: PLC0415
 
     configure_logs(as_json=log_json)
     report = examine(RegionConfig, config_path, bootstrap)
-    config = worker_config(report.accepted(), worker_index)
+    config = worker_config(report.accepted(), worker_index or 0)
+    if worker_index is not None:  # all workers write to one stream
+        name_in_logs(worker=worker_index)
+        structlog.get_logger(__name__).info(
+            "worker.started", node=config.node_name, pid=os.getpid()
+        )
     if workers > 1:
         if profile is not None:
             raise click.UsageError("--profile measures one node: leave out --workers")

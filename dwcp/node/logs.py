@@ -66,6 +66,14 @@ def configure_logs(*, as_json: bool, level: str = "info") -> None:
         logging.getLogger(name).setLevel(logging.ERROR)
 
 
+def name_in_logs(**fields: object) -> None:
+    """Add fields to each of our events; call it after `configure_logs`, before the first one."""
+    processors = structlog.get_config()["processors"]
+    structlog.configure(
+        processors=[lambda _logger, _level, event: {**fields, **event}, *processors]
+    )
+
+
 def _quote_control_characters(_logger: object, _level: str, event: EventDict) -> EventDict:
     """Keep escape sequences in names from the terminal; structlog quotes only some strings."""
     for name, value in event.items():

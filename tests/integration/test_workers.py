@@ -84,8 +84,9 @@ async def test_workers_share_partitions_restart_and_end_with_their_supervisor(tm
     (tmp_path / "eu.yaml").write_text(json.dumps({"region": "eu", "web": {"port": port}}))
     async with KafkaBroker(tmp_path / "kafka", port=free_port()) as broker:
         options = ("--config=eu.yaml", f"--bootstrap={broker.bootstrap}", "--workers=2")
+        log = (tmp_path / "workers.log").open("wb")
         supervisor = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "dwcp", "start", *options, cwd=tmp_path
+            sys.executable, "-m", "dwcp", "start", *options, cwd=tmp_path, stderr=log
         )
         try:
             await until(lambda: holds_half(port + 1), 120, "the second worker's share")
@@ -98,4 +99,8 @@ async def test_workers_share_partitions_restart_and_end_with_their_supervisor(tm
         finally:
             supervisor.kill()
             await supervisor.wait()
+            log.close()
         await until(lambda: all(map(is_gone, pids)), 60, "the end of all workers")
+    lines = (tmp_path / "workers.log").read_text().splitlines()
+    assert any(f"pid={victim.pid} worker=1" in line for line in lines)
+    assert {line.split()[-1] for line in lines if "] joined" in line} == {"worker=0", "worker=1"}
