@@ -2,7 +2,8 @@
 
 import asyncio
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from operator import itemgetter
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -15,6 +16,10 @@ from dwcp.client.http import NodeAccess, get_json
 from schemas.errors import ConfigError, NodeError
 
 POLL_S: Final = 1.0
+RUN_OFFSETS: Final = 10_000
+_START: Final = itemgetter("topic", "partition", "from_offset", "target_from")
+_END: Final = itemgetter("topic", "partition", "to_offset", "target_to")
+_FAULTS: Final = ("different", "known_differences", "not_copied", "silent")
 _STALLED: Final = ("stopped", "down", "waiting")
 
 Json = dict[str, Any]
@@ -90,25 +95,62 @@ async def _verify(
         return (await get_json(url, f"/mirror/checksum?{urlencode(query)}", access))["sum"]
 
     result: Json = {"topic": topic, "records": 0, "gone": 0, "different": []}
-    is_quiet = not progress_console.is_terminal
-    for range_ in track(
-        plan["ranges"], "comparing", console=progress_console, transient=True, disable=is_quiet
-    ):
+
+    async def compare(ranges: list[Json]) -> None:
+        """Compare consecutive ranges as one, and each on its own only if that fails."""
+        range_ = ranges[0] | {name: ranges[-1][name] for name in ("to_offset", "target_to")}
         there = {name: range_[name] for name in ("topic", "from_offset", "to_offset")}
         here = {"from_offset": range_["target_from"], "to_offset": range_["target_to"]}
         sums = await asyncio.gather(
             checksum(source_url, range_, region=source, **there),
             checksum(url, range_, topic=range_["target"], **here),
         )
-        if None in sums:
-            result["gone"] += 1
-        elif sums[0] == sums[1]:
+        if None not in sums and sums[0] == sums[1]:
             result["records"] += sums[0][0]
+        elif len(ranges) > 1:
+            for single in ranges:
+                await compare([single])
+        elif None in sums:
+            result["gone"] += 1
         else:
             result["different"].append({**range_, "source": sums[0], "copy": sums[1]})
+
+    is_quiet = not progress_console.is_terminal
+    runs = _runs(plan["ranges"])
+    for run in track(runs, "comparing", console=progress_console, transient=True, disable=is_quiet):
+        await compare(run)
     result |= {"not_copied": [*_not_copied(plan, ends)], "silent": plan.get("silent", [])}
-    has_faults = result["different"] or result["not_copied"] or result["silent"]
+    result |= _before_the_ranges(plan.get("partitions", ()))
+    has_faults = any(result[name] for name in _FAULTS)
     return result | {"ok": bool(result["records"]) and not has_faults}
+
+
+def _before_the_ranges(partitions: Sequence[Json]) -> Json:
+    """Return what is known of the offsets before `--at`, a takeover or a reversal."""
+    return {
+        "known_differences": [t for row in partitions for t in row.get("known_differences", ())],
+        "not_compared": [
+            {name: row[name] for name in ("topic", "partition", "before")}
+            | {"to_offset": row["begins_at"]}
+            for row in partitions
+            if row.get("begins_at")
+        ],
+    }
+
+
+def _runs(ranges: list[Json]) -> list[list[Json]]:
+    """Group small ranges that continue each other: a request costs more than their records."""
+    runs: list[list[Json]] = []
+    for range_ in ranges:
+        if (
+            runs
+            and _START(range_) == _END(runs[-1][-1])
+            and range_["to_offset"] - runs[-1][0]["from_offset"] <= RUN_OFFSETS
+        ):
+            runs[-1].append(range_)
+        else:
+            runs.append([range_])
+    return runs
 
 
 async def _way_to_source(plan: Json, source: str, target_url: str, access: NodeAccess) -> str:
@@ -169,6 +211,10 @@ def _lines(result: Json) -> Iterator[str]:
         place = f"{range_['topic']}/{range_['partition']}, offsets {range_['from_offset']:,}"
         counts = f"{range_['source'][0]:,} records, {range_['copy'][0]:,} in the copy"
         yield f"{place} to {range_['to_offset']:,}: {counts}, and they differ"
+    yield from result["known_differences"]
+    for row in result["not_compared"]:
+        place = f"{row['topic']}/{row['partition']}: offsets before {row['to_offset']:,}"
+        yield f"{place} were not compared ({row['before']})"
     for row in result["not_copied"]:
         count = "an unknown number of" if row["offsets"] is None else f"{row['offsets']:,}"
         status = ": ".join(filter(None, (row["state"], row["reason"])))
@@ -177,10 +223,10 @@ def _lines(result: Json) -> Iterator[str]:
     for node in result["silent"]:
         yield f"node {node} did not answer: its partitions were not compared"
     text = f"{result['records']:,} records are the same"
-    if not result["records"] and not result["different"]:
-        text = "no records to compare: see `dwcp mirror status`"
-    elif result["different"]:
+    if result["different"] or result["known_differences"]:
         text += ", but others differ"
+    elif not result["records"]:
+        text = "no records to compare: see `dwcp mirror status`"
     elif result["not_copied"]:
         text += ", but the copy is incomplete"
     if result["gone"]:

@@ -4,12 +4,14 @@ East has the topic `t`, and west mirrors it under the same name.
 """
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 from click.testing import CliRunner
 
 from connectors.log import TopicSpec
-from dwcp.cli import mirror_cutover
+from dwcp.cli import mirror_cutover, mirror_verify
+from dwcp.client.http import NodeAccess
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups import Home
 from tests.simulation.mirror_pair import SOURCE
@@ -61,22 +63,17 @@ def verdict(node):
     return row["state"], *(text.partition(":")[0] for text in row["warnings"])
 
 
-async def differences(regions, node):
-    """Return the known differences and unequal ranges that `dwcp mirror verify` would report."""
+async def verified(regions, node):
+    """Run `dwcp mirror verify` against a node; returns its result and its text."""
     source = "west" if node is regions.source else "east"
-    plan = await regions.ask(node, f"/mirror/ranges?from={source}&topic=t")
-    found = [text for row in plan["partitions"] for text in row["known_differences"]]
-    other = regions.target if node is regions.source else regions.source
-    for row in plan["ranges"]:
-        sums = [
-            await at.checksum("t", row["partition"], (row[start], row[end]), without_ids=False)
-            for at, start, end in (
-                (other, "from_offset", "to_offset"),
-                (node, "target_from", "target_to"),
-            )
-        ]
-        found += [row] * (sums[0] != sums[1])
-    return found
+    with patch.object(mirror_verify, "get_json", lambda at, path, _: regions.ask(at, path)):
+        result = await mirror_verify._verify("t", source, (None, node), NodeAccess())
+    return result, "\n".join(mirror_verify._lines(result))
+
+
+async def differences(regions, node):
+    result, _ = await verified(regions, node)
+    return result["different"] + result["known_differences"]
 
 
 @pytest.mark.parametrize("pattern", ["t", "*"])
@@ -210,7 +207,14 @@ async def test_records_that_never_left_are_listed_until_they_are_accepted(region
     assert (again["unreplicated"], len(again["warnings"])) == (left, 1)
     assert regions.read(regions.east) == "a b c s0 s1 x y"
     assert verdict(regions.source) == ("up", "UnreplicatedRecords")
-    assert "offsets 4 to 6" in str(await differences(regions, regions.source))
+    regions.produce(regions.west, "z")
+    await pause_s(2)
+    result, text = await verified(regions, regions.source)
+    assert (result["ok"], result["different"]) == (False, [])
+    assert "offsets 4 to 6" in text
+    (begin,) = result["not_compared"]
+    assert f"t/0: offsets before {begin['to_offset']} were not compared" in text
+    assert regions.west.read("t", 0, 0, begin["to_offset"]).records[-1].value == b"c"
     await regions.ask(regions.source, "/mirror/resume", HOMEWARD)
     await pause_s(5)
     await back_online(regions)

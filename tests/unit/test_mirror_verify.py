@@ -2,6 +2,7 @@
 
 import json
 from typing import Any
+from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 from click.testing import CliRunner
@@ -90,3 +91,28 @@ def test_a_topic_that_the_source_no_longer_lists_fails_the_comparison(monkeypatc
 
     assert result.exit_code == 1
     assert "orders-2: an unknown number of offsets" in result.stdout
+
+
+@pytest.mark.parametrize(("damaged", "request_count"), [(None, 2), (7, 2 + 2 * 16)])
+def test_small_ranges_are_compared_together_and_a_difference_is_still_located(
+    monkeypatch, damaged, request_count
+):
+    ranges = [
+        RANGE | {"from_offset": n, "to_offset": n + 1, "target_from": n, "target_to": n + 1}
+        for n in range(16)
+    ]
+    requests = []
+
+    async def answer(url, path, _access):
+        if not path.startswith("/mirror/checksum"):
+            return {"ranges": ranges}
+        requests.append(query := dict(parse_qsl(urlsplit(path).query)))
+        offsets = range(int(query["from_offset"]), int(query["to_offset"]))
+        return {"sum": [len(offsets), url if damaged in offsets else "same"]}
+
+    monkeypatch.setattr(mirror_verify, "get_json", answer)
+    result = json.loads(CliRunner().invoke(main, COMMAND + "http://127.0.0.1:1 --json").stdout)
+
+    different = [range_["from_offset"] for range_ in result["different"]]
+    assert different == ([] if damaged is None else [damaged])
+    assert (result["records"], len(requests)) == (16 - len(different), request_count)

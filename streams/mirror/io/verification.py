@@ -62,6 +62,7 @@ async def verification_plan(
             "copied_to": position.offset,
             "topic_id": position.topic_id,
             "before": position.seam and position.seam.before,
+            "begins_at": position.seam and position.seam.source,
             "known_differences": [text for text in status.warnings if text.startswith(_DIFFERENCES)]
             if position.seam
             else [],
