@@ -106,7 +106,9 @@ class SlowWriter(MemoryWriter):
     _log: SlowLog
 
     async def _append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
-        return await self._log.append_at_once(topic, partition, records, self._check)
+        return await self._log.append_at_once(
+            topic, partition, records, lambda: self._check([(topic, partition)])
+        )
 
 
 class ShippedLog(MemoryLog):
