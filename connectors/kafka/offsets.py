@@ -40,6 +40,7 @@ async def ask_leaders(
     ask: Callable[[Address, Leaders], Awaitable[Mapping[TopicPartition, _T | LogError]]],
     *,
     is_patient: bool = False,
+    before_retry: Callable[[], None] = lambda: None,
 ) -> dict[TopicPartition, _T | LogError]:
     """Ask each leader about its partitions, and again where the leader has changed.
 
@@ -48,6 +49,7 @@ async def ask_leaders(
         partitions: Each gets a result or an error.
         ask: Sends the request to one broker.
         is_patient: Whether to wait for the request timeout, or give up early.
+        before_retry: May end the wait by raising.
     """
     results: dict[TopicPartition, _T | LogError] = {}
     answer_s = None if is_patient else ANSWER_S
@@ -75,6 +77,7 @@ async def ask_leaders(
         cluster.doubt(tp[0] for tp in (*partitions, *leaderless))
         if not partitions or loop.time() > deadline_s:
             break
+        before_retry()
         await asyncio.sleep(RETRY_S)
     return results
 

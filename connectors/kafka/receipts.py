@@ -4,7 +4,7 @@ A Produce request names neither a topic id nor a leader epoch. It succeeds on a 
 recreated, and may succeed on a leader that has lost earlier records. A fetch names both.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from aiokafka import errors
@@ -30,10 +30,16 @@ class Receipt(NamedTuple):
 
 
 class WrittenEnds:
-    """Where one writer's records end, in each partition that it has copied batches to."""
+    """Where one writer's records end, in each partition that it has copied batches to.
 
-    def __init__(self, cluster: Cluster) -> None:
+    Args:
+        cluster: The writer's connections.
+        before_retry: Raises if the writer does not wait for a partition that has no leader.
+    """
+
+    def __init__(self, cluster: Cluster, before_retry: Callable[[], None]) -> None:
         self._cluster = cluster
+        self._before_retry = before_retry
         self._ends: dict[TopicPartition, tuple[str, EpochOffset]] = {}  # with the topic's id
 
     async def confirm(
@@ -50,7 +56,7 @@ class WrittenEnds:
         """
         offsets = {tp: receipts[tp][-1].header.next_offset for tp in topic_ids if tp in receipts}
         # Committed reads end before the open transaction, so no records come back.
-        responses = await _fetch(self._cluster, offsets, 0, READ_COMMITTED)
+        responses = await _fetch(self._cluster, offsets, 0, READ_COMMITTED, self._before_retry)
         for tp, (leader, _) in responses.items():
             if leader.topic_id != topic_ids[tp]:
                 raise for_partition(TopicIdChangedError(tp[0], topic_ids[tp], leader.topic_id), tp)
@@ -101,7 +107,11 @@ async def read_uncommitted(
 
 
 async def _fetch(
-    cluster: Cluster, offsets: Mapping[TopicPartition, int], bytes_max: int, isolation_level: int
+    cluster: Cluster,
+    offsets: Mapping[TopicPartition, int],
+    bytes_max: int,
+    isolation_level: int,
+    before_retry: Callable[[], None] = lambda: None,
 ) -> dict[TopicPartition, tuple[Leader, PartitionData]]:
     """Fetch from the current leaders; the only error code returned is OFFSET_OUT_OF_RANGE."""
 
@@ -127,4 +137,5 @@ async def _fetch(
                 results[tp] = (leader, data)
         return results
 
-    return all_or_raise(await ask_leaders(cluster, offsets, ask, is_patient=True))
+    results = await ask_leaders(cluster, offsets, ask, is_patient=True, before_retry=before_retry)
+    return all_or_raise(results)

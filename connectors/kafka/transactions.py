@@ -141,9 +141,19 @@ class Transactions:
                     raise queue.refused
 
     async def end(self, *, commit: bool) -> None:
-        """Commit the transaction, or abort it."""
-        self._watched = ()
+        """Commit the transaction, or abort it.
+
+        Raises:
+            LogUnavailableError: A repeated request waits for the marker of a partition that takes
+                no writes. Whether the transaction is committed is unknown then.
+        """
         await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
+
+    def check_watched(self) -> None:
+        """Raise why a partition holds up an impatient transaction, as of the last metadata."""
+        for tp in self._watched:
+            if refusal := self.partitions.refusal(tp):
+                raise refusal
 
     async def close(self) -> None:
         """Release all connections; an open transaction stays open."""
@@ -252,9 +262,7 @@ class Transactions:
     async def _back_off(self, failed: Iterable[TopicPartition] = ()) -> None:
         """Wait before another try; raises why a watched partition takes no writes."""
         await self.cluster.back_off([*failed, *self._watched])
-        for tp in self._watched:
-            if refusal := self.partitions.refusal(tp):
-                raise refusal
+        self.check_watched()
 
 
 def _check_added(response: Any) -> None:

@@ -31,7 +31,7 @@ from connectors.log import (
     claim_record,
 )
 from connectors.record_batch import ZSTD, build_batch, committed_batches, read_header, read_records
-from schemas.errors import LogError, LogUnavailableError, WriterFencedError
+from schemas.errors import LogError, LogUnavailableError, OutcomeUnknownError, WriterFencedError
 
 GROUP_BYTES: Final = 4 << 20  # of one transaction; one larger append has one of its own
 WRITING_SHARE: Final = 0.1  # of the transaction timeout; then `append_some` sends no more batches
@@ -115,7 +115,7 @@ class KafkaWriter:
     ) -> None:
         self._codec_id = codec_id
         self._size_limit = size_limit
-        self._ends = WrittenEnds(producer.cluster)
+        self._ends = WrittenEnds(producer.cluster, producer.check_watched)
         self._turn = asyncio.Lock()  # one transaction at a time
         self._copying: set[asyncio.Future[Any]] = set()
         self._producer = producer
@@ -390,4 +390,8 @@ class KafkaWriter:
             )
         if isinstance(error, asyncio.CancelledError):
             error = TimeoutError("the writer is closed")
+        if is_ending and isinstance(error, LogError):
+            unknown = OutcomeUnknownError(f"{doing}: {error}")
+            vars(unknown).update(vars(error))  # the partition that holds up the commit
+            return unknown
         return our_error(doing, error, is_definite=not is_ending)

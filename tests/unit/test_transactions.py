@@ -15,7 +15,13 @@ from connectors.kafka.transactions import Transactions
 from connectors.kafka.writer import KafkaWriter, SizeLimit
 from connectors.log import Append, NewRecord
 from connectors.record_batch import build_batch, read_header
-from schemas.errors import LogError, NoLeaderError, RecordTooLargeError, WriterFencedError
+from schemas.errors import (
+    LogError,
+    NoLeaderError,
+    OutcomeUnknownError,
+    RecordTooLargeError,
+    WriterFencedError,
+)
 from tests.simulation.virtual_time import run
 from tests.support.waiting import pause_s
 
@@ -39,6 +45,7 @@ class Broker:
         self.bytes_per_s = bytes_per_s
         self.headers = []
         self.blocked, self.unanswered = set(), set()
+        self.on_unanswered = lambda: None
         self.leaders = [1, 1]
         self.epoch = self.began_s = self.throttle_s = 0
         self.size_limit = SizeLimit()
@@ -57,6 +64,7 @@ class Broker:
         name = type(request).__name__.removesuffix("Request")
         if name in self.unanswered:
             self.unanswered.remove(name)
+            self.on_unanswered()
             raise errors.RequestTimedOutError
         if name == "Produce":
             return await self.produce(request)
@@ -183,6 +191,29 @@ def test_a_partition_that_fails_before_its_marker_costs_one_id():
     with pytest.raises(NoLeaderError, match="orders/0"):
         run(writer._producer.begin([("orders", 1)], is_patient=False))
     assert run(broker.open_writer())._producer.name == "second"
+
+
+@pytest.mark.parametrize(
+    ("name", "kind"), [("Fetch", NoLeaderError), ("EndTxn", OutcomeUnknownError)]
+)
+def test_a_partition_that_fails_after_its_records_is_named_at_once(name, kind):
+    async def timed():
+        began_s = asyncio.get_running_loop().time()
+        with pytest.raises(kind, match="orders/0") as caught:
+            await writer.append_all([Append("orders", 0, batches=[BATCH])])
+        return caught.value.partition, asyncio.get_running_loop().time() - began_s
+
+    def fail():
+        broker.leaders[0] = -1
+        broker.blocked.add("first")
+
+    writer = run((broker := Broker()).open_writer())
+    writer._producer.cluster.timeout_s = 30
+    run(writer.claim("orders", 1, b"key"))
+    broker.unanswered.add(name)
+    broker.on_unanswered = fail
+
+    assert run(timed()) == (0, pytest.approx(0, abs=2))
 
 
 @pytest.mark.parametrize("name", ["AddPartitionsToTxn", "Produce", "EndTxn"])
