@@ -40,6 +40,7 @@ from streams.state.io.folding import MARK_MS
 from streams.state.io.owned_partition import FOLDED
 from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica
+from streams.time_slices import in_time_slices
 
 log = structlog.get_logger(__name__)
 
@@ -222,17 +223,20 @@ async def _fold_all(
     fold: Callable[[int, LogRecord], Awaitable[None]],
     fail: Callable[[BaseException], None],
 ) -> None:
-    async for event in stream.events():
-        message = event.message
-        record = LogRecord(
-            message.offset,
-            round(message.timestamp * 1_000),  # Faust divided it by 1,000
-            message.key,
-            message.value,
-            plain_headers(message.headers),
-        )
-        with _failing(fail):
-            await fold(message.partition, record)
+    async def fold_events() -> None:
+        async for event in stream.events():
+            message = event.message
+            record = LogRecord(
+                message.offset,
+                round(message.timestamp * 1_000),  # Faust divided it by 1,000
+                message.key,
+                message.value,
+                plain_headers(message.headers),
+            )
+            with _failing(fail):
+                await fold(message.partition, record)
+
+    await in_time_slices(fold_events())  # Faust's streams yield before every event
 
 
 @contextlib.contextmanager

@@ -3,8 +3,8 @@
 Faust reads uncommitted records unless it runs its own transactions. A record of a transaction that
 is aborted later would advance our vector: the origin would never be asked for it again.
 
-The private attributes below are aiokafka 0.14's; it is pinned, as faust-streaming 0.15.3 is, and
-`tests/broker/test_node.py` notices when they stop working.
+The private attributes below are those of aiokafka 0.14 and faust-streaming 0.15.3. Both are pinned,
+and `test_node.py` and `test_faust_driver.py` in `tests/broker` notice when they stop working.
 """
 
 from collections.abc import Iterator
@@ -17,6 +17,8 @@ from faust.transport.drivers import aiokafka as faust_driver
 from connectors.kafka.consumers import FETCH_WAIT_MS
 from streams.state.io.owned_partition import FOLDED
 from streams.state.io.restore import UNREADABLE
+
+QUEUED_MAX: Final = 64  # events that wait for an agent; more come at Faust's own pace
 
 _unpack_records: Final = PartitionRecords._unpack_records  # noqa: SLF001 - see above
 
@@ -48,6 +50,26 @@ class _Thread(faust_driver.AIOKafkaConsumerThread):  # type: ignore[misc] # faus
 class _Consumer(faust_driver.Consumer):  # type: ignore[misc] # faust is untyped
     def _new_consumer_thread(self) -> Any:
         return _Thread(self, loop=self.loop, beacon=self.beacon)
+
+    async def wait_first(self, *waits: Any, timeout: Any = None) -> Any:
+        """Deliver a record at once if that cannot block.
+
+        Faust races each delivery against a rebalance: four tasks and three turns of the event loop
+        for a record, so a busy node would need minutes for a few thousand.
+        """
+        match waits:
+            case (delivery, suspension) if self._has_room():
+                suspension.close()
+                return await delivery
+        return await super().wait_first(*waits, timeout=timeout)
+
+    def _has_room(self) -> bool:
+        topics = self.app.topics
+        return (
+            self.app.flow_control.is_active()
+            and not topics._tp_to_callback_lock.locked()  # noqa: SLF001 - see above
+            and all(topic.queue.qsize() < QUEUED_MAX for topic in topics)
+        )
 
 
 class PromptTransport(faust_driver.Transport):  # type: ignore[misc] # faust is untyped

@@ -1,0 +1,32 @@
+"""Lets a coroutine that yields after every item work through several in one turn of the loop."""
+
+import time
+import types
+from collections.abc import Callable, Coroutine, Generator
+from typing import Any, Final, TypeVar
+
+SLICE_S: Final = 0.005
+
+_T = TypeVar("_T")
+
+
+@types.coroutine
+def in_time_slices(work: Coroutine[Any, Any, _T]) -> Generator[Any, None, _T]:
+    """Await `work`, but skip each `asyncio.sleep(0)` that comes before its slice is used up."""
+    resume: Callable[[Any], Any] = work.send
+    argument: BaseException | None = None
+    deadline_s = time.monotonic() + SLICE_S
+    while True:
+        try:
+            awaited = resume(argument)
+        except StopIteration as stop:
+            result: _T = stop.value
+            return result
+        resume, argument = work.send, None
+        if awaited is None and time.monotonic() < deadline_s:
+            continue
+        try:
+            yield awaited
+        except BaseException as error:  # noqa: BLE001 - a cancellation, which `work` has to see
+            resume, argument = work.throw, error
+        deadline_s = time.monotonic() + SLICE_S
