@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Sequence
+from unittest.mock import AsyncMock
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
@@ -36,6 +37,23 @@ async def test_a_last_snapshot_has_what_one_under_way_had_taken_and_never_wrote(
     assert last.result() > 1
     restored = await holding(cluster)
     assert restored.store.partitions[1].entities.keys() == set(ENTITIES)
+
+
+async def test_small_buckets_share_a_transaction():
+    cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
+    for spec in topics.topic_specs(topics.TopicSettings()):
+        cluster.create(spec)
+    replica = await holding(cluster)
+    for name in ENTITIES:
+        cluster.append(topics.STATE, 1, NewRecord(None, event(put(name))))
+    for record in cluster.read(topics.STATE, 1, 0, len(ENTITIES)).records:
+        await replica.fold_state(1, record)
+    writer = replica._holdings[1].writer
+    writer.append = AsyncMock(wraps=writer.append)
+
+    assert await replica.snapshot_partition(1) > 20
+    assert writer.append.await_count == 2  # the buckets, then the manifest
+    assert (await holding(cluster)).store.partitions[1].entities.keys() == set(ENTITIES)
 
 
 async def holding(cluster: MemoryCluster) -> Replica:

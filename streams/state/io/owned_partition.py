@@ -6,7 +6,7 @@ none over newer ones.
 
 import asyncio
 import json
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping
 from typing import Final
 
@@ -44,6 +44,7 @@ from streams.state.snapshot import (
 from streams.state.snapshot_pacing import SnapshotPacing
 
 FOLDED: Final = (topics.STATE, topics.REPLICA)
+TRANSACTION_BYTES: Final = 64 << 10  # small buckets are written together, up to this size
 
 
 class OwnedPartition:
@@ -206,11 +207,12 @@ class OwnedPartition:
             ):  # a leader is being elected: no reason to lose the partition
                 state.dirty.update(taken)
                 return 0
-            for bucket in taken:
+            unwritten = deque(taken)
+            while unwritten:
                 if has_pending():
                     state.dirty.update(taken)
                     return written
-                written += await self._write_bucket(bucket, encode_bucket(state, bucket))
+                written += await self._write_buckets(self._encode_next(unwritten))
             await self._append([NewRecord(MANIFEST_KEY, manifest, headers)])
         except BaseException:
             state.dirty.update(taken)  # they are not safe yet: once more next time
@@ -273,19 +275,33 @@ class OwnedPartition:
         if not reader.logs:
             await self._append([NewRecord(LOGS_KEY, json.dumps(self.logs).encode())])
 
-    async def _write_bucket(self, bucket: int, chunks: list[bytes]) -> int:
-        """Write a bucket's chunks, and delete the old ones when the new ones are durable."""
-        standing = self._standing.setdefault(bucket, set())
-        numbers = chunk_numbers(standing, len(chunks))
-        stale = sorted(standing.difference(numbers))
-        standing.update(numbers)
-        new = [NewRecord(bucket_key(bucket, n), c) for n, c in zip(numbers, chunks, strict=True)]
-        await self._append(new)
-        self.pacing.bucket_bytes[bucket] = sum(map(len, chunks))
+    def _encode_next(self, buckets: deque[int]) -> dict[int, list[bytes]]:
+        """Take the buckets for one transaction, and return the chunks of each."""
+        chunks, size_bytes = {}, 0
+        while buckets and size_bytes < TRANSACTION_BYTES:
+            bucket = buckets.popleft()
+            chunks[bucket] = encode_bucket(self.state, bucket)
+            size_bytes += sum(map(len, chunks[bucket]))
+        return chunks
+
+    async def _write_buckets(self, chunks: Mapping[int, list[bytes]]) -> int:
+        """Write the buckets' chunks, and delete the old ones when the new ones are durable."""
+        records: list[NewRecord] = []
+        stale: list[tuple[int, int]] = []
+        for bucket, values in chunks.items():
+            standing = self._standing.setdefault(bucket, set())
+            numbers = chunk_numbers(standing, len(values))
+            stale += [(bucket, number) for number in sorted(standing.difference(numbers))]
+            standing.update(numbers)
+            keys = (bucket_key(bucket, number) for number in numbers)
+            records += [NewRecord(key, value) for key, value in zip(keys, values, strict=True)]
+        await self._append(records)
+        self.pacing.bucket_bytes |= {b: sum(map(len, values)) for b, values in chunks.items()}
         if stale:
-            await self._append([NewRecord(bucket_key(bucket, number), None) for number in stale])
-            standing.difference_update(stale)
-        return len(numbers) + len(stale)
+            await self._append([NewRecord(bucket_key(*chunk), None) for chunk in stale])
+            for bucket, number in stale:
+                self._standing[bucket].discard(number)
+        return len(records) + len(stale)
 
     async def _append(self, records: list[NewRecord]) -> None:
         # A manifest in a topic that has lost its buckets would load as an empty partition.
