@@ -6,6 +6,7 @@ from tests.support.link_kills import KINDS, run_kills
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 async def test_kills_lose_nothing_and_nothing_comes_twice() -> None:
     report = await run_kills(20, seed=1)
 

@@ -17,6 +17,7 @@ from tests.support.links import PARTITION_COUNT, Region
 from tests.support.waiting import until
 
 WAIT_S: Final = 30.0
+START_S: Final = 120.0  # a new process shares the cores with the clusters of other tests
 PACED_BYTES_PER_S: Final = 4e6  # some eight units a second
 KINDS: Final = ("stream", "all streams", "process")
 
@@ -64,7 +65,7 @@ async def run_kills(kill_count: int, seed: int, count: int = 6_000) -> KillRepor
     async with iad.listening() as receiver:
         while sum(report.kills.values()) < kill_count:
             async with giving(iad.address, count, PACED_BYTES_PER_S) as pid:
-                await _next_record(iad)
+                await _next_record(iad, START_S)
                 while sum(report.kills.values()) < kill_count:
                     await _next_record(iad)
                     kind = KINDS[sum(report.kills.values()) % len(KINDS)]
@@ -75,7 +76,7 @@ async def run_kills(kill_count: int, seed: int, count: int = 6_000) -> KillRepor
                     _break_streams(receiver, dice, are_all=kind == "all streams")
         async with giving(iad.address, count, 0):
             total = count * PARTITION_COUNT
-            await until(lambda: iad.count(topics.REPLICA) >= total, WAIT_S, "all records")
+            await until(lambda: iad.count(topics.REPLICA) >= total, START_S, "all records")
         report.refused = dict(receiver.refused)
     report.records = iad.count(topics.REPLICA)
     report.wrong = _differences(iad, count)
@@ -90,9 +91,9 @@ def _break_streams(receiver: LinkListener, dice: Random, *, are_all: bool) -> No
             stream.connection.shutdown(2)
 
 
-async def _next_record(iad: Region) -> None:
+async def _next_record(iad: Region, timeout_s: float = WAIT_S) -> None:
     before = iad.count(topics.REPLICA)
-    await until(lambda: iad.count(topics.REPLICA) > before, WAIT_S, "the next record")
+    await until(lambda: iad.count(topics.REPLICA) > before, timeout_s, "the next record")
 
 
 def _differences(iad: Region, count: int) -> list[str]:
