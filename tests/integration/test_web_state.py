@@ -8,6 +8,7 @@ import pytest
 
 from connectors.log import LogRecord, NewRecord
 from schemas.changes import FieldDelta, StateChange
+from schemas.errors import LogUnavailableError
 from schemas.field_writes import add_to_field, insert_member, write_concurrent
 from schemas.tokens import read_token
 from streams import topics
@@ -127,6 +128,23 @@ async def test_a_silent_log_says_that_it_goes_on(node: Node) -> None:
         return (await node.get("/state/e?max_staleness_s=30"))[1]["staleness_s"]
 
     assert await answer() < 30
+
+
+async def test_silent_partitions_are_marked_together_unless_the_last_marks_failed(
+    node, monkeypatch
+):
+    attempts = []
+
+    async def refuse(_topic, partition, _records):
+        attempts.append(partition)
+        raise LogUnavailableError("no broker")
+
+    monkeypatch.setattr(node.replica._log, "append", refuse)
+    for expected in (len(node.replica.store.partitions), 1):
+        attempts.clear()
+        with pytest.raises(LogUnavailableError):
+            await node.replica.mark_time()
+        assert len(attempts) == expected
 
 
 async def test_the_last_writes_are_shown_with_writer_region_and_time(node: Node) -> None:

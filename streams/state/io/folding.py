@@ -68,6 +68,7 @@ class Folding:
         self.changes_folded: dict[str, int] = {}
         self.duplicates: dict[str, int] = {}
         self.is_marking = True
+        self._marks_failed = False
         self.merges: Merges = {}
         self.opened: Opened | None = None
         self.watchers: set[Watcher] = set()
@@ -97,9 +98,12 @@ class Folding:
             if self.is_marking and state.heard_ms.get(self.region, 0) <= silent_ms
         ]
         mark = [NewRecord(None, _MARK)]
-        # One shows that Kafka answers. It takes the others in one request, for readers likewise.
-        for some in (silent[:1], silent[1:]):
-            await asyncio.gather(*(self._log.append(topics.STATE, one, mark) for one in some))
+        # Together they take one request, here and for each reader. After a failure, one goes first.
+        groups = (silent[:1], silent[1:]) if self._marks_failed else (silent,)
+        self._marks_failed = True
+        for group in groups:
+            await asyncio.gather(*(self._log.append(topics.STATE, p, mark) for p in group))
+        self._marks_failed = False
 
     def collect(self) -> None:
         """Forget deletions that no write can undo any more, in one bucket of each partition."""
