@@ -40,7 +40,7 @@ from streams.state.io.folding import MARK_MS
 from streams.state.io.owned_partition import FOLDED
 from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica
-from streams.time_slices import in_time_slices
+from transport.aio.time_slices import in_time_slices
 
 log = structlog.get_logger(__name__)
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from streams import time_slices
-from streams.time_slices import SLICE_S, in_time_slices
+from transport.aio import time_slices
+from transport.aio.time_slices import SLICE_S, in_time_slices
 
 
 async def sliced(work):
