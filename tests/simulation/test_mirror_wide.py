@@ -4,7 +4,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from connectors.log import TopicSpec
-from connectors.memory import MemoryWriter
+from connectors.memory import MemoryLog, MemoryWriter
 from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.io.task import LOGGED_MAX
@@ -150,3 +150,29 @@ async def test_many_topics_that_are_held_up_are_counted_in_the_log(pair):
     assert sum(line["event"] == "mirror.held_up" for line in lines) == LOGGED_MAX
     (summary,) = (line for line in lines if line["event"] == "mirror.more_held_up")
     assert summary["topics_by_cause"] == {"NoLeader": 30 - LOGGED_MAX}
+
+
+@with_pair
+async def test_verify_is_planned_within_a_few_transactions_of_a_backlog(
+    pair, transactions, monkeypatch
+):
+    def slowed(method, delay_s):
+        async def slow(*arguments):
+            await pause_s(delay_s)
+            return await method(*arguments)
+
+        return slow
+
+    await mirror_wide(pair)
+    monkeypatch.setattr(MemoryWriter, "append_all", slowed(MemoryWriter.append_all, 1))
+    monkeypatch.setattr(MemoryLog, "end_offsets", slowed(MemoryLog.end_offsets, 0.001))
+    pair.west.batches_per_transaction = 1
+    for _ in range(20):
+        write_all(pair, "a")
+        await pause_s(0.4)
+    transactions.clear()
+
+    plan = await pair.target.verification_plan("east", "wide")
+
+    assert len(plan["partitions"]) == WIDE
+    assert len(transactions) <= SLOTS

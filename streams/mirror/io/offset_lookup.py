@@ -87,7 +87,8 @@ class OffsetLookup:
         return results
 
     async def _copy(self, origin: Origin, target: TopicDescription) -> Copy:
-        copy, status = await self._translator.copy(origin, target), self._translator.status(origin)
+        copy = await self._translator.copy(origin, target)
+        status = copy.status
         if status and status.cause in OFFSETS_INCOMPARABLE:
             raise NotTranslatableError(status.reason)
         if status and status.topic_id not in ("", copy.position.topic_id):

@@ -122,8 +122,12 @@ class Translator:
     async def copy(self, origin: Origin, topic: TopicDescription, up_to: int | None = None) -> Copy:
         """Return a partition's position and map, provided that they describe the present topic.
 
-        It waits for the transaction in flight, unless only offsets of the mirror partition `up_to`
-        a committed one are wanted: during a backlog, one is always in flight.
+        Args:
+            origin: The source partition.
+            topic: Its mirror topic.
+            up_to: The highest offset of the mirror partition that the map must cover; all if None.
+                For a later offset than is known to be committed, the transaction in flight is
+                awaited. During a backlog there always is one.
         """
         place, name = origin[1:], topic.info.name
         if self.slots.owns(*origin):

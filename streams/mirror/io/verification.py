@@ -45,6 +45,9 @@ async def verification_plan(
     described = await log_.inspect_topics(targets) if targets else {}
     target_ids = {t.info.topic_id for t in described.values() if isinstance(t, TopicDescription)}
     plan: dict[str, list[Json]] = {"ranges": [], "partitions": []}
+    # Once for each slot: it waits for the transaction in flight, and a backlog always has one.
+    for slot in dict.fromkeys(slots.of(source, place[1]) for place, _, _ in ours):
+        await slot.open()
     for place, status, rule in ours:
         names = {"topic": place[0], "partition": place[1], "target": status.target}
         progress = {
@@ -53,7 +56,8 @@ async def verification_plan(
             "lag_records": status.lag_records,
         }
         slot = slots.of(source, place[1])
-        await slot.open()
+        if not slot.is_open:
+            await slot.open()
         position = slot.positions.get(place)
         if position is None or position.target_id not in target_ids:
             plan["partitions"].append(names | progress | {"copied_to": None, "topic_id": None})
