@@ -45,9 +45,9 @@ async def test_copies_are_whole_when_leaders_of_three_brokers_die(tmp_path: Path
 
 
 async def test_a_copy_without_enough_replicas_holds_up_no_other(tmp_path: Path) -> None:
-    report = await replicas.run(3, 60.0, tmp_path)
+    report = await replicas.run(3, 40.0, tmp_path)
     _show(str(report))
 
     assert report["examples"] == {}
     assert report["longest_wait_s"]["meanwhile"] < 10
-    assert max(report["longest_wait_s"].values()) < 55
+    assert max(report["longest_wait_s"].values()) < 35
