@@ -18,6 +18,7 @@ from schemas.errors import InvalidChangeError
 from streams.move import status
 from streams.move.io.files import HalfImage, SourceImage
 from streams.move.io.mover import Mover
+from streams.move.io.receiving import Halves
 from streams.move.pages import EXTENT_BYTES, PAGE_BYTES
 from streams.move.status import MoveOrder, MoveStatus
 from tests.support.links import Region, shipping
@@ -158,6 +159,20 @@ async def test_a_move_whose_disk_fails_ends_and_the_next_one_arrives(
     def fail(*_: object) -> bytes:
         raise OSError(errno.EIO, "Input/output error")
 
+    def slow_hashes(half, index):
+        """Keep the target busy with the failed move until the next one has begun."""
+        if index:
+            began_again.wait(WAIT_S)
+        return hashes(half, index)
+
+    async def note_open(halves, *arguments):
+        if halves._busy:
+            began_again.set()
+        return await open_half(halves, *arguments)
+
+    began_again, hashes, open_half = threading.Event(), HalfImage.hashes, Halves.open
+    monkeypatch.setattr(HalfImage, "hashes", slow_hashes)
+    monkeypatch.setattr(Halves, "open", note_open)
     async with ends.linked():
         with monkeypatch.context() as patched:
             patched.setattr(SourceImage, "read", fail)

@@ -146,6 +146,7 @@ class MoveReceiver:
         elif incoming is not None:  # else it has failed, and the source will hear of it
             if unit["kind"] == "extent" and unit["index"] >= incoming.asked:
                 raise UnexpectedMessageError(f"extent {unit['index']} was not asked for")
+            incoming.is_left |= unit["kind"] == "abort"
             incoming.units.put_nowait(unit)
 
     def close(self) -> None:
