@@ -176,3 +176,31 @@ async def test_verify_is_planned_within_a_few_transactions_of_a_backlog(
 
     assert len(plan["partitions"]) == WIDE
     assert len(transactions) <= SLOTS
+
+
+@with_pair
+async def test_verify_covers_records_whose_offset_map_a_failed_transaction_lost(
+    pair, transactions, monkeypatch
+):
+    end_offsets = MemoryLog.end_offsets
+
+    async def during_a_commit(*arguments):
+        pair.write("busy", ("wide", 0))
+        await pause_s(1)
+        return await end_offsets(*arguments)
+
+    await mirror_wide(pair)
+    await pair.mirror("a b c")
+    pair.write("d e")
+    await pause_s(1)
+    transactions.poisoned = ("east.wide", 0)
+    pair.write("fails", ("wide", 0))
+    await pause_s(1)
+    transactions.poisoned = None
+    await pair.settled()
+    monkeypatch.setattr(MemoryLog, "end_offsets", during_a_commit)
+
+    ranges = (await pair.target.verification_plan("east", "t"))["ranges"]
+
+    assert (ranges[0]["from_offset"], ranges[-1]["to_offset"]) == (0, 5)
+    assert ranges[-1]["target_to"] >= 5

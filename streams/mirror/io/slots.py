@@ -158,20 +158,25 @@ class Slot:
     async def ranges(self, place: Place, copy: str, count: int) -> list[tuple[int, int, int, int]]:
         """Return about so many ranges that hold the same records, as the fields of a `Hole`.
 
-        The last one goes on to the end of the copy, where others may have written, unless we are
-        writing just now.
+        The last one reaches the position, which the map does not after a kill or a failed
+        transaction. It goes on to the end of the copy, where others may have written, unless we
+        are writing just now.
 
         Raises:
             LogError: Kafka is away, or the copy is gone.
         """
-        found, last = self.map(place).ranges(count), self.transaction
-        if found and self.is_open and not self._is_writing:
-            reached = self.positions[place].offset
+        ranges, transaction = self.map(place).ranges(count), self.transaction
+        if not ranges:
+            return ranges
+        position = self.positions[place]
+        from_offset, _, target_from, target_to = ranges[-1]
+        if position.target_end is not None and position.target_end.offset >= target_to:
+            ranges[-1] = (from_offset, position.offset, target_from, position.target_end.offset)
+        if self.is_open and not self._is_writing:
             end = (await self._log.end_offsets(copy, [place[1]]))[place[1]]
-            if self.transaction is last:
-                from_offset, _, target_from, _ = found[-1]
-                found[-1] = (from_offset, reached, target_from, end)
-        return found
+            if self.transaction is transaction:
+                ranges[-1] = (from_offset, position.offset, target_from, end)
+        return ranges
 
     async def commit(self, stored: Sequence[Stored]) -> list[Written]:
         """Append what fits one transaction, with the positions reached; one result for each item.
