@@ -657,7 +657,7 @@ def _at_rate(site: Site, turn: Turn, flow: _Flow, rate: int, seconds: float) -> 
     return row | {
         "rate": rate,
         "events": sent,
-        "missing": sent - len(delays_ms),  # after the time to drain; negative: repeated
+        "missing": flow.sent - len(flow.arrived),  # after the time to drain; negative: repeated
         "p50_ms": round(delays_ms[len(delays_ms) // 2]),
         "p99_ms": round(delays_ms[len(delays_ms) * 99 // 100]),
         "wire_bytes_per_event": round(line_bytes / sent),
