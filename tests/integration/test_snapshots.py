@@ -17,14 +17,7 @@ ENTITIES = [name for name in map(str, range(200)) if partition_of(name, 4) == 1]
 
 async def test_a_last_snapshot_has_what_one_under_way_had_taken_and_never_wrote() -> None:
     """As when the timer's snapshot is cancelled by a stop, which takes the last one itself."""
-    cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-    for spec in topics.topic_specs(topics.TopicSettings()):
-        cluster.create(spec)
-    replica = await holding(cluster)
-    for name in ENTITIES:
-        cluster.append(topics.STATE, 1, NewRecord(None, event(put(name))))
-    for record in cluster.read(topics.STATE, 1, 0, len(ENTITIES)).records:
-        await replica.fold_state(1, record)
+    cluster, replica = await changed()
     is_writing = hold_the_first_append(replica)
 
     by_timer = asyncio.create_task(replica.snapshot_partition(1))
@@ -40,6 +33,17 @@ async def test_a_last_snapshot_has_what_one_under_way_had_taken_and_never_wrote(
 
 
 async def test_small_buckets_share_a_transaction():
+    cluster, replica = await changed()
+    writer = replica._holdings[1].writer
+    writer.append = AsyncMock(wraps=writer.append)
+
+    assert await replica.snapshot_partition(1) > 20
+    assert writer.append.await_count == 2  # the buckets, then the manifest
+    assert (await holding(cluster)).store.partitions[1].entities.keys() == set(ENTITIES)
+
+
+async def changed():
+    """Return a cluster, and a node that has folded all entities and saved none."""
     cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
     for spec in topics.topic_specs(topics.TopicSettings()):
         cluster.create(spec)
@@ -48,12 +52,7 @@ async def test_small_buckets_share_a_transaction():
         cluster.append(topics.STATE, 1, NewRecord(None, event(put(name))))
     for record in cluster.read(topics.STATE, 1, 0, len(ENTITIES)).records:
         await replica.fold_state(1, record)
-    writer = replica._holdings[1].writer
-    writer.append = AsyncMock(wraps=writer.append)
-
-    assert await replica.snapshot_partition(1) > 20
-    assert writer.append.await_count == 2  # the buckets, then the manifest
-    assert (await holding(cluster)).store.partitions[1].entities.keys() == set(ENTITIES)
+    return cluster, replica
 
 
 async def holding(cluster: MemoryCluster) -> Replica:
