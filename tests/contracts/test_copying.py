@@ -162,10 +162,11 @@ async def test_an_open_transaction_shows_between_stable_offset_and_high_watermar
         reading = asyncio.create_task(reader.read())
         await until(lambda: reader.status(topic, 0).answered_s, 30, "an empty fetch")
         assert reading.cancel()
+        status = reader.status(topic, 0)  # the fetch in flight will see the transaction's end
 
     assert offsets[topic, 0][:3] == (0, 1, 3)
     assert isinstance(offsets[topic, 9], UnknownPartitionError)
-    assert reader.status(topic, 0)[:2] == (3, 1)
+    assert status[:2] == (3, 1)
 
 
 async def test_a_refused_setting_costs_only_itself(cluster, log):
