@@ -66,8 +66,10 @@ class MockRegistry:
             case "GET", "subjects", subject, "versions", version:
                 answer = self.of_subject(context, subject)[1][int(version) - 1]
             case "POST", "subjects", subject, "versions":
-                subject, body = self.of_subject(context, subject)[0], await request.json()
-                answer = {"id": self.add(subject, **body)["id"]}
+                (subject, versions), body = self.of_subject(context, subject), await request.json()
+                # As a real registry, it makes no new version of a schema that the subject has.
+                same = (each for each in versions if body.items() <= each.items())
+                answer = {"id": (next(same, None) or self.add(subject, **body))["id"]}
             case "POST", "subjects", subject:
                 last = self.of_subject(context, subject)[1][-1]
                 answer = {name: last[name] for name in last.keys() - self.hidden_fields}
