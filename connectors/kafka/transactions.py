@@ -150,7 +150,7 @@ class Transactions:
         await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
 
     def check_watched(self) -> None:
-        """Raise why a partition holds up an impatient transaction, as of the last metadata."""
+        """Raise if a watched partition has no leader or too few in-sync replicas, by metadata."""
         for tp in self._watched:
             if refusal := self.partitions.refusal(tp):
                 raise refusal

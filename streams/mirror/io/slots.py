@@ -158,9 +158,9 @@ class Slot:
     async def ranges(self, place: Place, copy: str, count: int) -> list[tuple[int, int, int, int]]:
         """Return about so many ranges that hold the same records, as the fields of a `Hole`.
 
-        The last one reaches the position, which the map does not after a kill or a failed
-        transaction. It goes on to the end of the copy, where others may have written, unless we
-        are writing just now.
+        The last range extends to the committed position, because a kill or a failed transaction
+        loses the end of the offset map. If no transaction is in flight, it extends to the end of
+        the mirror partition, so that other producers' records are compared too.
 
         Raises:
             LogError: Kafka is away, or the copy is gone.
