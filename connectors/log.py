@@ -353,6 +353,8 @@ class AtomicWriter(FencedWriter, Protocol):
         Raises:
             TopicIdChangedError: A topic is not the one that its append names.
             LogDivergedError: A partition has lost what this writer wrote to it before.
+            LogUnavailableError: Also for the refusal of a retried request, whose first attempt
+                may have been written. The next writer gets it as a result.
             LogError: As `append_all`.
         """
         ...

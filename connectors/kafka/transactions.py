@@ -32,6 +32,7 @@ from connectors.kafka.protocol import InitProducerId, Produce, by_topic
 from connectors.kafka.receipts import Receipt
 from connectors.log import TopicPartition
 from connectors.record_batch import read_header, readdressed
+from schemas.errors import LogUnavailableError
 
 log = structlog.get_logger(__name__)
 
@@ -226,8 +227,9 @@ class Transactions:
                         continue
                     index, detail = record_errors[0] if record_errors else (None, None)
                     error = _broker_error(code, detail or message)
-                    # An earlier attempt may have been written, before the topic's settings changed.
-                    if is_record_refusal(error) and not is_repeat:
+                    if is_record_refusal(error):
+                        if is_repeat:
+                            raise _doubtful_refusal(tp, error)
                         refusals[tp] = (error, index)
                         del batches[tp]
                     elif not is_transient(error):
@@ -283,6 +285,16 @@ def _broker_error(code: int, detail: str | None = None) -> Exception:
 def _raise_for(code: int) -> None:
     if code:
         raise _broker_error(code)
+
+
+def _doubtful_refusal(tp: TopicPartition, error: Exception) -> LogUnavailableError:
+    """Fail the transaction, because it may hold the refused batch; the next one settles that.
+
+    A broker validates a batch before it looks for a duplicate, and the topic's settings or the
+    clock may have changed since the first attempt. Even NOT_LEADER can follow an append.
+    """
+    text = f"write to {tp[0]}/{tp[1]}: a retried Produce request was refused: {explain(error)}"
+    return for_partition(LogUnavailableError(text), tp)
 
 
 def _partition_error(tp: TopicPartition, error: Exception) -> Exception:

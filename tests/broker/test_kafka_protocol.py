@@ -13,7 +13,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.kafka.quotas import PRODUCE
 from connectors.log import EpochOffset, PartitionOffsets, TopicSpec
 from connectors.record_batch import ZSTD, rebuilt
-from schemas.errors import NoLeaderError
+from schemas.errors import LogUnavailableError, NoLeaderError
 from tests.contracts.test_copying import copy, in_batches, source_records, stored
 from tests.support.clusters import new_topic, values
 from tests.support.kafka import free_port, unique_topic
@@ -82,6 +82,21 @@ async def test_a_record_that_is_too_large_only_once_the_broker_expands_it(log):
     results = await copy_all(log, topic, [rebuilt(records, 110, ZSTD)])
     assert "offset 107: MESSAGE_TOO_LARGE" in str(results[-1].refused)
     assert len(await stored(log, topic, results)) == 7
+
+
+async def test_the_refusal_of_a_repeated_produce_fails_only_that_transaction(site, log):
+    topic = await new_topic(log, 2, message_timestamp_after_max_ms="1000")
+    records = source_records(2)
+    records[1] = records[1]._replace(record_time_ms=10**13)
+    with (
+        site.proxy.fault(Api.PRODUCE, Action.CUT_RESPONSE, topic),
+        pytest.raises(LogUnavailableError, match="INVALID_TIMESTAMP") as caught,
+    ):
+        await copy_all(log, topic, in_batches(records, 2))
+    assert (caught.value.topic, caught.value.partition) == (topic, 0)
+
+    results = await copy_all(log, topic, in_batches(records, 2))
+    assert (results[-1].refused.offset, len(await stored(log, topic, results))) == (101, 1)
 
 
 async def test_a_dropped_end_txn_is_repeated(site, log):

@@ -133,6 +133,8 @@ async def new_topic(log: Log, partition_count: int = 1, **settings: str) -> str:
     name = unique_topic("contract")
     named = {setting.replace("_", "."): value for setting, value in settings.items()}
     assert await log.create_topics([TopicSpec(name, partition_count, settings=named)]) == []
+    # A busy broker lists a topic before it leads it, and clients would have to repeat requests.
+    await log.end_offsets(name)
     return name
 
 
