@@ -34,7 +34,8 @@ class Change:
 
     Attributes:
         saved_maps: The offset maps that it saves, as they were before it.
-        new_maps: For the partitions whose offsets mean other records from now on.
+        new_maps: For the partitions without a map, or whose offsets mean other records from now on.
+            It saves these with its own batches: a map's lost end can be inferred, its start cannot.
         reached: The positions that it stores; known once the batches are written.
     """
 
@@ -59,35 +60,38 @@ class SlotContents:
 
     def begin(self, stored: Sequence[Stored], now_s: float) -> Change:
         """Return what writing these batches will change."""
-        anew = [item for item in stored if _is_anew(self.positions.get(item.place), item.position)]
-        return Change(stored, self.due_maps(now_s), {item.place: OffsetMap() for item in anew})
+        new_maps = {item.place: OffsetMap() for item in stored if self._needs_new_map(item)}
+        due = [place for place in self.due_maps(now_s) if place not in new_maps]
+        return Change(stored, due, new_maps)
 
     def checkpoint(self, change: Change, written: Mapping[Place, Written]) -> list[NewRecord]:
         """Return the records that are committed with the written batches."""
         change.reached = {item.place: _reached(item, written[item.place]) for item in change.stored}
+        for place, offset_map in change.new_maps.items():
+            _add_batches(offset_map, written[place])
         return [
             *(position_record(self._source, *item) for item in change.reached.items()),
             *(
                 map_update(self._source, place, self.positions[place], self.maps[place])
                 for place in change.saved_maps
             ),
+            *(
+                map_record(self._source, place, change.reached[place], offset_map)
+                for place, offset_map in change.new_maps.items()
+            ),
         ]
 
     def note_commit(self, change: Change, written: Mapping[Place, Written], now_s: float) -> None:
         """Apply a change that is committed."""
-        for place in change.saved_maps:
-            del self._maps_due[place]
-            self.maps[place].note_saved()
-        self._saved.update(change.saved_maps)
         self.maps |= change.new_maps
-        self._maps_due |= dict.fromkeys(change.new_maps, now_s)
-        for place in (item.place for item in change.stored if item.batches):
-            if (offset_map := self.maps.get(place)) is None:
-                offset_map = self.maps[place] = OffsetMap()
-            # Where a copy begins is saved soon: what a kill takes from the end can be made up for.
-            self._maps_due.setdefault(place, now_s + MAP_S if offset_map.spans else now_s)
-            headers = map(read_header, written[place].batches)
-            offset_map.add_transaction(spans_of(headers, written[place].offsets))
+        for place in (*change.saved_maps, *change.new_maps):
+            self._maps_due.pop(place, None)
+            self.maps[place].note_saved()
+            self._saved.add(place)
+        for place, _, batches, _ in change.stored:
+            if batches and place not in change.new_maps:
+                self._maps_due.setdefault(place, now_s + MAP_S)
+                _add_batches(self.maps[place], written[place])
         self.positions |= change.reached
 
     def last_records(self) -> list[NewRecord]:
@@ -97,6 +101,15 @@ class SlotContents:
             map_record(self._source, place, self.positions[place], self.maps[place])
             for place in sorted(in_parts | self._maps_due.keys())
         ]
+
+    def _needs_new_map(self, item: Stored) -> bool:
+        has_spans = item.place in self.maps and self.maps[item.place].spans
+        is_first = bool(item.batches) and not has_spans
+        return is_first or _is_anew(self.positions.get(item.place), item.position)
+
+
+def _add_batches(offset_map: OffsetMap, written: Written) -> None:
+    offset_map.add_transaction(spans_of(map(read_header, written.batches), written.offsets))
 
 
 def _reached(item: Stored, written: Written) -> Position:

@@ -169,12 +169,17 @@ class Slot:
         if not ranges:
             return ranges
         position = self.positions[place]
-        from_offset, _, target_from, target_to = ranges[-1]
+        from_offset, to_offset, target_from, target_to = ranges[-1]
         if position.target_end is not None and position.target_end.offset >= target_to:
             ranges[-1] = (from_offset, position.offset, target_from, position.target_end.offset)
-        if self.is_open and not self._is_writing:
+        lacks_end = position.target_end is None and to_offset < position.offset  # as of 0.1.0
+        if self.is_open and (lacks_end or not self._is_writing):
             end = (await self._log.end_offsets(copy, [place[1]]))[place[1]]
-            if self.transaction is transaction:
+            if lacks_end:
+                await self._settle()
+                if self.positions[place].target_end is not None:  # written to meanwhile
+                    return await self.ranges(place, copy, count)
+            if self.is_open if lacks_end else self.transaction is transaction:
                 ranges[-1] = (from_offset, position.offset, target_from, end)
         return ranges
 

@@ -1,18 +1,20 @@
 """What one node contributes to `dwcp mirror verify`."""
 
-from collections.abc import Mapping
+import math
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from connectors.log import Log, TopicDescription
 from streams.mirror.io.queries import Json
 from streams.mirror.io.slots import Slots
-from streams.mirror.positions import Place
+from streams.mirror.positions import Place, Position
 from streams.mirror.problems import Cause
 from streams.mirror.rules import Rules, rule_for, selection
 from streams.mirror.status import CopyStatus
 
 RANGES: Final = 16  # per partition
 _DIFFERENCES: Final = (Cause.UNREPLICATED_RECORDS, Cause.RECORDS_SKIPPED)  # may precede all ranges
+_NO_MAP: Final = "no-offset-map"  # beside the values of `Before`
 _BOUNDS: Final = ("from_offset", "to_offset", "target_from", "target_to")
 
 
@@ -62,18 +64,27 @@ async def verification_plan(
         if position is None or position.target_id not in target_ids:
             plan["partitions"].append(names | progress | {"copied_to": None, "topic_id": None})
             continue
-        reached = {
-            "copied_to": position.offset,
-            "topic_id": position.topic_id,
-            "before": position.seam and position.seam.before,
-            "begins_at": position.seam and position.seam.source,
-            "known_differences": [text for text in status.warnings if text.startswith(_DIFFERENCES)]
-            if position.seam
-            else [],
-        }
-        plan["partitions"].append(names | progress | reached)
+        ranges = await slot.ranges(place, status.target, RANGES)
+        plan["partitions"].append(names | progress | _coverage(position, status, ranges))
         plan["ranges"] += [
             names | {"schema_ids": rule.schema_ids, **dict(zip(_BOUNDS, bounds, strict=True))}
-            for bounds in await slot.ranges(place, status.target, RANGES)
+            for bounds in ranges
         ]
     return plan
+
+
+def _coverage(position: Position, status: CopyStatus, ranges: Sequence[Sequence[int]]) -> Json:
+    """Return how far a partition is copied, and why its ranges begin late if they do."""
+    seam = position.seam
+    before, begins_at = (seam.before, seam.source) if seam else (None, None)
+    source_from, _, target_from, _ = ranges[0] if ranges else (position.offset, 0, math.inf, 0)
+    if source_from > (begins_at or 0) and target_from > (seam.target if seam else 0):
+        before, begins_at = _NO_MAP, source_from
+    differences = [text for text in status.warnings if text.startswith(_DIFFERENCES)]
+    return {
+        "copied_to": position.offset,
+        "topic_id": position.topic_id,
+        "before": before,
+        "begins_at": begins_at,
+        "known_differences": differences if seam else [],
+    }
