@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from aiokafka import errors
 
@@ -132,9 +132,14 @@ async def partition_offsets(
 
 
 async def check_positions(
-    cluster: Cluster, positions: Mapping[TopicPartition, EpochOffset], *, is_patient: bool = False
+    cluster: Cluster,
+    positions: Mapping[TopicPartition, EpochOffset],
+    *,
+    is_patient: bool = False,
+    before_retry: Callable[[], None] = lambda: None,
 ) -> dict[TopicPartition, LogError]:
-    """See `Log`."""
+    """See `Log`, and `ask_leaders` for the options."""
+    options: dict[str, Any] = {"is_patient": is_patient, "before_retry": before_retry}
     elected: set[TopicPartition] = set()
     in_flight = asyncio.Semaphore(COMMIT_CHECKS_MAX)
 
@@ -167,10 +172,10 @@ async def check_positions(
 
     async def check_commit(tp: TopicPartition) -> None:
         async with in_flight:
-            results.update(await ask_leaders(cluster, [tp], fetch_last, is_patient=is_patient))
+            results.update(await ask_leaders(cluster, [tp], fetch_last, **options))
 
     results: dict[TopicPartition, LogError | None] = await ask_leaders(
-        cluster, positions, ask, is_patient=is_patient
+        cluster, positions, ask, **options
     )
     await gather_or_cancel(map(check_commit, elected))
     return {tp: error for tp, error in results.items() if error is not None}

@@ -81,14 +81,18 @@ class WrittenEnds:
         """Raise `LogDivergedError` if one of these partitions has lost records of this writer."""
         known = {tp: self._ends[tp] for tp in topic_ids if tp in self._ends}
         ends = {tp: end for tp, (topic_id, end) in known.items() if topic_id == topic_ids[tp]}
-        for error in (await check_positions(self._cluster, ends, is_patient=True)).values():
+        failures = await check_positions(
+            self._cluster, ends, is_patient=True, before_retry=self._before_retry
+        )
+        for error in failures.values():
             # Our next commit replaces a lost marker; an abort would take those records with it.
             if not isinstance(error, OpenTransactionError):
                 raise error
 
     async def _stored_epoch(self, tp: TopicPartition, sent: BatchHeader) -> int:
         """Read a batch back, and return the epoch of the leader that stored it."""
-        stored = read_header(await read_uncommitted(self._cluster, tp, sent.base_offset, 1))
+        batch = await read_uncommitted(self._cluster, tp, sent.base_offset, 1, self._before_retry)
+        stored = read_header(batch)
         fields = ("base_offset", "producer_id", "producer_epoch", "base_sequence")
         if any(getattr(stored, name) != getattr(sent, name) for name in fields):
             text = f"the new leader of {tp[0]}/{tp[1]} lacks records of the open transaction"
@@ -97,10 +101,14 @@ class WrittenEnds:
 
 
 async def read_uncommitted(
-    cluster: Cluster, tp: TopicPartition, offset: int, bytes_max: int
+    cluster: Cluster,
+    tp: TopicPartition,
+    offset: int,
+    bytes_max: int,
+    before_retry: Callable[[], None] = lambda: None,
 ) -> bytes:
     """Return at least one batch from an offset that was acknowledged; raises `LogError`."""
-    _, data = (await _fetch(cluster, {tp: offset}, bytes_max, READ_UNCOMMITTED))[tp]
+    _, data = (await _fetch(cluster, {tp: offset}, bytes_max, READ_UNCOMMITTED, before_retry))[tp]
     if data.error_code:
         raise leader_error(tp, broker_error(data.error_code, f"fetch from offset {offset}"))
     return data.records
@@ -111,7 +119,7 @@ async def _fetch(
     offsets: Mapping[TopicPartition, int],
     bytes_max: int,
     isolation_level: int,
-    before_retry: Callable[[], None] = lambda: None,
+    before_retry: Callable[[], None],
 ) -> dict[TopicPartition, tuple[Leader, PartitionData]]:
     """Fetch from the current leaders; the only error code returned is OFFSET_OUT_OF_RANGE."""
 

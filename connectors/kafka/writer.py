@@ -369,15 +369,15 @@ class KafkaWriter:
         unseen = range(claim.checked_to, headers[-1].next_offset)
         # One offset is the marker of our last transaction.
         is_shared = len(unseen) > sum(header.record_count for header in headers) + 1
-        at = unseen.start
+        at, producer = unseen.start, self._producer
         while is_shared and at < unseen.stop:
             data = await read_uncommitted(
-                self._producer.cluster, claim.place, at, CLAIM_FETCH_BYTES
+                producer.cluster, claim.place, at, CLAIM_FETCH_BYTES, producer.check_watched
             )
             batches, at = committed_batches(data, at, aborted=())
             records = (record for batch in batches for record in read_records(batch))
             if any(claim.is_lost_to(record) and record.offset in unseen for record in records):
-                await self._producer.end(commit=False)
+                await producer.end(commit=False)
                 raise errors.ProducerFenced
         claim.checked_to = unseen.stop
 

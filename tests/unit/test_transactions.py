@@ -216,6 +216,38 @@ def test_a_partition_that_fails_after_its_records_is_named_at_once(name, kind):
     assert run(timed()) == (0, pytest.approx(0, abs=2))
 
 
+@pytest.mark.parametrize("question", ["batch", "truncation", "claim"])
+def test_a_partition_that_fails_while_it_is_read_back_is_named_at_once(question):
+    partition = int(question == "claim")
+
+    async def send(address, request, lane):
+        name = type(request).__name__
+        if name == "Fetch" and question == "batch" and not broker.unanswered:
+            broker.unanswered.add(name)
+            beyond_end = PartitionData(CODES["OFFSET_OUT_OF_RANGE"], 0, 0, [], b"", None)
+            return FetchResponse(0, 0, {("id", 0): beyond_end})
+        if name in ("Fetch", "OffsetForLeaderEpoch"):
+            broker.leaders[partition] = -1
+            raise errors.RequestTimedOutError
+        return await Broker.send(broker, address, request, lane)
+
+    async def timed():
+        began_s = asyncio.get_running_loop().time()
+        claimed = Append("orders", 1, [NewRecord(b"k", b"v")])
+        with pytest.raises(NoLeaderError, match=f"orders/{partition}"):
+            await writer.append_all([claimed if partition else Append("orders", 0, (), [BATCH])])
+        return asyncio.get_running_loop().time() - began_s
+
+    writer = run((broker := Broker()).open_writer())
+    writer._producer.cluster.timeout_s = 30
+    run(writer.claim("orders", 1, b"key"))
+    write(writer)
+    broker.codes = [CODES["OUT_OF_ORDER_SEQUENCE_NUMBER"]] * (question == "truncation")
+    broker.send = send
+
+    assert run(timed()) < 2
+
+
 @pytest.mark.parametrize("name", ["AddPartitionsToTxn", "Produce", "EndTxn"])
 def test_the_transaction_after_an_unanswered_request_has_a_new_epoch(name):
     writer = run((broker := Broker()).open_writer())
