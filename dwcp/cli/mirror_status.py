@@ -11,6 +11,7 @@ from dwcp.cli.literal import styled
 from dwcp.cli.output import console
 
 RETENTION_RISK_S: Final = 6 * 3_600  # as the alert DwcpMirrorRetentionRisk
+REASONS_SHOWN: Final = 3  # of one topic and cause: a broker's outage gives one for each partition
 _COLOURS: Final = {"up": "green", "catching up": "yellow", "starting": "yellow", "paused": "yellow"}
 
 Row = dict[str, Any]
@@ -64,13 +65,23 @@ def _duration(seconds: float) -> str:
 
 def _notes(row: Row) -> Iterator[str]:
     affected: dict[str, list[str]] = {t: [] for t in (row["reason"], *row.get("warnings", ()))}
+    shown, hidden = Counter[str](), Counter[str]()  # by cause
     for number, partition in row["partitions"].items():
-        for text in dict.fromkeys((partition["reason"], *partition.get("warnings", ()))):
+        reason, cause = partition["reason"], partition.get("cause")
+        if cause and not affected.get(reason):
+            # Each stopped partition needs a decision of its own.
+            if shown[cause] >= REASONS_SHOWN and partition.get("state") != "stopped":
+                hidden[cause] += 1
+                reason = ""
+            shown[cause] += 1
+        for text in dict.fromkeys((reason, *partition.get("warnings", ()))):
             affected.setdefault(text, []).append(number)
     for text, numbers in affected.items():
         if text:
             is_some = 0 < len(numbers) < len(row["partitions"])
             yield f"{text} (partition {', '.join(numbers)})" if is_some else text
+    for cause, count in hidden.items():
+        yield f"{cause}: {count:,} more partition{'s' * (count > 1)}; --json lists each one"
     loss_s = row.get("retention_loss_s")
     if loss_s is not None and loss_s < RETENTION_RISK_S:
         yield f"retention may delete records that are not mirrored yet in {_duration(loss_s)}"

@@ -88,3 +88,17 @@ def test_the_cli_names_each_partition_with_its_cause():
 
     for text in ("unknown", "NoLeader: wait (partition 1)", "CorruptBatch: at 5 (partition 2)"):
         assert text in capture.get()
+
+
+def test_the_cli_counts_partitions_beyond_the_first_few_of_a_cause():
+    partitions = {
+        str(p): {"cause": "NoLeader", "reason": f"NoLeader: no broker leads orders/{p}"}
+        for p in range(300)
+    }
+    partitions["300"] = {"cause": "CorruptBatch", "reason": "CorruptBatch: at 5"}
+    with console.capture() as capture:
+        show_rows([UNKNOWN | {"reason": partitions["0"]["reason"], "partitions": partitions}])
+
+    assert capture.get().count("no broker leads") == 3
+    for text in ("NoLeader: 297 more partitions", "CorruptBatch: at 5 (partition 300)"):
+        assert text in capture.get()
