@@ -160,7 +160,7 @@ def test_offsets_whose_map_an_older_release_lost_are_named(later):
     simulated(test)
 
 
-def test_a_position_of_an_older_release_is_compared_to_its_end_on_a_busy_node(monkeypatch):
+def test_a_position_of_an_older_release_is_compared_to_its_end_on_a_busy_node():
     async def test(copying):
         for texts in ("a", "bc"):
             copying.write(*texts)

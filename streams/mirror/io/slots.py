@@ -172,15 +172,16 @@ class Slot:
         from_offset, to_offset, target_from, target_to = ranges[-1]
         if position.target_end is not None and position.target_end.offset >= target_to:
             ranges[-1] = (from_offset, position.offset, target_from, position.target_end.offset)
-        lacks_end = position.target_end is None and to_offset < position.offset  # as of 0.1.0
-        if self.is_open and (lacks_end or not self._is_writing):
-            end = (await self._log.end_offsets(copy, [place[1]]))[place[1]]
-            if lacks_end:
-                await self._settle()
-                if self.positions[place].target_end is not None:  # written to meanwhile
-                    return await self.ranges(place, copy, count)
-            if self.is_open if lacks_end else self.transaction is transaction:
-                ranges[-1] = (from_offset, position.offset, target_from, end)
+        lacks_end = position.target_end is None and to_offset < position.offset  # 0.1.0 stored none
+        if self._is_writing and not lacks_end:
+            return ranges
+        end = (await self._log.end_offsets(copy, [place[1]]))[place[1]]
+        if lacks_end:  # a transaction that wrote to this partition would store its end
+            await self._settle()
+            if self.positions[place].target_end is not None:
+                return await self.ranges(place, copy, count)
+        if self.is_open and (lacks_end or self.transaction is transaction):
+            ranges[-1] = (from_offset, position.offset, target_from, end)
         return ranges
 
     async def commit(self, stored: Sequence[Stored]) -> list[Written]:

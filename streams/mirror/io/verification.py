@@ -1,6 +1,5 @@
 """What one node contributes to `dwcp mirror verify`."""
 
-import math
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -77,8 +76,9 @@ def _coverage(position: Position, status: CopyStatus, ranges: Sequence[Sequence[
     """Return how far a partition is copied, and why its ranges begin late if they do."""
     seam = position.seam
     before, begins_at = (seam.before, seam.source) if seam else (None, None)
-    source_from, _, target_from, _ = ranges[0] if ranges else (position.offset, 0, math.inf, 0)
-    if source_from > (begins_at or 0) and target_from > (seam.target if seam else 0):
+    source_from = ranges[0][0] if ranges else position.offset
+    is_target_covered = bool(ranges) and ranges[0][2] <= (seam.target if seam else 0)
+    if source_from > (begins_at or 0) and not is_target_covered:
         before, begins_at = _NO_MAP, source_from
     differences = [text for text in status.warnings if text.startswith(_DIFFERENCES)]
     return {
