@@ -43,7 +43,8 @@ def main() -> None:
         send(producer, region, dice, took)
         producer.poll(0)
         due_s += pause_s
-        stop.wait(max(0.0, due_s - time.monotonic()))
+        # Not `stop.wait`: the signal handler would deadlock if it ran while that holds its lock.
+        time.sleep(max(0.0, due_s - time.monotonic()))
     assert producer.flush(FLUSH_S) == 0, "changes without an answer"
     Path(out).write_bytes(took.tobytes())
 

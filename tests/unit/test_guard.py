@@ -109,11 +109,12 @@ def test_a_command_that_ignores_sigterm_is_killed_after_the_bound() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_signals_to_the_guard_reach_the_command(number: signal.Signals) -> None:
+    # No handler: if the signal arrives just before a sleep, Python runs it only after the sleep.
     program = (
-        "import os, signal, time\n"
-        "for each in (signal.SIGTERM, signal.SIGINT):\n"
-        "    signal.signal(each, lambda number, _: os._exit(number))\n"
-        "print(0, flush=True); time.sleep(60)\n"
+        "import os, signal\n"
+        "awaited = {signal.SIGTERM, signal.SIGINT}\n"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, awaited)\n"
+        "print(0, flush=True); os._exit(signal.sigwait(awaited))\n"
     )
     process = start([sys.executable, "-ISc", program])
     read_pid(process)
