@@ -10,7 +10,8 @@ from dwcp.cli import main
 from dwcp.client.http import NodeAccess, get_text
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from tests.mirror_faults.stock import StockKafka
-from tests.support.browser import chromium
+from tests.support.browser import SLOW_S, chromium
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.broker, pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -103,6 +104,19 @@ class OnCall:
         await self.browser.click("Yes, remove")
         await self.browser.until_text("No topics are mirrored yet")
 
+    async def verify_a_late_start(self):
+        await to_thread(self.east.create, "clicks")
+        await to_thread(self.east.write, "clicks", values(0, 7))
+        words = ["mirror", "add", "clicks", "--from=east", "--to=west", "--at=latest"]
+        words += ["--url", self.browser.url, "--token", TOKENS["write"]]
+        assert (await to_thread(CliRunner().invoke, main, words)).exit_code == 0
+        await self.browser.click("clicks")
+        await self.browser.until_text("Up, lag 0")
+        await to_thread(self.east.write, "clicks", values(7, 10))
+        await until(lambda: to_thread(self.west.values, "east.clicks"), SLOW_S, "a mirrored record")
+        await self.browser.click("Verify")
+        await self.browser.until_text("Partition 0: offsets before 7 were not compared (left-out)")
+
     async def audited(self):
         lines = await get_text(self.browser.url, "/audit", NodeAccess(token=TOKENS["read"]))
         return [json.loads(line)["act"].removeprefix("POST ") for line in lines.splitlines()]
@@ -131,6 +145,7 @@ async def test_a_mirror_is_added_stops_is_repaired_and_a_group_fails_over(tmp_pa
             await on_call.fail_over()
             await on_call.remove_mirror()
             acts = await on_call.audited()
+            await on_call.verify_a_late_start()
         finally:
             await cluster.stop()
 

@@ -38,7 +38,8 @@ function gaps(plan) {
     if (STALLED.includes(one.state)) faults.push(`Partition ${one.partition} is ${one.state}.`);
     else if (one.state !== "up" && one.lag_records !== 0) faults.push(`Partition ${one.partition} lags.`);
     faults.push(...(one.known_differences ?? []));
-    if (one.before) notes.push(`Partition ${one.partition}: records before the mirror's start were not compared.`);
+    if (one.begins_at)
+      notes.push(`Partition ${one.partition}: offsets before ${count(one.begins_at)} were not compared (${one.before}).`);
   }
   return { faults, notes };
 }
