@@ -10,6 +10,7 @@ from dataclasses import replace
 import pytest
 import pytest_asyncio
 import xxhash
+from structlog.testing import capture_logs
 
 from connectors.log import NewRecord
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
@@ -258,6 +259,19 @@ async def test_who_speaks_another_language_is_turned_away_and_named(
         await arrived(iad, ams)
 
         assert (link.status.state, link.status.sessions) == ("up", 1)
+
+
+@pytest.mark.parametrize(
+    ("case", "level"), [("a token of no session", "info"), ("garbage", "warning")]
+)
+async def test_a_probe_for_another_node_is_no_warning(case, level, iad, receiver):
+    greeting, reason = BAD_GREETINGS[case]
+    with capture_logs() as lines:
+        async with connected(iad) as (_, writer):
+            writer.write(greeting(iad))
+            await until(lambda: receiver.refused == {reason: 1}, WAIT_S, reason)
+
+    assert [line["log_level"] for line in lines if line.get("reason") == reason] == [level]
 
 
 @contextlib.asynccontextmanager

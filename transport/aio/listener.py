@@ -6,6 +6,7 @@ Half-open connections are few: see `transport.aio.accept_queue` for who has to g
 """
 
 import asyncio
+import logging
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -13,7 +14,13 @@ from typing import Final, Generic, TypeVar
 
 import structlog
 
-from schemas.errors import CrowdedOutError, DwcpError, LinkClosedError, PeerSilentError
+from schemas.errors import (
+    CrowdedOutError,
+    DwcpError,
+    LinkClosedError,
+    PeerSilentError,
+    UnknownSessionError,
+)
 from transport.aio.accept_queue import AcceptQueue
 from transport.aio.connection import split_address
 from transport.aio.listening import Listening
@@ -106,7 +113,9 @@ class Listener(Generic[G]):
             greeting = await self._greeting(wire)
             await self._serve(wire, greeting)
         except LinkClosedError as error:
-            self._say(error.reason, peer=host, error=str(error))
+            self._say(error.reason, logging.WARNING, peer=host, error=str(error))
+        except UnknownSessionError as error:  # how peers learn which addresses lead to one node
+            self.refuse(error.reason, str(error), host, level=logging.INFO)
         except DwcpError as error:
             self.refuse(error.reason, str(error), host)
         finally:
@@ -126,13 +135,13 @@ class Listener(Generic[G]):
         self._half_open.discard(wire)
         return greeting
 
-    def refuse(self, reason: str, text: str, host: str) -> None:
+    def refuse(self, reason: str, text: str, host: str, *, level: int = logging.WARNING) -> None:
         """Count a connection that was turned away or ended, and say so."""
         self.refused[reason] += 1
-        self._say(reason, peer=host, error=text, count=self.refused[reason])
+        self._say(reason, level, peer=host, error=text, count=self.refused[reason])
 
-    def _say(self, reason: str, **what: object) -> None:
+    def _say(self, reason: str, level: int, **what: object) -> None:
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._quiet_until_s.get(reason, now_s):  # a flood must not fill the disk
             self._quiet_until_s[reason] = now_s + QUIET_S
-            log.warning("connection.ended", reason=reason, **what)
+            log.log(level, "connection.ended", reason=reason, **what)
