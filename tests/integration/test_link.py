@@ -29,6 +29,7 @@ from tests.support.links import (
     has_all,
     shipping,
 )
+from tests.support.relays import serving
 from tests.support.waiting import until
 from transport.aio import listener
 from transport.amst.scheduler import SendScheduler
@@ -651,23 +652,14 @@ WRONG_ANSWERS = {
 }
 
 
-@contextlib.asynccontextmanager
-async def answering(region: Region, text: bytes) -> AsyncIterator[None]:
+def answering(region: Region, text: bytes) -> contextlib.AbstractAsyncContextManager[str]:
     """Answer every connection with a text, in the listener's place."""
-    writers: list[asyncio.StreamWriter] = []
 
-    def answer(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writers.append(writer)
+    async def answer(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(text)
+        await asyncio.Event().wait()
 
-    host, _, port = region.address.rpartition(":")
-    server = await asyncio.start_server(answer, host, int(port))
-    try:
-        yield
-    finally:
-        server.close()
-        for writer in writers:
-            writer.transport.abort()
+    return serving(answer, region.address)
 
 
 @pytest.mark.parametrize("case", WRONG_ANSWERS)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from streams import topics
 from tests.support.certs import Certificates
 from tests.support.links import SETTINGS, Link, Region, assert_same, has_all, shipping
+from tests.support.relays import copy, relaying
 from tests.support.waiting import until
 
 WAIT_S = 10
@@ -67,30 +69,15 @@ async def test_records_arrive_over_an_encrypted_link_once_and_in_order(
 async def test_nothing_of_a_record_can_be_read_on_the_wire(ams: Region, iad: Region) -> None:
     """Only that: cryptography itself is OpenSSL's to test."""
     seen = bytearray()
+    pipe = partial(copy, note=seen.extend)
 
-    async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while data := await reader.read(1 << 16):
-            seen.extend(data)
-            writer.write(data)
-
-    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        host, port = iad.address.split(":")
-        far_reader, far_writer = await asyncio.open_connection(host, int(port))
-        try:
-            await asyncio.gather(pipe(reader, far_writer), pipe(far_reader, writer))
-        except OSError:
-            pass  # one side went first
-        finally:
-            writer.transport.abort()
-            far_writer.transport.abort()
-
-    server = await asyncio.start_server(relay, "127.0.0.1", 0)
-    address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     await ams.produce(5)
-    async with iad.listening(PATIENT), shipping(ams, "iad", address, settings=PATIENT):
+    async with (
+        relaying(iad.address, pipe, pipe) as address,
+        iad.listening(PATIENT),
+        shipping(ams, "iad", address, settings=PATIENT),
+    ):
         await arrived(iad, ams)
-    server.close()
-    await server.wait_closed()
 
     assert len(seen) > 1_000
     assert b"ams-1" not in seen

@@ -5,9 +5,10 @@ import contextlib
 import resource
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from typing import Final
 
+from tests.support.relays import copy, relaying
 from transport.aio.connection import split_address
 from transport.aio.tls import TlsFiles
 
@@ -94,45 +95,10 @@ class Tap:
         self._address = address
         self.said: list[bytearray] = []
 
-    @contextlib.asynccontextmanager
-    async def listening(self) -> AsyncIterator[str]:
+    def listening(self) -> contextlib.AbstractAsyncContextManager[str]:
         """Listen; yields the address to dial."""
-        tasks: set[asyncio.Task[None]] = set()
+        return relaying(self._address, self._forward)
 
-        async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.current_task()
-            assert task is not None
-            tasks.add(task)
-            said = bytearray()
-            self.said.append(said)
-            far_reader, far_writer = await asyncio.open_connection(*split_address(self._address))
-            pumps = [
-                asyncio.ensure_future(_pump(reader, far_writer, said.extend)),
-                asyncio.ensure_future(_pump(far_reader, writer, lambda _: None)),
-            ]
-            try:
-                await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for pump in pumps:
-                    pump.cancel()
-                await asyncio.gather(*pumps, return_exceptions=True)
-                writer.transport.abort()
-                far_writer.transport.abort()
-
-        server = await asyncio.start_server(accept, "127.0.0.1", 0)
-        try:
-            yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        finally:
-            server.close()
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-
-
-async def _pump(
-    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, note: Callable[[bytes], object]
-) -> None:
-    while data := await reader.read(1 << 16):
-        note(data)
-        writer.write(data)
-        await writer.drain()
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.said.append(said := bytearray())
+        await copy(reader, writer, said.extend)

@@ -28,6 +28,7 @@ from streams.state.io.replica import Replica
 from streams.verify.io.channel import VerifyClient, VerifyServer
 from streams.verify.io.verifier import Verifier
 from tests.support.kafka import free_port
+from tests.support.relays import relaying
 from transport.aio.tls import LinkTls
 from transport.frame import Frame, FrameDecoder
 from transport.session.events import Identity, LinkSettings
@@ -306,38 +307,9 @@ class Relay:
     address: str
     tamper: Callable[[Frame], bytes]
 
-    @contextlib.asynccontextmanager
-    async def listening(self, at: str = "") -> AsyncIterator[str]:
+    def listening(self, at: str = "") -> contextlib.AbstractAsyncContextManager[str]:
         """Listen, at an address or wherever there is room, and return where."""
-        tasks: set[asyncio.Task[None] | None] = set()
-
-        async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            tasks.add(asyncio.current_task())
-            host, _, port = self.address.rpartition(":")
-            far_reader, far_writer = await asyncio.open_connection(host, int(port))
-            pumps = [
-                asyncio.ensure_future(self._forward(reader, far_writer)),
-                asyncio.ensure_future(_copy(far_reader, writer)),
-            ]
-            try:
-                await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for pump in pumps:
-                    pump.cancel()
-                await asyncio.gather(*pumps, return_exceptions=True)
-                far_writer.transport.abort()
-                writer.transport.abort()
-
-        port = int(at.rpartition(":")[2] or 0)
-        server = await asyncio.start_server(accept, "127.0.0.1", port)
-        try:
-            yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        finally:
-            server.close()
-            for task in tasks:
-                assert task is not None
-                task.cancel()
-            await asyncio.gather(*(task for task in tasks if task), return_exceptions=True)
+        return relaying(self.address, self._forward, address=at)
 
     async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         decoder = FrameDecoder()
@@ -345,9 +317,3 @@ class Relay:
             for frame in decoder.feed(data):
                 writer.write(self.tamper(frame))
             await writer.drain()
-
-
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    while data := await reader.read(1 << 16):
-        writer.write(data)
-        await writer.drain()
