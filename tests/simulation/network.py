@@ -138,7 +138,7 @@ class VirtualSocket:
         self.out: Pipe | None = None
         self.is_ended = False
         self.opened: asyncio.Future[None] | None = None
-        self.knocking: asyncio.Queue[VirtualSocket] = asyncio.Queue()
+        self.knocking: list[VirtualSocket] = []
         self.on_readable: Callable[[], Any] | None = None
         self._inbox = bytearray()
         self._changed = VirtualCondition()
@@ -168,6 +168,17 @@ class VirtualSocket:
 
     def listen(self, _: int) -> None:
         self._network.doors[self.region] = self
+
+    def knock(self, connection: "VirtualSocket") -> None:
+        """Queue a connection for `accept`."""
+        self.knocking.append(connection)
+        self._tell()
+
+    def accept(self) -> tuple["VirtualSocket", tuple[str, int]]:
+        if not self.knocking:
+            raise BlockingIOError
+        connection = self.knocking.pop(0)
+        return connection, (connection.region, PORT)
 
     def recv(self, size: int) -> bytes:
         self._wait()
@@ -241,8 +252,8 @@ class VirtualSocket:
 
     @property
     def is_readable(self) -> bool:
-        """Whether there are bytes, or the end."""
-        return bool(self._inbox) or self.is_ended
+        """Whether there are bytes, connections to accept, or the end."""
+        return bool(self._inbox or self.knocking) or self.is_ended
 
     def _wait(self) -> None:
         while not self.is_readable:
@@ -311,7 +322,7 @@ class Network:
                 far.arrive(piece)
             elif target in self.doors:
                 answer.send(Mark.OPENED)
-                self.doors[target].knocking.put_nowait(far)
+                self.doors[target].knock(far)
             else:
                 far.close()
 
@@ -360,10 +371,6 @@ class NetworkLoop(VirtualTimeLoop):
     async def sock_connect(self, sock: Any, address: Any) -> None:
         self.network.dial(sock, *address[0].split(">"))
         await sock.opened
-
-    async def sock_accept(self, sock: Any) -> Any:
-        accepted = await sock.knocking.get()
-        return accepted, (accepted.region, PORT)
 
     def add_reader(self, fd: Any, callback: Any, *args: Any) -> None:  # type: ignore[override]
         found = self.network.find(fd)

@@ -48,15 +48,27 @@ class Listening:
             self._listeners.pop().close()
 
     async def _accept_all(self, listener: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
+        # Not `loop.sock_accept`: when cancelled, it drops a connection that it has just accepted.
         while True:
             try:
-                connection, address = await loop.sock_accept(listener)
+                connection, address = listener.accept()
+            except BlockingIOError:
+                await _until_readable(listener)
             except OSError as error:  # no descriptors left, or the caller is gone already
                 self._on_error(error)
                 await asyncio.sleep(NO_DESCRIPTORS_S)
             else:
+                connection.setblocking(False)  # noqa: FBT003 - the socket module's signature
                 self._on_connection(connection, str(address[0]))
+
+
+async def _until_readable(listener: socket.socket) -> None:
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(listener.fileno(), readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(listener.fileno())
 
 
 def _listen(family: int, target: Any) -> socket.socket:
