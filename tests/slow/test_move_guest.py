@@ -41,7 +41,11 @@ class Moving(Ends):
     async def counts_on(self, guest: Guest) -> None:
         """Wait until a guest says more than was said before."""
         last = max([*self.guest.counted, *self.waiting.counted])
-        await until(lambda: max(guest.counted, default=0) > last + 1, SILENT_S, "a higher number")
+        try:
+            await until(lambda: max(guest.counted, default=0) > last + 1, SILENT_S, "its count")
+        except TimeoutError as error:
+            error.add_note(f"It counted {[*guest.counted]}, and said: {''.join(guest.other_lines)}")
+            raise
 
 
 @pytest_asyncio.fixture(loop_scope="session")

@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 import threading
 import time
+from collections import deque
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,8 @@ from connectors.embedded.host import cache_folder
 
 QEMU: Final = "qemu-system-x86_64"
 DISK_BYTES: Final = 16 << 20
+# No multiple of 256 KiB: there QEMU before 9.0 misses writes of an emulated CPU while it migrates.
+MEMORY: Final = "131080k"
 KERNEL: Final = "linux-image-cloud-amd64"
 _INIT: Final = b"""#!/bin/busybox sh
 /bin/busybox mount -t tmpfs none /tmp
@@ -45,7 +48,7 @@ def why_missing() -> str | None:
 def guest_command(*more: str) -> list[str]:
     """Return the command of a guest that counts on its serial console: our standard output."""
     kernel, initrd = _files()
-    machine = ["-accel", "tcg", "-m", "128", "-nodefaults", "-no-user-config", "-display", "none"]
+    machine = ["-accel", "tcg", "-m", MEMORY, "-nodefaults", "-no-user-config", "-display", "none"]
     boot = ["-kernel", str(kernel), "-initrd", str(initrd), "-append", "console=ttyS0 quiet"]
     return [QEMU, *machine, *boot, "-serial", "stdio", *more]
 
@@ -61,6 +64,7 @@ class Guest:
         folder: Of the socket.
         disk: On which it writes each number, in a sector of its own.
         counted: When it said each number; monotonic seconds.
+        other_lines: The end of what else it said, such as a kernel panic.
     """
 
     def __init__(self, socket: Path, *, is_waiting: bool = False) -> None:
@@ -78,6 +82,7 @@ class Guest:
             command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
         )
         self.counted: dict[int, float] = {}
+        self.other_lines: deque[str] = deque(maxlen=60)
         self._listening = threading.Thread(target=self._listen, daemon=True)
         self._listening.start()
 
@@ -104,6 +109,8 @@ class Guest:
                 word, _, number = line.strip().partition(" ")
                 if word == "count" and number.isdigit():
                     self.counted[int(number)] = time.monotonic()
+                else:
+                    self.other_lines.append(line)
 
 
 def _files() -> tuple[Path, Path]:
