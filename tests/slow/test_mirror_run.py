@@ -6,6 +6,7 @@ import pytest
 from confluent_kafka import Producer
 
 from connectors.embedded.host import free_port
+from streams.mirror.mirrormaker_records import read_checkpoint
 from tests.support.mirror_run import WAIT_S, two_clusters
 from tests.support.waiting import wait_until
 
@@ -140,15 +141,18 @@ def test_kafkas_own_client_reads_heartbeats_and_checkpoints(two_clusters):
     a.write("ledger", [b"other"], 1)
     a.commit("audit", "ledger", offsets[1], metadata="m")
     a.commit("audit", "ledger", 1, partition=1)
-    path = two_clusters.properties("topics = ledger\nreplication.policy.separator = -")
+    path = two_clusters.properties(
+        "topics = ledger\nreplication.policy.separator = -\nemit.checkpoints.interval.seconds = 1"
+    )
     at_source = topics(a)
     translate = ("mirror", "translate", "ledger", "--from", "A", "--to", "B")
 
     with two_clusters.mirror_run(path) as run:
         run.until(lambda: b.values("A-ledger", 1) and b.values("A-ledger"), "the copies")
         run.until(lambda: b.values("A-heartbeats") and b.values("heartbeats"), "heartbeats")
-        run.until(lambda: len({r.key for r in checkpoints(b)}) == 2, "checkpoints")
         a1 = next(at for at, record in b.read("A-ledger")[0].items() if record.value == b"a1")
+        # The first ones may be lower: they are written before the records are mirrored.
+        run.until(lambda: checkpoints(b) == {0: a1, 1: 1}, "the exact checkpoints")
         there = dwcp(*translate, f"0:{offsets[1]}", "1:1", "--exact")["partitions"]
         assert [row["translated"] for row in there] == [a1, 1]
         back = dwcp(*translate, f"0:{a1},1:99", "--back", exit_code=1)["partitions"]
@@ -171,7 +175,9 @@ def test_kafkas_own_client_reads_heartbeats_and_checkpoints(two_clusters):
 
 
 def checkpoints(kafka):
-    return kafka.read("A-checkpoints-internal").get(0, {}).values()
+    """Return the newest checkpoint's offset for each partition."""
+    records = kafka.read("A-checkpoints-internal").get(0, {}).values()
+    return {key.partition: value.downstream for key, value in map(read_checkpoint, records)}
 
 
 def test_a_promoted_topic_comes_home_without_its_history(two_clusters):
