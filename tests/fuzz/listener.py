@@ -23,7 +23,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -51,7 +51,6 @@ from transport.messages import message_frame
 from transport.session.events import Identity
 from transport.session.outbound import OutboundSession
 
-PATIENT: Final = replace(SETTINGS, silence_ms=5_000)
 FRA: Final = Identity("test", "fra", "fra-1", "hash", PARTITION_COUNT)
 GROWTH_MIB_MAX: Final = 128
 FRAMES_PER_CONNECTION: Final = 200
@@ -94,8 +93,8 @@ async def fuzz(frames: int, seconds: float, seed: int) -> dict[str, Any]:
         iad.tls, ams.tls = certificates.tls("iad"), certificates.tls("ams")
         files = certificates.files("fra")
         async with (
-            iad.listening(PATIENT) as receiver,
-            shipping(ams, "iad", iad.address, settings=PATIENT) as link,
+            iad.listening() as receiver,
+            shipping(ams, "iad", iad.address) as link,
         ):
             await until(lambda: link.status.state == "up", _WAIT_S, "the honest link")
             seen = Seen()
@@ -233,7 +232,7 @@ def _as_region(
     """Shake hands as fra does, mostly, and send frames on a data connection, too."""
     if dice.random() < 0.2:
         return 0
-    session = OutboundSession(FRA, "iad", PATIENT, time.monotonic_ns())
+    session = OutboundSession(FRA, "iad", SETTINGS, time.monotonic_ns())
     control.sendall(session.control_to_send())
     while not session.is_established:
         data = control.recv(1 << 16)

@@ -6,6 +6,7 @@ arrive.
 """
 
 import asyncio
+import contextlib
 import random
 import time
 from collections.abc import AsyncIterator, Callable
@@ -261,12 +262,13 @@ async def test_a_thousand_connections_that_say_nothing(target: Target) -> None:
 
 async def test_silent_connections_of_one_address_push_out_nobody_of_another(target: Target) -> None:
     host, _, port = target.address.rpartition(":")
+    target.receiver._listener._timeout_s = 60  # only crowding out may end a connection here
     reader, writer = await asyncio.open_connection(host, int(port), local_addr=("127.0.0.3", 0))
-    async with silent(target.address, 200, source="127.0.0.2"):
-        assert target.receiver.refused["CrowdedOut"] >= 200 - HALF_OPEN_MAX
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(reader.read(), 0.2)
-    writer.transport.abort()
+    with contextlib.closing(writer):
+        async with silent(target.address, 200, source="127.0.0.2"):
+            assert target.receiver.refused["CrowdedOut"] >= 200 - HALF_OPEN_MAX
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(reader.read(), 0.2)
 
 
 async def test_a_handshake_a_byte_a_time_ends_when_silence_would(

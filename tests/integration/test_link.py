@@ -513,7 +513,8 @@ async def test_a_slow_listener_is_given_no_more_than_its_credit(
     async with shipping(ams, "iad", iad.address) as link:
         await until(lambda: link.status.raw_bytes >= SETTINGS.credit_bytes, WAIT_S, "the credit")
         heard = len(iad.heard)
-        await until(lambda: len(iad.heard) > heard + 15, WAIT_S, "more silence than is allowed")
+        heard += SETTINGS.silence_ms // SETTINGS.heartbeat_ms + 5
+        await until(lambda: len(iad.heard) > heard, 3 * WAIT_S, "more silence than is allowed")
 
         unit_bytes_max = 600_000  # a tail's item and what Avro adds
         assert link.status.raw_bytes < SETTINGS.credit_bytes + unit_bytes_max

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -10,12 +9,11 @@ import pytest
 
 from streams import topics
 from tests.support.certs import Certificates
-from tests.support.links import SETTINGS, Link, Region, assert_same, has_all, shipping
+from tests.support.links import Link, Region, assert_same, has_all, shipping
 from tests.support.relays import copy, relaying
 from tests.support.waiting import until
 
 WAIT_S = 10
-PATIENT = replace(SETTINGS, silence_ms=5_000)  # silence is not the subject
 
 
 @pytest.fixture
@@ -53,8 +51,8 @@ async def test_records_arrive_over_an_encrypted_link_once_and_in_order(
 ) -> None:
     await ams.produce(300, value_bytes=3_000)
     async with (
-        iad.listening(PATIENT) as receiver,
-        shipping(ams, "iad", iad.address, settings=PATIENT) as link,
+        iad.listening() as receiver,
+        shipping(ams, "iad", iad.address) as link,
     ):
         await arrived(iad, ams)
         await ams.produce(50)
@@ -74,8 +72,8 @@ async def test_nothing_of_a_record_can_be_read_on_the_wire(ams: Region, iad: Reg
     await ams.produce(5)
     async with (
         relaying(iad.address, pipe, pipe) as address,
-        iad.listening(PATIENT),
-        shipping(ams, "iad", address, settings=PATIENT),
+        iad.listening(),
+        shipping(ams, "iad", address),
     ):
         await arrived(iad, ams)
 
@@ -91,8 +89,8 @@ async def test_new_certificates_are_used_by_new_sessions_and_the_old_ones_go_on(
     assert iad.tls is not None
     serial = ams.tls.to_json()["serial"]
     async with (
-        iad.listening(PATIENT) as receiver,
-        shipping(ams, "iad", iad.address, settings=PATIENT) as link,
+        iad.listening() as receiver,
+        shipping(ams, "iad", iad.address) as link,
     ):
         await ams.produce(5)
         await arrived(iad, ams)
@@ -103,7 +101,7 @@ async def test_new_certificates_are_used_by_new_sessions_and_the_old_ones_go_on(
         assert link.status.sessions == 1
 
         await link.cut()
-        async with shipping(ams, "iad", iad.address, settings=PATIENT) as renewed:
+        async with shipping(ams, "iad", iad.address) as renewed:
             await up(renewed)
             await ams.produce(1)  # so that its data stream is not cut off in the handshake
             await arrived(iad, ams)
@@ -122,11 +120,11 @@ async def test_the_authority_is_changed_in_three_steps_without_a_refusal(
         lambda: authority.rotate("iad"),
         authority.drop_old,
     ]
-    async with iad.listening(PATIENT) as receiver:
+    async with iad.listening() as receiver:
         for step in steps:
             step()
             await ams.produce(3)
-            async with shipping(ams, "iad", iad.address, settings=PATIENT) as link:
+            async with shipping(ams, "iad", iad.address) as link:
                 await arrived(iad, ams)
                 assert (link.status.state, link.status.error) == ("up", "")
     assert receiver.refused == {}
@@ -138,10 +136,10 @@ async def test_files_that_cannot_be_used_are_said_and_the_old_ones_stay(
     assert ams.tls is not None
     path = certificates.authority.folder / "ams.pem"
     good = path.read_bytes()
-    async with iad.listening(PATIENT) as receiver:
+    async with iad.listening() as receiver:
         for broken in (b"", good[:100], (certificates.authority.folder / "iad.pem").read_bytes()):
             path.write_bytes(broken)
-            async with shipping(ams, "iad", iad.address, settings=PATIENT) as link:
+            async with shipping(ams, "iad", iad.address) as link:
                 await up(link)
             assert "link.tls.cert" in ams.tls.to_json()["error"]
         path.write_bytes(good)

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import socket
+import statistics
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 
@@ -105,27 +106,32 @@ class Scale:
         return (self.total_bytes - first_bytes) / (last_s - first_s)
 
 
-async def test_the_rate_is_shared_by_all_connections(world: World) -> None:
-    rate, scale = 4e6, Scale()
-    _, port = await world.link(await world.serve(scale.talk), delay_ms=5, rate_bytes_per_s=rate)
-    for _ in range(2):
-        _, writer = await world.connect(port)
-        writer.write(bytes(MIB))
-    await until(lambda: scale.total_bytes == 2 * MIB, 30, "all bytes")
+async def median_rate(world, delay_ms, rate_bytes_per_s, sizes):
+    """Measure three times, because a pause of this process spoils a measurement."""
 
-    assert scale.rate_bytes_per_s <= 1.15 * rate
-    assert scale.rate_bytes_per_s >= 0.5 * rate, "generous: the machine may be busy"
+    async def measure():
+        scale = Scale()
+        _, port = await world.link(await world.serve(scale.talk), delay_ms, rate_bytes_per_s)
+        for size in sizes:
+            _, writer = await world.connect(port)
+            writer.write(bytes(size))
+        await until(lambda: scale.total_bytes == sum(sizes), 30, "all bytes")
+        return scale.rate_bytes_per_s
+
+    return statistics.median([await measure() for _ in range(3)])
+
+
+async def test_the_rate_is_shared_by_all_connections(world: World) -> None:
+    rate = 4e6
+
+    assert 0.5 * rate <= await median_rate(world, 5, rate, [MIB, MIB]) <= 1.15 * rate
 
 
 async def test_a_long_link_is_kept_full(world: World) -> None:
     """It takes more when there is room behind what is in flight, not when it is half empty."""
-    rate, scale = 10e6, Scale()
-    _, port = await world.link(await world.serve(scale.talk), delay_ms=250, rate_bytes_per_s=rate)
-    _, writer = await world.connect(port)
-    writer.write(bytes(8 * MIB))
-    await until(lambda: scale.total_bytes == 8 * MIB, 30, "all bytes")
+    rate = 10e6
 
-    assert scale.rate_bytes_per_s >= 0.85 * rate
+    assert await median_rate(world, 250, rate, [8 * MIB]) >= 0.85 * rate
 
 
 async def test_a_cut_holds_and_healing_releases(world: World) -> None:

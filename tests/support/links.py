@@ -34,7 +34,8 @@ from transport.frame import Frame, FrameDecoder
 from transport.session.events import Identity, LinkSettings
 
 PARTITION_COUNT: Final = 4
-SETTINGS: Final = LinkSettings(heartbeat_ms=50, silence_ms=500, credit_bytes=1 << 20)
+# `silence_ms` keeps its default: on busy cores the test process itself pauses for most of a second.
+SETTINGS: Final = LinkSettings(heartbeat_ms=50, credit_bytes=1 << 20)
 
 
 class GatedLog(MemoryLog):
