@@ -4,13 +4,15 @@ import asyncio
 import contextlib
 import socket
 
+from tests.support.kafka import free_port
 from transport.aio.connection import split_address
+from transport.aio.listening import Listening
 
 
 @contextlib.asynccontextmanager
 async def serving(talk, address=""):
     """Run `talk(reader, writer)` for each connection, and yield the address."""
-    loop, tasks = asyncio.get_running_loop(), []
+    address, tasks, errors = address or f"127.0.0.1:{free_port()}", [], []
 
     async def converse(connection):
         reader, writer = await asyncio.open_connection(sock=connection)
@@ -19,21 +21,20 @@ async def serving(talk, address=""):
         finally:
             writer.transport.abort()
 
-    # Not `asyncio.start_server`: it leaks a connection that it is accepting when it is closed.
-    def accept():
-        connection, _ = listener.accept()
+    def accept(connection, _host):
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         tasks.append(asyncio.create_task(converse(connection)))
         tasks[-1].add_done_callback(lambda _: connection.close())
 
-    with socket.create_server(split_address(address) if address else ("127.0.0.1", 0)) as listener:
-        listener.setblocking(False)  # noqa: FBT003 - the socket module's signature
-        loop.add_reader(listener, accept)
-        try:
-            yield f"127.0.0.1:{listener.getsockname()[1]}"
-        finally:
-            loop.remove_reader(listener)
-            await _cancel(tasks)
+    # Not `asyncio.start_server`: it leaks a connection that it is accepting when it is closed.
+    server = Listening(accept, errors.append)
+    await server.start(*split_address(address))
+    try:
+        yield address
+    finally:
+        await server.stop()
+        await _cancel(tasks)
+    assert errors == []
 
 
 async def copy(reader, writer, note=lambda _: None):
