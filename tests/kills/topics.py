@@ -9,7 +9,14 @@ from pathlib import Path
 from typing import Any, Final
 
 import fastavro
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Message,
+    TopicPartition,
+)
 
 from tests.kills.history import Change, ReplicaRecord, StateRecord
 from tests.support.repository import ROOT
@@ -20,6 +27,7 @@ _MAGIC: Final = b"\xc3\x01"
 _HEADER_BYTES: Final = 10
 _ORIGIN: Final = ("dwcp-origin-region", "dwcp-origin-partition", "dwcp-origin-offset")
 _POLL_S: Final = 10.0
+_SILENCE_S: Final = 60.0
 _KEPT: Final = ROOT / "schemas" / "avro" / "history"
 
 
@@ -122,7 +130,8 @@ def read_all(
 ) -> Iterator[Message]:
     """Yield all records that a reader gets, partition by partition, in order.
 
-    Of a topic that `is_live`, about those that it holds now: a reader seldom meets its end.
+    Leaders may move meanwhile. Of a topic that `is_live`, about the records that it holds now,
+    as a reader seldom meets its end; such a read fails if a leader moves.
     """
     consumer = Consumer(
         {
@@ -136,21 +145,24 @@ def read_all(
         }
     )
     found: dict[int, list[Message]] = {}
+    silence_s = _POLL_S if is_live else _SILENCE_S
     try:
         for partition in consumer.list_topics(topic, timeout=_POLL_S).topics[topic].partitions:
             found[partition] = []
-        places = [TopicPartition(topic, partition) for partition in sorted(found)]
-        ends = {}
-        for place in places:
-            place.offset, ends[place.partition] = consumer.get_watermark_offsets(
-                place, timeout=_POLL_S
-            )
+        # librdkafka follows a leader that moves when it resolves a logical offset, but not when
+        # it is asked for watermarks.
+        places = [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in found]
+        ends = {
+            place.partition: consumer.get_watermark_offsets(place, timeout=_POLL_S)[1]
+            for place in places
+            if is_live
+        }
         consumer.assign(places)  # all at once: each assignment takes librdkafka a second
         unread = set(found)
         while unread:
-            message = consumer.poll(_POLL_S)
+            message = consumer.poll(silence_s)
             if message is None:
-                raise KafkaException(f"{topic}: nothing for {_POLL_S:g} s")
+                raise KafkaException(f"{topic}: nothing for {silence_s:g} s")
             error = message.error()
             if error is None:
                 found[message.partition()].append(message)
