@@ -57,6 +57,9 @@ async def test_a_cut_link_is_replaced_and_nothing_is_lost_or_repeated(tmp_path: 
     async def is_copying() -> bool:
         return await state("state") == "copying"
 
+    async def is_ready() -> bool:
+        return await state("state") == "ready"
+
     async def is_same_state() -> bool:
         found = {(await get_json(one.url, "/status"))["fingerprint"] for one in (east, west)}
         return len(found) == 1
@@ -82,7 +85,7 @@ async def test_a_cut_link_is_replaced_and_nothing_is_lost_or_repeated(tmp_path: 
         await writing
         await until(is_copied, 60, "all records, once and in order")
         await until(is_same_state, 60, "equal state")
-        assert await state("state") == "ready"
+        await until(is_ready, 60, "the link to take over again")
         assert int(await state("records")) > 0
     finally:
         await cluster.stop()
