@@ -14,10 +14,12 @@ handshake (the proxy's kernel answers it at once; the target is dialled at once 
 """
 
 import asyncio
+import socket
 from typing import Literal
 
 from dwcp.demo.ends import End
 from dwcp.demo.lane import Lane
+from transport.aio.listening import Listening
 
 QUEUE_BYTES_MAX = 1 << 20
 
@@ -53,7 +55,8 @@ class ShapedLink:
             Lane(delay_ms / 1000, rate_bytes_per_s, queue_bytes_max) for _ in range(2)
         )
         self._is_stopped = False
-        self._server: asyncio.Server | None = None
+        self._server: Listening | None = None
+        self._accepts: set[asyncio.Task[object]] = set()
         self._ends: set[End] = set()
         self._waiting: list[End] = []  # accepted while cut, not dialled yet
         self._dials: set[asyncio.Task[None]] = set()
@@ -82,27 +85,24 @@ class ShapedLink:
     async def start(self) -> int:
         """Listen, and return the port."""
         assert self._server is None, "a link is started once"
-        loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(
-            lambda: End(self, self._forward, None), "127.0.0.1", 0
-        )
-        port: int = self._server.sockets[0].getsockname()[1]
-        return port
+        # A connection that cannot be accepted is one more fault of the link: its client retries.
+        self._server = Listening(self._accept, on_error=lambda _: None)
+        await self._server.start("127.0.0.1", 0)
+        return self._server.port
 
     async def stop(self) -> None:
         """Stop listening, abort all connections and wait until they are gone."""
         if self._server is None:
             return
         self._is_stopped = True
-        self._server.close()
+        await self._server.stop()
         for dial in self._dials:
             dial.cancel()
-        await asyncio.gather(*self._dials, return_exceptions=True)
+        await asyncio.gather(*self._accepts, *self._dials, return_exceptions=True)
         self.reset()
         while self._ends:
             self._none_left.clear()
             await self._none_left.wait()
-        await self._server.wait_closed()
 
     def reshape(
         self, *, delay_ms: float, rate_bytes_per_s: float | None, direction: Direction = "both"
@@ -170,6 +170,15 @@ class ShapedLink:
     def is_waiting(self, end: End) -> bool:
         """Say whether an end was accepted while cut, so that nobody knows of it; for `End`."""
         return end in self._waiting
+
+    def _accept(self, connection: socket.socket, _host: str) -> None:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        loop = asyncio.get_running_loop()
+        accept = loop.create_task(
+            loop.connect_accepted_socket(lambda: End(self, self._forward, None), connection)
+        )
+        self._accepts.add(accept)
+        accept.add_done_callback(self._accepts.discard)
 
     def _start_dial(self, client: End) -> None:
         dial = asyncio.get_running_loop().create_task(self._dial(client))

@@ -34,6 +34,7 @@ from streams.topics import TopicSettings, topic_specs
 from tests.faults.signals import paused
 from tests.support.clusters import OnKafka, flat, new_topic, take, values
 from tests.support.kafka import free_port, unique_topic
+from tests.support.relays import hang_up, serving
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.broker
@@ -237,10 +238,8 @@ async def test_a_broker_that_is_not_there_is_unavailable(call: str) -> None:
 
 
 async def test_a_broker_that_closes_is_passed_over(cluster: OnKafka) -> None:
-    restarting = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-    async with restarting:
-        port = restarting.sockets[0].getsockname()[1]
-        bootstrap = f"127.0.0.1:{port},{cluster.client['bootstrap_servers']}"
+    async with serving(hang_up) as restarting:
+        bootstrap = f"{restarting},{cluster.client['bootstrap_servers']}"
         async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
             await log.require_access([])
 

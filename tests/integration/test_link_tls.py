@@ -1,6 +1,5 @@
 """Encrypted links over real sockets: identity, renewal while they stand."""
 
-import asyncio
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -10,7 +9,7 @@ import pytest
 from streams import topics
 from tests.support.certs import Certificates
 from tests.support.links import Link, Region, assert_same, has_all, shipping
-from tests.support.relays import copy, relaying
+from tests.support.relays import copy, hang_up, relaying, serving
 from tests.support.waiting import until
 
 WAIT_S = 10
@@ -150,9 +149,7 @@ async def test_files_that_cannot_be_used_are_said_and_the_old_ones_stay(
 
 async def test_a_connection_that_ends_early_says_nothing_about_encryption(ams: Region) -> None:
     """After a cut a proxy, or a node that starts, takes connections and closes them."""
-    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
-    address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    async with server, shipping(ams, "iad", address) as link:
+    async with serving(hang_up) as address, shipping(ams, "iad", address) as link:
         await until(lambda: bool(link.status.error), WAIT_S, "an error")
 
     assert link.status.error.startswith("LinkClosed: ")

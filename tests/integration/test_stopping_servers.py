@@ -11,7 +11,10 @@ import warnings
 
 import pytest
 
+from dwcp.demo.shaper import ShapedLink
 from tests.support.kafka import free_port
+from tests.support.kafka_proxy import KafkaProxy
+from tests.support.proxied import a_world, echo
 from tests.support.relays import relaying
 from transport.aio.connection import split_address
 from transport.aio.listening import Listening
@@ -33,7 +36,30 @@ async def relay():
             yield address
 
 
-@pytest.mark.parametrize("server", [listening, relay])
+@contextlib.asynccontextmanager
+async def shaper():
+    with socket.create_server(("127.0.0.1", 0)) as target:
+        link = ShapedLink(*target.getsockname(), delay_ms=0)
+        yield f"127.0.0.1:{await link.start()}"
+        await link.stop()
+
+
+@contextlib.asynccontextmanager
+async def kafka_proxy():
+    with socket.create_server(("127.0.0.1", 0)) as broker:
+        proxy = KafkaProxy(broker.getsockname()[1])
+        await proxy.start()
+        yield f"127.0.0.1:{proxy.port}"
+        await proxy.stop()
+
+
+@contextlib.asynccontextmanager
+async def echo_server():
+    async with a_world() as world:
+        yield f"127.0.0.1:{await world.serve(echo)}"
+
+
+@pytest.mark.parametrize("server", [listening, relay, shaper, kafka_proxy, echo_server])
 async def test_no_socket_leaks_in_whichever_turn_a_server_stops(server):
     with warnings.catch_warnings(record=True) as leaks:
         warnings.simplefilter("always", ResourceWarning)

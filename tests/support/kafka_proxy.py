@@ -9,6 +9,7 @@ import enum
 from dataclasses import dataclass
 
 from connectors.embedded.host import LOOPBACK, free_port
+from tests.support.relays import serving
 from tests.support.waiting import pause_s
 
 
@@ -65,18 +66,13 @@ class KafkaProxy:
         self._faults = []
         self._held = []
         self._transactions = {}  # the last AddPartitionsToTxn of each transactional id
-        self._tasks = set()
-        self._server = None
+        self._server = contextlib.AsyncExitStack()
 
     async def start(self):
-        self._server = await asyncio.start_server(self._accept, LOOPBACK, self.port)
+        await self._server.enter_async_context(serving(self._serve, f"{LOOPBACK}:{self.port}"))
 
     async def stop(self):
-        if self._server is not None:
-            self._server.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._server.aclose()
 
     @contextlib.contextmanager
     def fault(self, *args, **fields):
@@ -87,15 +83,9 @@ class KafkaProxy:
         finally:
             self._faults.remove(fault)
 
-    def _accept(self, reader, writer):
-        self.connection_count += 1
-        task = asyncio.create_task(self._serve(reader, writer))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: writer.close())
-
     async def _serve(self, reader, writer):
         """Handle one request at a time, as a broker does."""
+        self.connection_count += 1
         with contextlib.suppress(OSError, asyncio.IncompleteReadError):
             async with self._upstream() as exchange:
                 while True:

@@ -3,8 +3,11 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 from tests.faults.proxy import FaultyLink
+from tests.support.relays import serving
+from transport.aio.connection import split_address
 
 MIB = 1 << 20
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -22,20 +25,11 @@ class World:
 
     def __init__(self, stack: AsyncExitStack) -> None:
         self._stack = stack
-        self._talks: list[asyncio.Task[None]] = []
         self.accepted: list[asyncio.StreamWriter] = []
 
     async def serve(self, talk: Talk) -> int:
-        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            self.accepted.append(writer)
-            self._talks.append(asyncio.create_task(self._converse(talk, reader, writer)))
-
-        server = await asyncio.start_server(accept, "127.0.0.1", 0)
-        self._stack.push_async_callback(server.wait_closed)
-        self._stack.callback(server.close)
-        self._stack.push_async_callback(self._hang_up)
-        port: int = server.sockets[0].getsockname()[1]
-        return port
+        address = await self._stack.enter_async_context(serving(partial(self._converse, talk)))
+        return split_address(address)[1]
 
     async def link(
         self, port: int, delay_ms: float = 0, rate_bytes_per_s: float | None = None
@@ -62,6 +56,7 @@ class World:
     async def _converse(
         self, talk: Talk, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
+        self.accepted.append(writer)
         try:
             await talk(reader, writer)
         except ConnectionError:
@@ -71,11 +66,6 @@ class World:
             raise
         finally:
             await _close(writer)
-
-    async def _hang_up(self) -> None:
-        for talk in self._talks:
-            talk.cancel()
-        await asyncio.gather(*self._talks, return_exceptions=True)
 
 
 async def _close(writer: asyncio.StreamWriter) -> None:

@@ -37,6 +37,10 @@ async def serving(talk, address=""):
     assert errors == []
 
 
+async def hang_up(_reader, _writer):
+    """End the talk at once, as a server does that is starting or stopping."""
+
+
 async def copy(reader, writer, note=lambda _: None):
     while data := await reader.read(1 << 16):
         note(data)

@@ -27,6 +27,11 @@ class Listening:
         self._listeners: list[socket.socket] = []
         self._tasks: list[asyncio.Task[None]] = []
 
+    @property
+    def port(self) -> int:
+        """The port of the first address, once started: the system chooses it when asked for 0."""
+        return int(self._listeners[0].getsockname()[1])
+
     async def start(self, host: str, port: int) -> None:
         """Listen on all addresses of a name; `OSError` when that is not possible."""
         loop = asyncio.get_running_loop()
