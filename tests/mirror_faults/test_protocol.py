@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from schemas.partitioning import partition_of
-from tests.mirror_faults.cases import mirrored, until_status
+from tests.mirror_faults.cases import mirrored, refused_record_is_skipped_on_request, until_status
 from tests.mirror_faults.faulty_kafka import FaultyKafka
 from tests.mirror_faults.oracle import Oracle, eventually, named_cause
 from tests.mirror_faults.regions import RefusedError, running_regions
@@ -83,6 +83,13 @@ def test_each_request_of_a_transaction_may_go_unanswered(regions, target, action
             regions.source.kafka.write(oracle.topic, numbered("after", 10))
             oracle.until_equal()
     assert [fault.hits for fault in faults] == [1, 1, 1]
+
+
+def test_a_refused_record_is_named_although_the_first_response_is_lost(regions, target):
+    copy = f"{regions.source.name}.refused"
+    with target.proxy.fault(Api.PRODUCE, Action.CUT_RESPONSE, copy) as cut:
+        refused_record_is_skipped_on_request(regions, "refused")
+    assert cut.hits == 1
 
 
 def test_a_backlog_of_one_record_batches_drains_without_an_abort(regions, target):
