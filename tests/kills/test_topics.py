@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 from aiokafka.protocol.admin import AlterPartitionReassignmentsRequest
-from confluent_kafka import ElectionType, TopicPartition
+from confluent_kafka import ElectionType, Producer, TopicPartition
 
 from connectors.kafka.cluster import Cluster
 from tests.kills.topics import read_all
@@ -18,43 +18,39 @@ pytestmark = [pytest.mark.slow, pytest.mark.broker, pytest.mark.timeout(400)]
 
 TOPIC = "moving"
 PARTITIONS = range(5)
-VALUES = [b"%d" % number for number in range(100)]
+ELECTIONS = 8
+READER_DELAYS_S = (0.0, 0.05, 0.1, 0.2)
 
 
-async def move_leaders(bootstrap, readers):
-    """Elect the next broker for all partitions, again and again, until the readers are done."""
-    cluster = Cluster({"bootstrap_servers": bootstrap, "request_timeout_ms": 60_000})
-    admin = StockKafka(bootstrap).admin
+async def read_after(delay_s, bootstrap):
+    await pause_s(delay_s)
+    records = await asyncio.to_thread(list, read_all(bootstrap, TOPIC))
+    return {(record.partition(), record.value()) for record in records}
+
+
+async def test_acknowledged_records_are_read_right_after_an_election(tmp_path):
+    brokers = ThreeBrokers(tmp_path)
+    cluster = Cluster({"bootstrap_servers": brokers.bootstrap, "request_timeout_ms": 60_000})
     partitions = [TopicPartition(TOPIC, partition) for partition in PARTITIONS]
     orders = itertools.cycle([[1, 2, 3], [2, 3, 1], [3, 1, 2]])
+    written = set()
     async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(brokers.stop)
         stack.push_async_callback(cluster.close)
-        while not readers.done():
-            replicas = next(orders)
+        await brokers.start()
+        kafka = StockKafka(brokers.bootstrap)
+        await asyncio.to_thread(kafka.create, TOPIC, len(PARTITIONS), replication_factor=3)
+        producer = Producer(kafka.config)
+
+        for number, replicas in zip(range(ELECTIONS), orders, strict=False):
             rows = [(TOPIC, [(partition, replicas, {}) for partition in PARTITIONS], {})]
             await cluster.administer(AlterPartitionReassignmentsRequest(60_000, rows, {}))
-            election = admin.elect_leaders(ElectionType.PREFERRED, partitions)
+            for partition in PARTITIONS:
+                producer.produce(TOPIC, b"%d" % number, partition=partition)
+                written.add((partition, b"%d" % number))
+            assert await asyncio.to_thread(producer.flush, TIMEOUT_S) == 0
+            election = kafka.admin.elect_leaders(ElectionType.PREFERRED, partitions)
+            reads = (read_after(delay_s, brokers.bootstrap) for delay_s in READER_DELAYS_S)
+
+            assert await asyncio.gather(*reads) == [written] * len(READER_DELAYS_S)
             await asyncio.to_thread(election.result, TIMEOUT_S)
-            await pause_s(1.0)
-
-
-async def test_a_topic_is_read_whole_while_its_leaders_move(tmp_path):
-    brokers = ThreeBrokers(tmp_path)
-
-    def fill():
-        kafka = StockKafka(brokers.bootstrap)
-        kafka.create(TOPIC, len(PARTITIONS), replication_factor=3)
-        for partition in PARTITIONS:
-            kafka.write(TOPIC, VALUES, partition, {"enable.idempotence": True})
-
-    def read_often():
-        return [[record.value() for record in read_all(brokers.bootstrap, TOPIC)] for _ in range(8)]
-
-    try:
-        await brokers.start()
-        await asyncio.to_thread(fill)
-        readers = asyncio.gather(*(asyncio.to_thread(read_often) for _ in range(3)))
-        await move_leaders(brokers.bootstrap, readers)
-        assert await readers == [[VALUES * len(PARTITIONS)] * 8] * 3
-    finally:
-        await brokers.stop()

@@ -3,6 +3,7 @@
 import functools
 import hashlib
 import json
+import time
 from collections.abc import Iterator
 from io import BytesIO
 from pathlib import Path
@@ -27,7 +28,8 @@ _MAGIC: Final = b"\xc3\x01"
 _HEADER_BYTES: Final = 10
 _ORIGIN: Final = ("dwcp-origin-region", "dwcp-origin-partition", "dwcp-origin-offset")
 _POLL_S: Final = 10.0
-_SILENCE_S: Final = 60.0
+_PATIENCE_S: Final = 60.0
+_RETRY_S: Final = 0.1
 _KEPT: Final = ROOT / "schemas" / "avro" / "history"
 
 
@@ -131,7 +133,7 @@ def read_all(
     """Yield all records that a reader gets, partition by partition, in order.
 
     Leaders may move meanwhile. Of a topic that `is_live`, about the records that it holds now,
-    as a reader seldom meets its end; such a read fails if a leader moves.
+    as a reader seldom meets its end; such a read does not wait for a leader.
     """
     consumer = Consumer(
         {
@@ -144,35 +146,44 @@ def read_all(
             "log_level": 0,
         }
     )
-    found: dict[int, list[Message]] = {}
-    silence_s = _POLL_S if is_live else _SILENCE_S
+    patience_s = _POLL_S if is_live else _PATIENCE_S
     try:
-        for partition in consumer.list_topics(topic, timeout=_POLL_S).topics[topic].partitions:
-            found[partition] = []
-        # librdkafka follows a leader that moves when it resolves a logical offset, but not when
-        # it is asked for watermarks.
-        places = [TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in found]
-        ends = {
-            place.partition: consumer.get_watermark_offsets(place, timeout=_POLL_S)[1]
-            for place in places
-            if is_live
-        }
-        consumer.assign(places)  # all at once: each assignment takes librdkafka a second
+        ends = _end_offsets(consumer, topic, 0.0 if is_live else patience_s)
+        found: dict[int, list[Message]] = {partition: [] for partition in ends}
+        # All at once: each assignment takes librdkafka a second.
+        consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING) for partition in ends])
         unread = set(found)
         while unread:
-            message = consumer.poll(silence_s)
+            message = consumer.poll(patience_s)
             if message is None:
-                raise KafkaException(f"{topic}: nothing for {silence_s:g} s")
+                raise KafkaException(f"{topic}: nothing for {patience_s:g} s")
             error = message.error()
             if error is None:
                 found[message.partition()].append(message)
-                if is_live and message.offset() >= ends[message.partition()]:
-                    unread.discard(message.partition())
-            elif error.code() == KafkaError._PARTITION_EOF:
-                unread.discard(message.partition())
-            else:
+            elif error.code() != KafkaError._PARTITION_EOF:
                 raise KafkaException(error)
+            # A new leader reports EOF too early, until its high watermark has caught up.
+            if (is_live or error is not None) and message.offset() >= ends[message.partition()]:
+                unread.discard(message.partition())
     finally:
         consumer.close()
     for partition in sorted(found):
         yield from found[partition]
+
+
+def _end_offsets(consumer: Consumer, topic: str, patience_s: float) -> dict[int, int]:
+    """Ask again while a leader changes: librdkafka does not retry a query of watermarks."""
+    deadline_s = time.monotonic() + patience_s
+    ends: dict[int, int] = {}
+    while True:
+        try:
+            for partition in consumer.list_topics(topic, _POLL_S).topics[topic].partitions:
+                if partition not in ends:
+                    place = TopicPartition(topic, partition)
+                    _, ends[partition] = consumer.get_watermark_offsets(place, timeout=_POLL_S)
+        except KafkaException:
+            if time.monotonic() >= deadline_s:
+                raise
+            time.sleep(_RETRY_S)
+        else:
+            return ends
