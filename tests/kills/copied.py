@@ -1,8 +1,9 @@
-"""Judges copies of strangers' topics: each record once, in order, unaltered. Pure.
+"""Judges copies of strangers' topics: each record as often as at the source, in order, unaltered.
 
-Each partition has one writer, which numbers its records.
+Pure. Each partition has one writer, which numbers its records.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -43,22 +44,23 @@ def judge_copies(
     for place, source in sources.items():
         here, copy = f"{region} {place[0]}/{place[1]}", copies.get(place, ())
         originals = {record.number: record for record in source}
-        seen: set[int] = set()
+        stored = Counter(record.number for record in source)  # a producer's retry may repeat one
+        seen = Counter[int]()
         last = -1
         for record in copy:
-            if record.number in seen:
+            if seen[record.number] >= max(1, stored[record.number]):
                 verdict.note("duplicates", f"{here}: {record.number} once more")
-            elif record.number < last:
+            elif record.number < last and not seen[record.number]:
                 verdict.note("reordered", f"{here}: {record.number} behind {last}")
             if record.number in originals:
                 if originals[record.number] != record:
                     verdict.note("altered", f"{here}: {record.number}")
             elif place[0] != compacted:
                 verdict.note("invented", f"{here}: {record.number}")
-            seen.add(record.number)
+            seen[record.number] += 1
             last = max(last, record.number)
         newest = {record.key: record.number for record in source}
-        wanted = {*newest.values()} if place[0] == compacted else originals.keys()
+        wanted = Counter(newest.values()) if place[0] == compacted else stored
         for number in sorted(wanted - seen):
             verdict.note("lost", f"{here}: lacks {number}")
 

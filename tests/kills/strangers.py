@@ -60,6 +60,9 @@ class Writer(threading.Thread):
         self._settings = {
             "bootstrap.servers": bootstrap,
             "enable.idempotence": True,
+            # With more, librdkafka may store a batch twice when a leader changes (its issue 4953).
+            # Once compaction has hidden that at the source, the copy would take the blame.
+            "max.in.flight.requests.per.connection": 1,
             "linger.ms": 50,
             "reconnect.backoff.max.ms": 1_000,
             "log_level": 0,

@@ -39,6 +39,13 @@ def test_an_equal_copy_is_good() -> None:
     assert judge(log(1, 2, 4), log(1, 2, 4), ORDERS).is_good
 
 
+def test_a_record_that_its_producer_stored_twice_is_copied_twice() -> None:
+    source = log(1, 2, 3, 2, 3, 4)
+    assert judge(source, source, ORDERS).is_good
+    assert judge(source, log(1, 2, 3, 3, 4), ORDERS).lost == 1
+    assert judge(source, log(1, 2, 3, 2, 3, 3, 4), ORDERS).duplicates == 1
+
+
 def test_both_sides_may_compact_when_they_like_but_for_the_last_of_each_key() -> None:
     assert judge(log(1, 3, 4), log(2, 3, 4), COMPACTED).is_good
     assert judge(log(1, 3, 4), log(1, 4), COMPACTED).lost == 1

@@ -94,6 +94,7 @@ class KafkaWriter(threading.Thread):
             {
                 "bootstrap.servers": self._address,
                 "enable.idempotence": True,
+                "max.in.flight.requests.per.connection": 1,  # see `strangers.Writer`
                 "acks": "all",
                 "partitioner": "murmur2_random",
                 "linger.ms": 5,
