@@ -3,7 +3,6 @@
 import functools
 import hashlib
 import json
-import time
 from collections.abc import Iterator
 from io import BytesIO
 from pathlib import Path
@@ -21,6 +20,7 @@ from confluent_kafka import (
 
 from tests.kills.history import Change, ReplicaRecord, StateRecord
 from tests.support.repository import ROOT
+from tests.support.waiting import wait_until
 
 STATE: Final = "dwcp.state"
 REPLICA: Final = "dwcp.replica.state"
@@ -29,7 +29,6 @@ _HEADER_BYTES: Final = 10
 _ORIGIN: Final = ("dwcp-origin-region", "dwcp-origin-partition", "dwcp-origin-offset")
 _POLL_S: Final = 10.0
 _PATIENCE_S: Final = 60.0
-_RETRY_S: Final = 0.1
 _KEPT: Final = ROOT / "schemas" / "avro" / "history"
 
 
@@ -173,17 +172,22 @@ def read_all(
 
 def _end_offsets(consumer: Consumer, topic: str, patience_s: float) -> dict[int, int]:
     """Ask again while a leader changes: librdkafka does not retry a query of watermarks."""
-    deadline_s = time.monotonic() + patience_s
     ends: dict[int, int] = {}
-    while True:
+    failures: list[KafkaException] = []
+
+    def are_known() -> bool:
         try:
             for partition in consumer.list_topics(topic, _POLL_S).topics[topic].partitions:
                 if partition not in ends:
                     place = TopicPartition(topic, partition)
                     _, ends[partition] = consumer.get_watermark_offsets(place, timeout=_POLL_S)
-        except KafkaException:
-            if time.monotonic() >= deadline_s:
-                raise
-            time.sleep(_RETRY_S)
-        else:
-            return ends
+        except KafkaException as error:
+            failures.append(error)
+            return False
+        return True
+
+    try:
+        wait_until(are_known, patience_s, f"the end offsets of {topic}")
+    except TimeoutError:
+        raise failures[-1] from None
+    return ends
