@@ -52,10 +52,10 @@ test-slow: warm-up ## Kills of nodes and brokers under load, upgrades, the quick
 	$(BIN)/python -m pytest $(PARALLEL) -m slow $(ARGS)
 
 test-go: warm-up ## The Go client and its Raft example against real regions; part of test-slow.
-	$(BIN)/python -m pytest -m slow tests/slow/test_service_calls.py -k test_go $(ARGS)
+	$(BIN)/python -m pytest -m slow tests/system/state/test_service_calls.py -k test_go $(ARGS)
 
 test-install: $(VENV)/.dev ## The quick start and guides from a wheel, an sdist, a git URL and a clone.
-	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest -m slow tests/slow/test_first_hour.py $(ARGS)
+	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest -m slow tests/system/programs/test_first_hour.py $(ARGS)
 
 test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=3.6.2.
 	$(BIN)/python -m connectors.embedded.pin $(VENV)/kafka-$(KAFKA).jars \
@@ -66,58 +66,58 @@ test-containers: $(VENV)/.dev ## Kafka and nodes in containers, if an engine is 
 	$(BIN)/python -m pytest -m containers -rs $(ARGS)
 
 docker-images: $(VENV)/.dev ## Build the images dwcp-node and dwcp-kafka; ARGS=kafka for one.
-	@$(BIN)/python -m tests.containers.images $(ARGS)
+	@$(BIN)/python -m tests.harness.containers.images $(ARGS)
 
 targets: $(VENV)/.dev ## NovaCron's targets: definition, measured, met or missed; 12 minutes.
 	@$(BIN)/python -m benchmarks.targets $(ARGS)
 
 docker-check: $(VENV)/.dev ## Check every file in docker/, also with compose if it is installed.
-	$(BIN)/python -m pytest tests/containers/test_files.py -rs $(ARGS)
+	$(BIN)/python -m pytest tests/repository/test_docker_files.py -rs $(ARGS)
 
 kills: $(VENV)/.dev ## Kill nodes and brokers under load: ARGS="--kills 100 --seed 1 --json".
-	@$(BIN)/python -m tests.kills $(ARGS)
+	@$(BIN)/python -m tests.soak.kills $(ARGS)
 
 mirror-faults: $(VENV)/.dev ## What operators do to mirrored topics, on real Kafka: ARGS="--sequences 200 --json".
-	@$(BIN)/python -m tests.mirror_faults $(ARGS)
+	@$(BIN)/python -m tests.soak.mirror_faults $(ARGS)
 
 takeover: $(VENV)/.dev ## Take over from a stopped and a killed MirrorMaker 2 at 500 records/s: ARGS=--json.
-	@$(BIN)/python -m tests.mirror_faults.takeover $(ARGS)
+	@$(BIN)/python -m tests.soak.mirror_faults.takeover $(ARGS)
 
 kills-counts: $(VENV)/.dev ## Counters and sets of three regions under faults: ARGS="--kills 20 --json".
-	@$(BIN)/python -m tests.kills.counts $(ARGS)
+	@$(BIN)/python -m tests.soak.kills.counts $(ARGS)
 
 kills-leaders: $(VENV)/.dev ## The mirror on three brokers whose leaders die: ARGS="--kills 20 --seed 1 --json".
-	@$(BIN)/python -m tests.kills.leaders $(ARGS)
+	@$(BIN)/python -m tests.soak.kills.leaders $(ARGS)
 
 kills-replicas: $(VENV)/.dev ## Stall of other partitions when one loses its replicas: ARGS="--replicas 1 --json".
-	@$(BIN)/python -m tests.kills.replicas $(ARGS)
+	@$(BIN)/python -m tests.soak.kills.replicas $(ARGS)
 
 kills-guests: $(VENV)/.dev ## A running guest moves while nodes die and the link is cut: ARGS="--rounds 20 --json".
 	@$(BIN)/python -m benchmarks.guest_kills $(ARGS)
 
 simulate: $(VENV)/.dev ## A federation on a virtual network: ARGS="--schedules 200 --seed 1 --json".
-	@$(BIN)/python -m tests.simulation $(ARGS)
+	@$(BIN)/python -m tests.soak.simulation $(ARGS)
 
 consensus: $(VENV)/.dev ## Clients of a simulated group under faults: ARGS="--schedules 20000 --rules --json".
-	@$(BIN)/python -m tests.consensus $(ARGS)
+	@$(BIN)/python -m tests.soak.consensus $(ARGS)
 
 consensus-kills: $(VENV)/.dev ## The same on three real brokers and nodes: ARGS="--seconds 600 --seed 1 --json".
-	@$(BIN)/python -m tests.consensus.kills $(ARGS)
+	@$(BIN)/python -m tests.soak.consensus.kills $(ARGS)
 
 mutants: $(VENV)/.dev ## Break the cores in named ways; the simulation has to notice each.
-	@$(BIN)/python -m tests.simulation --mutants $(ARGS)
+	@$(BIN)/python -m tests.soak.simulation --mutants $(ARGS)
 
 fuzz: $(VENV)/.dev ## Damage encoded units: ARGS="--count 10000000 --jobs 2 --json".
-	@$(BIN)/python -m tests.fuzz $(ARGS)
+	@$(BIN)/python -m tests.soak.fuzz $(ARGS)
 
 fuzz-frames: $(VENV)/.dev ## Hostile frames against the link parsers: ARGS="--count 10000000 --json".
-	@$(BIN)/python -m tests.fuzz.frames $(ARGS)
+	@$(BIN)/python -m tests.soak.fuzz.frames $(ARGS)
 
 bench: $(VENV)/.dev ## Profile the cost of one state change.
 	@$(BIN)/python -m benchmarks.change_cost $(ARGS)
 
 simulate-gossip: $(VENV)/.dev ## Random graphs of 3 to 30 regions with cut links: ARGS="--schedules 28".
-	@$(BIN)/python -m tests.simulation.topology $(ARGS)
+	@$(BIN)/python -m tests.harness.simulated.topology $(ARGS)
 
 bench-gossip: $(VENV)/.dev ## Convergence time and bytes by region count: ARGS="--regions 5 --json".
 	@$(BIN)/python -m benchmarks.gossip $(ARGS)

@@ -29,8 +29,8 @@ from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog
 from streams.consensus.machine import Command
 from streams.topics import LOG, log_specs
-from tests.support.three_brokers import ThreeBrokers
-from tests.support.waiting import until
+from tests.harness.three_brokers import ThreeBrokers
+from tests.harness.waiting import until
 
 PLAIN: Final = "plain"
 VALUE: Final = '"' + "v" * 98 + '"'

@@ -39,8 +39,8 @@ from schemas.changes import dump_text
 from schemas.partitioning import partition_of
 from streams import topics
 from streams.replication import decode_batch
-from tests.simulation.topology import Federation, simulate
-from tests.support.events import event, put
+from tests.harness.events import event, put
+from tests.harness.simulated.topology import Federation, simulate
 from transport.frame import Frame, FrameType, encode_frame
 
 PARTITIONS = 4

@@ -26,8 +26,8 @@ from benchmarks.link.site import Site, Worker, open_site
 from benchmarks.wan import emulator
 from benchmarks.wan.emulator import LinkShape
 from streams.move.status import ENDED
-from tests.support import guest
-from tests.support.guest import Guest
+from tests.harness import guest
+from tests.harness.guest import Guest
 
 FAULTS: Final = ("nothing", "source killed", "target killed", "waiting QEMU killed", "link cut")
 FIRST_MOVE_S: Final = 5.0  # then as long as the last one took: a fault comes within it

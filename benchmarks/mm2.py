@@ -51,7 +51,7 @@ from dwcp.machine import machine
 from schemas.partitioning import partition_of
 from streams.topics import REGION, REPLICA
 from streams.topics import STATE as STATE_TOPIC
-from tests.support.three_brokers import ThreeBrokers
+from tests.harness.three_brokers import ThreeBrokers
 
 Row = dict[str, Any]
 Pool = Sequence[tuple[bytes | None, bytes]]

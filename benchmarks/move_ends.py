@@ -19,7 +19,7 @@ from dwcp.node.link_settings import stream_limits, stream_settings
 from streams.links.io.stream_count import LinkSteering, Steered
 from streams.move.io.mover import Mover
 from streams.move.status import MoveOrder
-from tests.support.links import shipping
+from tests.harness.links import shipping
 from transport.session.events import LinkSettings
 
 LINK: Final = LinkConfig()

@@ -24,8 +24,8 @@ from dwcp.config.region import StateConfig
 from streams import topics
 from streams.state.io.replica import Replica
 from streams.state.snapshot_pacing import max_snapshot_delay_s
-from tests.simulation.virtual_time import VirtualTimeLoop
-from tests.support.events import APPENDED_MS, event, put
+from tests.harness.events import APPENDED_MS, event, put
+from tests.harness.virtual_time import VirtualTimeLoop
 
 DEFAULTS: Final = StateConfig()
 DOCUMENT_BYTES: Final = 700

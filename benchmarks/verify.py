@@ -21,9 +21,9 @@ from rich.table import Table
 from dwcp.machine import machine
 from schemas.partitioning import partition_of
 from streams.state.outcomes import Position
-from tests.support.events import APPENDED_MS, event, put
-from tests.support.links import PARTITION_COUNT, Region, shipping
-from tests.support.waiting import until
+from tests.harness.events import APPENDED_MS, event, put
+from tests.harness.links import PARTITION_COUNT, Region, shipping
+from tests.harness.waiting import until
 from transport.session.events import LinkSettings
 
 TEXT = "state of a machine that did not change since " * 4

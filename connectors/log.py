@@ -1,6 +1,6 @@
 """The promise of a partitioned, durable log: what DWCP asks of Kafka, and no more.
 
-Two implementations keep it, under one contract suite (`tests/contracts/test_log.py` and
+Two implementations keep it, under one contract suite (`tests/system/contracts/test_log.py` and
 `test_writer.py`): `connectors.kafka.log.KafkaLog` and, for simulations only,
 `connectors.memory.MemoryLog`.
 """

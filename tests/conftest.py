@@ -1,15 +1,28 @@
-"""Fixtures for all suites; helpers to import live in `tests/support/`."""
+"""Fixtures for all suites; helpers to import live in `tests/harness/`."""
 
 import os
 from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
+from hypothesis import HealthCheck, settings
+
 from connectors.embedded.jars import ensure_jars, read_pins
-from tests.support.kafka import kafka_broker
+from tests.harness.kafka import kafka_broker
 
 __all__ = ["kafka_broker"]
-pytest_plugins = ["tests.support.skips"]
+pytest_plugins = ["tests.harness.isolation", "tests.harness.skips"]
+
+# Seeded, so that a run fails only for a change; `--hypothesis-profile=soak` draws new examples.
+settings.register_profile("soak", deadline=None, print_blob=True, max_examples=500)
+settings.register_profile(
+    "seeded",
+    deadline=None,
+    derandomize=True,
+    database=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
+settings.load_profile("seeded")
 
 
 def pytest_configure() -> None:

@@ -8,7 +8,7 @@ from dataclasses import replace
 import structlog
 
 from benchmarks.link.encryption import CLUSTER, link_tls
-from tests.support.links import Region
+from tests.harness.links import Region
 from transport.aio.loop import run
 
 End = Callable[..., Coroutine[None, None, None]]

@@ -19,7 +19,7 @@ from benchmarks.link.worker import answer_marks
 from dwcp.config.region import LinkConfig
 from streams.links.io.outbound_settings import LinkSession
 from streams.links.io.stream_count import LinkSteering, Steered
-from tests.support.links import shipping
+from tests.harness.links import shipping
 from transport.aio.options import SocketOptions
 from transport.aio.stream_pool import StreamSettings
 from transport.amst.stream_count import StreamLimits

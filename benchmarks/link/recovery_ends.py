@@ -22,7 +22,7 @@ from dwcp.node.link_settings import stream_limits, stream_settings
 from streams import topics
 from streams.links.io.listener import LinkListener
 from streams.links.io.stream_count import LinkSteering, Steered
-from tests.support.links import PARTITION_COUNT, shipping
+from tests.harness.links import PARTITION_COUNT, shipping
 from transport.aio.receiving import ReceiveStream
 from transport.hde.flow import FlowSettings
 from transport.session.events import LinkSettings

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// tests/service_calls/log_vectors.py writes the file.
+// tests/harness/log_vectors.py writes the file.
 type logVectors map[string][]struct{ Value, Outcome string }
 
 func outcome(reader *LogReader, value []byte, offset int64) string {

@@ -2,7 +2,7 @@
 
 Faust reads aborted records too, unless it runs transactions of its own. Nodes write merged state
 and mirror topics in transactions, and abort some. The private names are those of the pinned
-aiokafka and faust-streaming; tests/broker/test_faust_app.py notices when they stop working.
+aiokafka and faust-streaming; tests/system/state/test_faust_app.py notices when they stop working.
 """
 
 import asyncio

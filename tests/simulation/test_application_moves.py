@@ -16,12 +16,12 @@ from streams.mirror.io import stored_homes
 from streams.mirror.io.timing import now_s
 from streams.mirror.movement import QUIET_S
 from streams.settings_topic import save_setting
-from tests.simulation.mirror_pair import COPY, SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror_pair import COPY, SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_group_kinds import stored_homes as lasting_homes
 from tests.simulation.test_mirror_direct import reading
 from tests.simulation.test_mirrormaker_topics import CHECKPOINTS, checkpoints
-from tests.support.waiting import pause_s
 
 SECOND = ("t", 1)
 CHANGELOG = "app-counts-changelog"

@@ -30,9 +30,9 @@ from streams.mirror.rules import Rule
 from streams.residency import Residency
 from streams.web.mirror import add_routes
 from streams.web.server.forwarding import SILENCE_S
-from tests.simulation.mirror import session
-from tests.simulation.virtual_time import run
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror import session
+from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
 
 NAMES = ("east", "west", "north")
 COPY = "east.orders"

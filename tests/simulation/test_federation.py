@@ -1,6 +1,6 @@
 """Federations from a seed keep every promise.
 
-Which bugs this simulation finds, those we once had among them, is in `tests.simulation.mutants`,
+Which bugs this simulation finds, those we once had among them, is in `tests.harness.mutants`,
 and checked by `test_mutants.py`.
 """
 
@@ -8,8 +8,8 @@ import functools
 
 import pytest
 
-from tests.simulation.federation import Report, run_schedule
-from tests.simulation.nemesis import FAULTS
+from tests.harness.simulated.federation import Report, run_schedule
+from tests.harness.simulated.nemesis import FAULTS
 
 SEEDS = range(40)
 

@@ -14,10 +14,10 @@ from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.ownership.io.membership import Membership
 from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica, writer_name
-from tests.simulation.mirror import SLOTS, _records
-from tests.simulation.mirror_regions import with_regions
-from tests.simulation.virtual_time import run
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror import SLOTS, _records
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
 
 ALL = frozenset(range(SLOTS))
 

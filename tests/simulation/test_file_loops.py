@@ -5,8 +5,8 @@ import pytest
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
 from streams import topics
-from tests.simulation.mirror_files import IDENTITY, Cluster, with_processes
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
+from tests.harness.waiting import pause_s
 
 
 @pytest.fixture

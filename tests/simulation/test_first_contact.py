@@ -10,10 +10,10 @@ from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.rules import Rule
-from tests.simulation.mirror_files import IDENTITY, Cluster, with_processes
-from tests.simulation.mirror_pair import COPY, with_pair
-from tests.simulation.mirror_regions import with_regions
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
+from tests.harness.simulated.mirror_pair import COPY, with_pair
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}
 DAY_MS = 86_400_000

@@ -5,7 +5,7 @@ from collections import Counter
 
 import pytest
 
-from tests.simulation.flows import ACTS, FlowReport, run_flow
+from tests.harness.simulated.flows import ACTS, FlowReport, run_flow
 from transport.hde.unit import Encoding
 
 SEEDS = range(60)

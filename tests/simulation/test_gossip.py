@@ -11,7 +11,7 @@ from streams.gossip.directory import RegionEntry, Update
 from streams.gossip.io import replica_writer
 from streams.gossip.io.forwarder import Forwarder
 from streams.residency import Residency
-from tests.simulation.topology import Federation, random_schedule, simulate, simulated
+from tests.harness.simulated.topology import Federation, random_schedule, simulate, simulated
 
 LINE = ["ab", "bc", "cd"]
 RING = [*LINE, "da"]

@@ -15,11 +15,11 @@ from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.readiness import readiness, region_view
 from streams.mirror.rules import Rule
 from streams.settings_topic import load_settings, save_setting
-from tests.simulation.mirror import SLOTS
-from tests.simulation.mirror_pair import COPY, SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_pair import COPY, SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirror_direct import reading
-from tests.support.waiting import pause_s
 
 either_route = pytest.mark.parametrize("is_direct", [False, True], ids=["linked", "direct"])
 

@@ -21,9 +21,9 @@ from streams.mirror.group_reports import move_report
 from streams.mirror.groups import Home
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.rules import Rule
-from tests.simulation.mirror import session
-from tests.simulation.virtual_time import run
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror import session
+from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
 
 REGIONS = ("east", "west")
 SLOTS = 2

@@ -17,10 +17,10 @@ from streams.mirror.readiness import readiness, region_view
 from streams.mirror.rules import Rule
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.web.mirror_metrics import mirror_metrics
-from tests.simulation.mirror import SLOTS
-from tests.simulation.mirror_pair import COPY
-from tests.simulation.mirror_regions import with_regions
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_pair import COPY
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 
 OUTAGE_S = 600
 OFFSETS = {"t": {"0": 3}, "u": {"0": 0, "1": 2, "2": 0}}

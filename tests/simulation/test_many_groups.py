@@ -15,12 +15,12 @@ from streams import topics
 from streams.mirror.groups import Home
 from streams.mirror.io import group_sync
 from streams.mirror.rules import Rule
-from tests.simulation.mirror import _records
-from tests.simulation.mirror_pair import COPY, SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror import _records
+from tests.harness.simulated.mirror_pair import COPY, SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_group_kinds import either_route, syncing
 from tests.simulation.test_mirror_direct import reading
-from tests.support.waiting import pause_s
 
 OPTIONS = {"dry_run": False, "force": False, "wait_s": 0, "source": None, "as_json": True}
 

@@ -21,11 +21,11 @@ from streams.residency import Residency
 from streams.state.io import merged_publisher
 from streams.state.merged import encode_value
 from streams.topics import MERGED
-from tests.simulation.merged import PARTITIONS, REGION, Region
+from tests.harness.events import delete, put
+from tests.harness.simulated.merged import PARTITIONS, REGION, Region
+from tests.harness.simulated.topology import simulated
+from tests.harness.waiting import pause_s
 from tests.simulation.test_resumed_watch import changes, watched
-from tests.simulation.topology import simulated
-from tests.support.events import delete, put
-from tests.support.waiting import pause_s
 
 ANN = "patients/1"
 MASTER = Key("m", bytes(32))

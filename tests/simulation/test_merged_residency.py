@@ -10,8 +10,8 @@ from streams.mirror.chains import merged_refusal
 from streams.mirror.rules import Rule, make_rule
 from streams.residency import Residency
 from streams.topics import MERGED
+from tests.harness.simulated.topology import Federation, simulated
 from tests.simulation.test_mirror_chains import LINE, row, values
-from tests.simulation.topology import Federation, simulated
 
 COPY = f"a.{MERGED}"
 

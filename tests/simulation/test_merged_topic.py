@@ -32,10 +32,10 @@ from streams.state.io.offset_reset import accept
 from streams.state.partition import PartitionState
 from streams.state.snapshot import MERGED_KEY, encode_bucket
 from streams.web.merged_metrics import merged_metrics
-from tests.simulation.merged import AGREED, PARTITIONS, REGION, SETTINGS, Region, add
-from tests.simulation.virtual_time import VirtualTimeLoop, virtual_process
-from tests.support.events import delete, patch, put
-from tests.support.waiting import pause_s
+from tests.harness.events import delete, patch, put
+from tests.harness.simulated.merged import AGREED, PARTITIONS, REGION, SETTINGS, Region, add
+from tests.harness.virtual_time import VirtualTimeLoop, virtual_process
+from tests.harness.waiting import pause_s
 
 NAMES = [f"vm-{number}" for number in range(12)]
 PARTITION = partition_of("a", len(PARTITIONS))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.mirror import run_mirror
+from tests.harness.simulated.mirror import run_mirror
 
 
 # 110: a node that asked from an old position; 20077: offset maps, saved beside a commit.

@@ -8,7 +8,7 @@ from connectors.log import NewRecord, TopicSpec
 from streams import topics
 from streams.mirror.rules import Rule
 from streams.residency import Residency
-from tests.simulation.topology import Federation, simulated
+from tests.harness.simulated.topology import Federation, simulated
 
 LINE = ["ab", "bc", "cd"]
 RING = [*LINE, "da"]

@@ -6,8 +6,8 @@ from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from streams.mirror.io.timing import wall_ms
 from streams.mirror.rules import Rule
-from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}
 

@@ -14,11 +14,11 @@ from dwcp.cli import mirror_cutover, mirror_verify
 from dwcp.client.http import NodeAccess
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups import Home
-from tests.simulation.mirror_pair import SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror_pair import SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirror_direct import reading
 from tests.simulation.test_mirror_start import left_by_mirrormaker
-from tests.support.waiting import pause_s
 
 OUTWARD = {"from": "east", "topic": "t"}
 HOMEWARD = {"from": "west", "topic": "t"}

@@ -11,8 +11,8 @@ from schemas.access_errors import KafkaAccessError
 from streams.mirror.groups import Home
 from streams.mirror.io.direct import DirectSource
 from streams.mirror.rules import Rule
-from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.waiting import pause_s
 
 
 @contextlib.asynccontextmanager

@@ -13,8 +13,8 @@ from streams.mirror.io.fallback import copy_from_kafka, publish_switch
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.rules import Rule
 from streams.mirror.status import joined_rows
-from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.waiting import pause_s
 
 EIGHT = [("t", number) for number in range(8)]
 

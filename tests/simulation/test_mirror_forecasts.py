@@ -6,7 +6,7 @@ import pytest
 
 from dwcp.config.mirror import MirrorConfig
 from streams.links.control import MIRROR, LinkControl
-from tests.simulation.mirror_pair import with_pair
+from tests.harness.simulated.mirror_pair import with_pair
 
 
 @pytest.mark.parametrize(

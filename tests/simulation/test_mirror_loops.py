@@ -8,8 +8,8 @@ from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.rules import Rule
-from tests.simulation.mirror import SLOTS, Schedule, World, _link, _values
-from tests.simulation.virtual_time import run
+from tests.harness.simulated.mirror import SLOTS, Schedule, World, _link, _values
+from tests.harness.virtual_time import run
 
 REGIONS = ("eu", "us", "ap")
 

@@ -15,12 +15,12 @@ from streams.mirror.groups import Home
 from streams.mirror.io import upstream
 from streams.mirror.problems import Cause, Problem
 from streams.mirror.readiness import Verdict, topic_verdict
-from tests.simulation.mirror_files import IDENTITY, Cluster, with_processes
-from tests.simulation.mirror_pair import SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
+from tests.harness.simulated.mirror_pair import SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirror_cutover import row_in
 from tests.simulation.test_mirror_direct import reading
-from tests.support.waiting import pause_s
 
 PURGED = ("my-app-by-key-repartition", 0)
 CLEARS = "; `dwcp mirror resume` clears this warning"

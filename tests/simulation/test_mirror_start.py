@@ -15,10 +15,10 @@ from streams.mirror.mirrormaker_records import (
     GroupCheckpoint,
     checkpoint_record,
 )
-from tests.simulation.mirror_pair import COPY, SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror_pair import COPY, SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirrormaker_topics import CHECKPOINTS, unread
-from tests.support.waiting import pause_s
 
 RULE = {"from": "east", "topic": "t"}
 OFFSETS = "mm2-offsets.east.internal"

@@ -17,9 +17,10 @@ from streams.mirror.rules import Rule
 from streams.mirror.status import joined_rows
 from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.settings_topic import load_settings, save_setting
-from tests.simulation.mirror_files import IDENTITY, Cluster, with_processes
-from tests.simulation.mirror_pair import COPY, SOURCE, with_pair
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
+from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirror_cutover import (
     HOMEWARD,
     OUTWARD,
@@ -30,7 +31,6 @@ from tests.simulation.test_mirror_cutover import (
     reverse,
     verdict,
 )
-from tests.support.waiting import pause_s
 
 SECOND = ("t", 1)
 

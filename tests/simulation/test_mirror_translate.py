@@ -9,9 +9,9 @@ from dwcp.cli import mirror_translate
 from schemas.errors import InvalidChangeError
 from streams.mirror import offsets
 from streams.mirror.io.timing import wall_ms
-from tests.simulation.mirror_pair import COPY, SOURCE
-from tests.simulation.mirror_regions import with_regions
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror_pair import COPY, SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 
 ROUTE = "/mirror/translate?from=east&topic=t"
 

@@ -19,8 +19,8 @@ from streams import topics
 from streams.mirror.groups import Home
 from streams.mirror.io.mirror import Mirror
 from streams.mirror.rules import Rule
-from tests.simulation.mirror import PARTITIONS, SLOTS, Schedule, World, _link
-from tests.simulation.virtual_time import run
+from tests.harness.simulated.mirror import PARTITIONS, SLOTS, Schedule, World, _link
+from tests.harness.virtual_time import run
 
 EVERYTHING = frozenset(range(SLOTS))
 SOME = EVERYTHING - {0}  # of a region that has several nodes

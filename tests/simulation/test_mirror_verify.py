@@ -16,8 +16,8 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.offsets import OffsetMap
 from streams.mirror.rules import Rule
 from streams.mirror.slot_contents import SlotContents
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirror_trouble import ORDERS, Copying, simulated
-from tests.support.waiting import pause_s
 
 
 @pytest.fixture(autouse=True)

@@ -9,9 +9,9 @@ from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.io.task import LOGGED_MAX
 from streams.mirror.io.writer import SUSPECT_GROUPS
-from tests.simulation.mirror import SLOTS
-from tests.simulation.mirror_pair import with_pair
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_pair import with_pair
+from tests.harness.waiting import pause_s
 
 WIDE = 200
 

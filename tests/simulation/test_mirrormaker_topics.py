@@ -1,6 +1,6 @@
 """Heartbeats and checkpoints in MirrorMaker's format. In virtual time.
 
-Kafka's own reader checks the encoding in tests/slow/test_mirror_run.py.
+Kafka's own reader checks the encoding in tests/system/mirror/test_mirror_run.py.
 """
 
 import pytest
@@ -12,11 +12,11 @@ from dwcp.mirrormaker.translation import translate
 from schemas.errors import LogUnavailableError
 from streams.mirror.mirrormaker_records import read_checkpoint
 from streams.mirror.rules import match_rules, target_name
-from tests.simulation.mirror import _records
-from tests.simulation.mirror_pair import COPY, SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror import _records
+from tests.harness.simulated.mirror_pair import COPY, SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirror_direct import reading
-from tests.support.waiting import pause_s
 
 CHECKPOINTS = "east.checkpoints.internal"
 HEARTBEATS = ("heartbeats", "east.heartbeats")

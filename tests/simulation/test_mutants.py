@@ -5,8 +5,8 @@ import pytest
 import streams.state.io.replica as importer
 from streams.replication import replica_records
 from streams.state.entity import Entity
-from tests.simulation.mutants import MUTANTS, hunt
-from tests.simulation.planting import Mutant, NotPlantedError, planted
+from tests.harness.mutants.mutants import MUTANTS, hunt
+from tests.harness.mutants.planting import Mutant, NotPlantedError, planted
 
 # Found by the first schedules; `make mutants` hunts all of them.
 HANDFUL = (

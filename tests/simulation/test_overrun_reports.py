@@ -7,12 +7,12 @@ import pytest
 from dwcp.cli import mirror_verify
 from dwcp.client.http import NodeAccess
 from streams.mirror.groups import Home
-from tests.simulation.mirror_pair import SOURCE
-from tests.simulation.mirror_regions import with_regions
+from tests.harness.simulated.mirror_pair import SOURCE
+from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.waiting import pause_s
 from tests.simulation.test_mirror_cutover import promote, reverse
 from tests.simulation.test_mirror_overrun import PURGED, lost, mirrored, overrun
 from tests.simulation.test_mirror_translate import translated
-from tests.support.waiting import pause_s
 
 WARNING = lost("2 offsets in 1 overrun", "1 to 2")
 

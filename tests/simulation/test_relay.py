@@ -6,7 +6,7 @@ import pytest
 
 from streams import topics
 from streams.residency import Residency
-from tests.simulation.topology import Federation, simulated
+from tests.harness.simulated.topology import Federation, simulated
 
 
 def mesh(names, relays):

@@ -13,10 +13,10 @@ from streams.topics import MERGED, merged_spec
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.state.positions import Cursor, Position, PositionExpiredError, hash_of
 from streams.web.state.resuming import ResumableWatches
-from tests.simulation.merged import PARTITIONS, REGION, SETTINGS, Region, add
-from tests.simulation.topology import simulated
-from tests.support.events import delete, put
-from tests.support.waiting import pause_s
+from tests.harness.events import delete, put
+from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, Region, add
+from tests.harness.simulated.topology import simulated
+from tests.harness.waiting import pause_s
 
 NAMES = [f"vm-{number}" for number in range(6)]
 KEPT_S = 300

@@ -9,8 +9,8 @@ from schemas.errors import InvalidChangeError
 from streams.audit import write_act
 from streams.mirror.rules import Rule, stored_rule
 from streams.settings_topic import save_setting
-from tests.simulation.mirror_files import IDENTITY, Cluster, with_processes
-from tests.support.waiting import pause_s
+from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
+from tests.harness.waiting import pause_s
 
 PARTITIONS = range(4)
 

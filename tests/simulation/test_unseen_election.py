@@ -3,7 +3,7 @@
 import pytest
 
 from streams import topics
-from tests.simulation.topology import Federation, simulated
+from tests.harness.simulated.topology import Federation, simulated
 from tests.unit.test_health import health
 
 

@@ -11,8 +11,8 @@ from schemas.errors import BadUnitError, LogUnavailableError
 from streams.gossip.io.replica_writer import GROUP_BYTES, ReplicaWriter, joined
 from streams.replication import encode_batch
 from streams.state.io.replica import Replica
-from tests.support.sessions import established, ship, tell
-from tests.support.waiting import until
+from tests.harness.sessions import established, ship, tell
+from tests.harness.waiting import until
 from transport.session.events import Acked, Rewound, Unit
 from transport.session.outbound import OutboundSession
 

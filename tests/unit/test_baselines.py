@@ -6,7 +6,7 @@ import pytest
 
 from schemas.errors import BadUnitError
 from streams.links.baselines import Chain, Directory, name_bytes, train
-from tests.support.changes import ChangeDice
+from tests.harness.changes import ChangeDice
 from transport.hde.flow import FlowDecoder, FlowEncoder
 from transport.hde.unit import content_hash, read_unit_header
 

@@ -16,7 +16,7 @@ from dwcp.certs.authority import Authority
 from dwcp.cli import main
 from schemas.access_errors import WrongIdentityError
 from schemas.errors import ConfigError
-from tests.support.certs import CLUSTER, Certificates, expire
+from tests.harness.certs import CLUSTER, Certificates, expire
 from transport.aio.tls import LinkTls, TlsFiles, identity_uri, read_identity
 from transport.session.events import CertifiedPeer
 

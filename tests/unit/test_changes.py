@@ -26,7 +26,7 @@ from schemas.errors import (
     MalformedEventError,
     StampTooOldError,
 )
-from tests.support.events import APPENDED_MS, change, delete, patch, put
+from tests.harness.events import APPENDED_MS, change, delete, patch, put
 
 SET_A: FieldDelta = {"path": "/a", "operation": "set", "value": 1}
 

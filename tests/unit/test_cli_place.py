@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from dwcp.cli import main
-from tests.support.repository import ROOT
+from tests.harness.repository import ROOT
 
 DATA = ROOT / "../shared/data"
 KEYS = {"assignment", "cross_bytes", "round_robin_cross_bytes", "ccr", "lif", "seconds"}

@@ -5,7 +5,7 @@ import yaml
 from click.testing import CliRunner
 
 from dwcp.cli import main
-from tests.support.certs import Certificates
+from tests.harness.certs import Certificates
 
 USER = "u:s3cret"
 LOGIN = {"username": "dwcp", "password": {"env": "PASSWORD"}}

@@ -16,7 +16,7 @@ from streams.forecast.forecaster import LinkForecaster
 from streams.links.baselines import train
 from streams.links.control import STATE, LinkControl
 from streams.mirror.units import Range, UnitReader, UnitWriter, unit_modes
-from tests.support.changes import ChangeDice
+from tests.harness.changes import ChangeDice
 from transport.amst.capacity import Capacity
 from transport.amst.samples import SAMPLE_NS, LinkSampler, StreamReading
 from transport.hde.controller import RAW, Cost

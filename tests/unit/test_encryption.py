@@ -23,7 +23,7 @@ from schemas.errors import DecryptionError, InvalidChangeError
 from streams import topics
 from streams.state.io.replica import Replica
 from streams.topics import TopicSettings, topic_specs
-from tests.support.waiting import until
+from tests.harness.waiting import until
 
 MASTER = Key("m1", b"m" * 32)
 JOSE = jwe.JWERegistry(algorithms=["dir", "A256GCM", "DEF"])

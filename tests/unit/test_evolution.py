@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from schemas import evolution
 from schemas.evolution import broken_promises, incompatibilities, is_kept, kept_versions
 from schemas.registry import FOLDER
-from tests.support.witnesses import witnesses
+from tests.harness.witnesses import witnesses
 
 Json = Any
 

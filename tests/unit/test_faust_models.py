@@ -14,7 +14,7 @@ from schemas.partitioning import partition_of
 from schemas.registry import HEADER_BYTES, encode_event
 from schemas.state_records import changes_of
 from streams import topics
-from tests.service_calls.log_vectors import batch
+from tests.harness.log_vectors import batch
 
 FIELDS = {"entity_id": "vm-ü", "entity_type": "vm", "version": 7}
 EVENT = encode_event("MergedEntity", FIELDS | {"document": '{"n":4,"__faust":{"ns":"x"}}'})

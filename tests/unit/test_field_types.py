@@ -10,7 +10,7 @@ from schemas.clocks import pack_stamp
 from schemas.field_writes import add_to_field, discard_member, insert_member, write_concurrent
 from streams.state.outcomes import Position
 from streams.state.partition import PartitionState
-from tests.support.events import APPENDED_MS, delete, event, patch, put
+from tests.harness.events import APPENDED_MS, delete, event, patch, put
 
 Write = tuple[str, int, StateChange]  # region, offset in its log, change
 

@@ -20,8 +20,8 @@ from streams.forecast.agent import RIVER_AFTER_SAMPLES, learn, read_history, res
 from streams.forecast.backtest import backtest
 from streams.forecast.links import LinkForecasts
 from streams.forecast.models import load_lstm, load_river
-from tests.support.forecasts import link_sample
-from tests.support.releases import SECOND, unpack_release
+from tests.harness.forecasts import link_sample
+from tests.harness.releases import SECOND, unpack_release
 from transport.amst.capacity import Capacity
 
 WAVE = [(second, 80 + 30 * math.sin(second / 4)) for second in range(900)]

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.fuzz.damage import Report, run
+from tests.soak.fuzz.damage import Report, run
 from transport.hde import flow
 
 

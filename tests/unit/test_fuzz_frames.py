@@ -3,8 +3,8 @@
 import pytest
 
 from schemas.errors import DwcpError
-from tests.fuzz import frames
-from tests.fuzz.frames import DataStream, FuzzReport, run
+from tests.soak.fuzz import frames
+from tests.soak.fuzz.frames import DataStream, FuzzReport, run
 from transport.frame import UNIT_FRAME_BYTES_MAX, Frame, FrameType, encode_frame
 
 

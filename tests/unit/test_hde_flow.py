@@ -6,7 +6,7 @@ import pytest
 import zstandard
 
 from schemas.errors import BadUnitError
-from tests.support.changes import ChangeDice
+from tests.harness.changes import ChangeDice
 from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
 from transport.hde.unit import EPOCH_MASK, FLAG_KEY, HEADER, Encoding, read_unit_header
 

@@ -14,7 +14,7 @@ from dwcp.config.region import parse_config
 from dwcp.node.access import kafka_client
 from schemas.errors import ConfigError
 from streams.faust_credentials import use_credentials
-from tests.support.certs import Certificates
+from tests.harness.certs import Certificates
 
 SECRET = "never a real one"  # noqa: S105 - of this test only
 

@@ -9,7 +9,7 @@ from connectors.kafka.access import Access, named
 from dwcp.cli import main
 from streams.kafka_access import node_access, producer_access
 from streams.topics import TopicSettings, log_specs, topic_specs
-from tests.support.repository import ROOT
+from tests.harness.repository import ROOT
 
 
 def test_every_topic_of_a_region_is_in_the_list() -> None:

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from dwcp.cli import main
 from dwcp.config.limits import LIMITS, limits_table
 from dwcp.config.region import load_config
-from tests.support.repository import ROOT
+from tests.harness.repository import ROOT
 from transport.frame import PAYLOAD_BYTES_MAX
 
 

@@ -14,8 +14,8 @@ from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.forecast.agent import learn, new_samples, restore
 from streams.forecast.links import LinkForecasts
-from tests.support.forecasts import link_sample
-from tests.support.waiting import until
+from tests.harness.forecasts import link_sample
+from tests.harness.waiting import until
 
 
 class Log(MemoryLog):

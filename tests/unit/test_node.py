@@ -5,7 +5,7 @@ from streams.node import Contradiction, Gossip, digest_json
 from streams.state.outcomes import Position
 from streams.state.partition import PartitionState
 from streams.state.store import Digest, PartitionDigest, StateStore
-from tests.support.events import APPENDED_MS, event, put
+from tests.harness.events import APPENDED_MS, event, put
 
 
 def store(document: str = "{}", records: int = 1) -> StateStore:

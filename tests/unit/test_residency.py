@@ -12,8 +12,8 @@ from streams.mirror.rules import Rules
 from streams.residency import Residency
 from streams.state.outcomes import Position
 from streams.state.partition import PartitionState
-from tests.support.events import APPENDED_MS, batch, event, put
-from tests.support.waiting import until
+from tests.harness.events import APPENDED_MS, batch, event, put
+from tests.harness.waiting import until
 
 RULES = Residency({"payments*": [], "orders": ["north"]}, {"patients": ["north"]})
 

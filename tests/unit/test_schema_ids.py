@@ -13,7 +13,7 @@ from streams.mirror.io.registry import Registry
 from streams.mirror.io.schemas import SchemaTranslator
 from streams.mirror.rules import Rule
 from streams.mirror.schema_ids import OpenedBatch, SchemaId, without_id
-from tests.simulation.virtual_time import run
+from tests.harness.virtual_time import run
 
 
 def framed(number: int, text: bytes = b"text") -> bytes:

@@ -7,7 +7,7 @@ import pytest
 
 from schemas.errors import MalformedMessageError, PeerSilentError, UnexpectedMessageError
 from schemas.registry import Record
-from tests.support.sessions import AMS, MS, established, inbound, outbound, tell
+from tests.harness.sessions import AMS, MS, established, inbound, outbound, tell
 from transport.frame import FLAG_DEFLATED, PAYLOAD_BYTES_MAX, Frame, FrameType, encode_frame
 from transport.session.events import HeartbeatDue, HeartbeatReceived, PeerLeft
 

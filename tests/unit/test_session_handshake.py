@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from schemas.errors import ChecksumError, PeerRefusedError, UnexpectedMessageError
-from tests.support.sessions import AMS, IAD, TOKEN, frames, inbound, outbound, tell
+from tests.harness.sessions import AMS, IAD, TOKEN, frames, inbound, outbound, tell
 from transport.frame import Frame, FrameType, encode_frame
 from transport.messages import message_frame, read_message
 from transport.session.events import Established, HelloReceived, Identity, PeerLeft

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from schemas.errors import BadUnitError, CreditExceededError, UnexpectedMessageError
-from tests.support.sessions import established, inbound, ship, tell
+from tests.harness.sessions import established, inbound, ship, tell
 from transport.amst.reassembly import FlowReport
 from transport.frame import Frame, FrameType, encode_frame
 from transport.hde.flow import FlowSettings

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.support.sessions import established, outbound, ship, tell
+from tests.harness.sessions import established, outbound, ship, tell
 from transport.hde.unit import FLAG_KEY, read_unit_header
 from transport.session.events import Acked, Rewound
 

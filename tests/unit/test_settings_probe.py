@@ -6,8 +6,8 @@ from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.node.settings_probe import SettingsProbe
 from streams import topics
 from streams.settings_topic import save_setting
-from tests.simulation.virtual_time import run
-from tests.support.waiting import pause_s
+from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
 from tests.unit.test_health import health
 
 

@@ -8,7 +8,7 @@ import pytest
 from schemas.changes import JsonValue, Scalar, StateChange
 from schemas.ids import Version
 from streams.state.entity import Entity
-from tests.support.events import delete, patch, put
+from tests.harness.events import delete, patch, put
 
 V1, V2, V3, V4 = (Version(stamp, "ams", 0, 0) for stamp in (1, 2, 3, 4))
 

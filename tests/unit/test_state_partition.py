@@ -9,7 +9,7 @@ from schemas.partitioning import partition_of
 from schemas.registry import encode_bare, encode_event
 from streams.state.outcomes import Outcome, Position
 from streams.state.partition import PartitionState
-from tests.support.events import APPENDED_MS, batch, delete, event, patch, put
+from tests.harness.events import APPENDED_MS, batch, delete, event, patch, put
 
 
 def state(partition: int = 0, partition_count: int = 1) -> PartitionState:

@@ -17,7 +17,7 @@ from streams.state.snapshot import (
     encode_manifest,
     take_dirty,
 )
-from tests.support.events import APPENDED_MS, delete, event, patch, put
+from tests.harness.events import APPENDED_MS, delete, event, patch, put
 
 NAMES = [f"vm-{i}" for i in range(300)]
 

@@ -8,7 +8,7 @@ from schemas.registry import decode_bare, encode_bare
 from streams.state.outcomes import Position
 from streams.state.partition import PartitionState
 from streams.state.store import Digest, PartitionDigest, StateStore
-from tests.support.events import APPENDED_MS, delete, event, put
+from tests.harness.events import APPENDED_MS, delete, event, put
 
 NAMES = [f"vm-{i}" for i in range(20)]
 

@@ -12,8 +12,8 @@ from streams.mirror.group_reports import move_report
 from streams.web.console.merging import join_nodes, join_regions
 from streams.web.console.recorder import Recorder
 from streams.web.mirror_metrics import mirror_metrics
-from tests.support.console import status
-from tests.unit.test_cli_local import STATUS
+from tests.harness.console import status
+from tests.system.programs.test_cli_local import STATUS
 from tests.unit.test_health import health
 
 UP = {

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation.paths import Path, ride
+from tests.harness.simulated.paths import Path, ride
 from transport.amst.stream_count import DECISIONS_MAX, START_COUNT, StreamCount, StreamLimits
 
 MOST = StreamLimits(most=16)

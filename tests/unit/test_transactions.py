@@ -22,8 +22,8 @@ from schemas.errors import (
     RecordTooLargeError,
     WriterFencedError,
 )
-from tests.simulation.virtual_time import run
-from tests.support.waiting import pause_s
+from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
 
 TIMEOUT_S = 10
 COUNT = 200  # too many records for a batch to be joined

@@ -51,7 +51,7 @@ class Guard:
         self.access.add_to(app)
         # Faust's own runner keeps idle connections for an hour; it offers no setting.
         runner = web.AppRunner(app, access_log=None, keepalive_timeout=IDLE_S)
-        server._runner = runner  # noqa: SLF001 - see above; tests/broker/test_node.py looks
+        server._runner = runner  # noqa: SLF001 - see above; tests/system/state/test_node.py looks
         server._transport_handlers = {"tcp": lambda: self.site(runner)}  # noqa: SLF001
 
     def site(self, runner: "web.BaseRunner") -> BoundedSite:

@@ -1,0 +1,93 @@
+"""Records that their origin converts, and a region of one partition to fold them."""
+
+import json
+
+from fastavro.schema import parse_schema
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryCluster, MemoryLog
+from schemas.errors import SchemaRegistryError
+from schemas.framing import frame
+from schemas.registry import FOLDER, MAGIC, encode_bare, fingerprint_of
+from streams import topics
+from streams.state.io.replica import Replica
+from streams.state.io.schema_ids import SchemaIds
+from tests.harness.events import APPENDED_MS, patch
+
+CHANGE_ID, FOREIGN_ID = 7, 8
+EXACT_TEXT = (FOLDER / "exact" / "StateChange.avsc").read_text()
+
+
+def exact(*deltas, entity="e"):
+    header = MAGIC + fingerprint_of(parse_schema(json.loads(EXACT_TEXT)))
+    return header + encode_bare("StateChange", patch(entity, *deltas))
+
+
+def framed(*deltas, schema_id=CHANGE_ID):
+    return frame(exact(*deltas), schema_id)
+
+
+def faust_json(**fields):
+    return json.dumps({"entity": "e", **fields, "__faust": {"ns": "app.Change"}}).encode()
+
+
+class FakeRegistry:
+    def __init__(self):
+        self.texts = {CHANGE_ID: EXACT_TEXT, FOREIGN_ID: '"string"'}
+        self.is_down = False
+        self.lookups = 0
+
+    async def schema_text(self, schema_id):
+        self.lookups += 1
+        if self.is_down:
+            raise SchemaRegistryError("connection refused")
+        return self.texts.get(schema_id)
+
+    async def publish(self, _subject, _schema_texts):
+        return 1
+
+
+class Origin:
+    """The region `ams`. Its clock stands still until a test moves it."""
+
+    def __init__(self):
+        self.now_ms = APPENDED_MS
+        self.cluster = MemoryCluster(lambda: self.now_ms)
+        for spec in topics.topic_specs(topics.TopicSettings(1)):
+            self.cluster.create(spec)
+        self.log = MemoryLog(self.cluster)
+        self.registry = FakeRegistry()
+        self.replica = None
+        self.lost = []
+        self._delivered = 0
+
+    async def start(self):
+        """Start a node. The previous one is neither stopped nor asked for a snapshot."""
+        self.replica = Replica("ams", 1, self.log)
+        self.replica.on_lost = lambda _partition, error: self.lost.append(error)
+        if self.registry is not None:
+            self.replica.conversions.ids = SchemaIds(self.registry)
+        await self.replica.restore()
+        await self.fold()
+
+    def append(self, *values, step_ms=1):
+        for value in values:
+            self.now_ms += step_ms
+            offset = self.cluster.append(topics.STATE, 0, NewRecord(b"e", value))
+        return offset
+
+    def records(self, topic=topics.STATE):
+        return self.cluster.read(topic, 0, *self.cluster.offsets(topic)[0]).records
+
+    async def fold(self):
+        """Deliver each record once, as the consumer group does."""
+        while records := [r for r in self.records() if r.offset >= self._delivered]:
+            self._delivered = records[-1].offset + 1
+            self.now_ms += 1
+            for record in records:
+                await self.replica.fold_state(0, record)
+
+    @property
+    def document(self):
+        entity = self.replica.store.get("e")
+        return entity and entity.materialise()

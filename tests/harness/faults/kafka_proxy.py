@@ -1,0 +1,160 @@
+"""A loopback proxy for one broker that delays, drops and cuts single requests.
+
+The broker has to advertise the proxy's port. Faults may be injected from any thread.
+"""
+
+import asyncio
+import contextlib
+import enum
+from dataclasses import dataclass
+
+from connectors.embedded.host import LOOPBACK, free_port
+from tests.harness.faults.relays import serving
+from tests.harness.waiting import pause_s, until
+
+FIRST_FLEXIBLE_PRODUCE = 9
+
+
+class Api(enum.IntEnum):
+    PRODUCE = 0
+    FETCH = 1
+    LIST_OFFSETS = 2
+    METADATA = 3
+    FIND_COORDINATOR = 10
+    INIT_PRODUCER_ID = 22
+    OFFSET_FOR_LEADER_EPOCH = 23
+    ADD_PARTITIONS_TO_TXN = 24
+    END_TXN = 26
+
+
+class Action(enum.Enum):
+    DELAY = "forward the request after `delay_s`"
+    DROP = "never forward the request, and leave the client waiting"
+    CUT = "close the connection instead of forwarding the request"
+    CUT_RESPONSE = "forward the request, and close the connection instead of answering"
+    HOLD = "close the connection, and keep the request"
+    RELEASE = "deliver the kept requests before this one"
+
+
+@dataclass(eq=False)
+class Fault:
+    """Applies to `times` matching requests, after `skip` of them have passed.
+
+    A request matches if it contains `text`, such as a topic or a client id. An EndTxn also matches
+    by the topics of its transaction. With `topic`, a Produce must also address that very one.
+    A request that `is_stalled` waits only until the fault ends, if that is before `delay_s`.
+    """
+
+    api: Api
+    action: Action
+    text: str = ""
+    skip: int = 0
+    times: float = 1
+    delay_s: float = 0.0
+    topic: str = ""
+    is_stalled: bool = False
+    hits: int = 0
+
+    def strikes(self, api, content):
+        if api != self.api or self.text.encode() not in content or self.hits >= self.times:
+            return False
+        if self.topic and _topic_field(self.topic, content) not in content:
+            return False
+        self.skip -= 1
+        self.hits += self.skip < 0
+        return self.skip < 0
+
+
+class KafkaProxy:
+    def __init__(self, broker_port):
+        self.port = free_port()
+        self.connection_count = 0
+        self._broker_port = broker_port
+        self._faults = []
+        self._held = []
+        self._transactions = {}  # the last AddPartitionsToTxn of each transactional id
+        self._server = contextlib.AsyncExitStack()
+
+    async def start(self):
+        await self._server.enter_async_context(serving(self._serve, f"{LOOPBACK}:{self.port}"))
+
+    async def stop(self):
+        await self._server.aclose()
+
+    @contextlib.contextmanager
+    def fault(self, *args, **fields):
+        """Inject a `Fault` during the block."""
+        self._faults.append(fault := Fault(*args, **fields))
+        try:
+            yield fault
+        finally:
+            self._faults.remove(fault)
+
+    async def _serve(self, reader, writer):
+        """Handle one request at a time, as a broker does."""
+        self.connection_count += 1
+        with contextlib.suppress(OSError, asyncio.IncompleteReadError):
+            async with self._upstream() as exchange:
+                while True:
+                    request = await _read_frame(reader)
+                    fault = self._fault_for(request)
+                    if fault and not await self._apply(fault, request, reader):
+                        return
+                    response = await exchange(request)
+                    if fault and fault.action is Action.CUT_RESPONSE:
+                        return
+                    writer.write(response)
+                    await writer.drain()
+
+    async def _apply(self, fault, request, client):
+        """Return whether to forward the request."""
+        if fault.is_stalled:
+            with contextlib.suppress(TimeoutError):
+                await until(lambda: fault not in self._faults, fault.delay_s, "the fault's end")
+        else:
+            await pause_s(fault.delay_s)
+        if fault.action is Action.DROP:
+            await client.read()  # until it gives up
+        elif fault.action is Action.HOLD:
+            self._held.append(request)
+        elif fault.action is Action.RELEASE:
+            async with self._upstream() as exchange:
+                while self._held:
+                    await exchange(self._held.pop(0))
+        return fault.action not in (Action.DROP, Action.HOLD, Action.CUT)
+
+    def _fault_for(self, request):
+        api, content = int.from_bytes(request[4:6]), request
+        if api == Api.ADD_PARTITIONS_TO_TXN:
+            self._transactions[_transactional_id(request)] = request
+        elif api == Api.END_TXN:
+            content += self._transactions.get(_transactional_id(request), b"")
+        return next((fault for fault in [*self._faults] if fault.strikes(api, content)), None)
+
+    @contextlib.asynccontextmanager
+    async def _upstream(self):
+        reader, writer = await asyncio.open_connection(LOOPBACK, self._broker_port)
+
+        async def exchange(request):
+            writer.write(request)
+            return await _read_frame(reader)
+
+        with contextlib.closing(writer):
+            yield exchange
+
+
+async def _read_frame(reader):
+    size = await reader.readexactly(4)
+    return size + await reader.readexactly(int.from_bytes(size))
+
+
+def _topic_field(topic, request):
+    """Return a name with its length, which tells it from longer names and from records' text."""
+    is_flexible = int.from_bytes(request[6:8]) >= FIRST_FLEXIBLE_PRODUCE
+    return (bytes([len(topic) + 1]) if is_flexible else len(topic).to_bytes(2)) + topic.encode()
+
+
+def _transactional_id(request):
+    """Return the string after the client id, in a request of version 2 or lower."""
+    at = 14 + int.from_bytes(request[12:14])
+    return request[at + 2 : at + 2 + int.from_bytes(request[at : at + 2])]

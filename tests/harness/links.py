@@ -1,0 +1,320 @@
+"""Two regions with logs in memory and real sockets between them."""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from types import MappingProxyType
+from typing import Any, Final
+
+from connectors.log import LogRecord, NewRecord
+from connectors.memory import MemoryCluster, MemoryLog
+from streams import topics
+from streams.federation.peers import Peers
+from streams.gossip.io.exchange import Exchange, ExchangeSettings
+from streams.gossip.io.receiver import StateReceiver
+from streams.gossip.io.sender import StateSender
+from streams.links.io.dialler import run_sender
+from streams.links.io.inbound_settings import InboundSettings
+from streams.links.io.listener import LinkListener
+from streams.links.io.outbound_settings import LinkSession, OutboundSettings
+from streams.links.status import SenderStatus
+from streams.move.io.channel import ImageReceiver, ImageSender
+from streams.move.io.mover import Mover
+from streams.replication import Origin, read_origin
+from streams.state.io.replica import Replica
+from streams.verify.io.channel import VerifyClient, VerifyServer
+from streams.verify.io.verifier import Verifier
+from tests.harness.faults.relays import relaying
+from tests.harness.kafka import free_port
+from transport.aio.tls import LinkTls
+from transport.frame import Frame, FrameDecoder
+from transport.session.events import Identity, LinkSettings
+
+PARTITION_COUNT: Final = 4
+# `silence_ms` keeps its default: on busy cores the test process itself pauses for most of a second.
+SETTINGS: Final = LinkSettings(heartbeat_ms=50, credit_bytes=1 << 20)
+
+
+class GatedLog(MemoryLog):
+    """Appends to `topic` while its gate is open, and fails as it is told.
+
+    Attributes:
+        waiting: Appends that stand before the gate.
+        fail_before: Raised once, before something is written.
+        fail_after: Raised once, after it was written: the answer is lost.
+    """
+
+    def __init__(self, cluster: MemoryCluster, topic: str) -> None:
+        super().__init__(cluster)
+        self._topic = topic
+        self.gate = asyncio.Event()
+        self.gate.set()
+        self.waiting = 0
+        self.fail_before: Exception | None = None
+        self.fail_after: Exception | None = None
+
+    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+        if topic != self._topic:
+            return await super().append(topic, partition, records)
+        self.waiting += 1
+        try:
+            await self.gate.wait()
+        finally:
+            self.waiting -= 1
+        before, self.fail_before = self.fail_before, None
+        if before is not None:
+            raise before
+        offsets = await super().append(topic, partition, records)
+        after, self.fail_after = self.fail_after, None
+        if after is not None:
+            raise after
+        return offsets
+
+
+class Region:
+    """A region's log, store and listener.
+
+    Args:
+        name: Its id.
+        limits: Largest record of a topic, where it is not the usual one.
+    """
+
+    def __init__(self, name: str, limits: Mapping[str, int] = MappingProxyType({})) -> None:
+        self.name = name
+        self.cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
+        self.log = GatedLog(self.cluster, topics.REPLICA)
+        settings = topics.TopicSettings(PARTITION_COUNT)
+        for spec in topics.topic_specs(settings):
+            limit = str(limits.get(spec.name, spec.settings.get("max.message.bytes", 1 << 20)))
+            self.cluster.create(
+                replace(spec, settings={**spec.settings, "max.message.bytes": limit})
+            )
+        self.replica = Replica(name, PARTITION_COUNT, self.log)
+        self.replica.on_lost = lambda p, _: self._retakes.append(
+            asyncio.ensure_future(self._retake(p))
+        )
+        self._retakes: list[asyncio.Task[None]] = []
+        log_id = self.cluster.topic_id(topics.STATE)
+        self.identity = Identity("test", name, f"{name}-1", "hash", PARTITION_COUNT, log_id=log_id)
+        self.address = f"127.0.0.1:{free_port()}"
+        self.peers = Peers(name, {})
+        self.exchange: Exchange | None = None
+        self.heard: list[str] = []
+        self.tls: LinkTls | None = None  # plain, where TLS is not the subject
+        self.mover: Mover | None = None
+        self.verifier = Verifier(self.replica, 300)
+
+    def digest(self) -> Any:
+        return self.replica.store.digest().to_record()
+
+    def make_exchange(self, **settings: Any) -> Exchange:
+        """Return the exchange of the region's current replica, with these settings changed."""
+        if self.exchange is None or self.exchange.replica is not self.replica:
+            self.exchange = Exchange(
+                ExchangeSettings(),
+                self.peers,
+                self.replica,
+                self.log,
+                self.digest,
+                lambda peer, _: self.heard.append(peer),
+            )
+        self.exchange.settings = replace(self.exchange.settings, **settings)
+        return self.exchange
+
+    def state_sender(self, **settings: Any) -> Any:
+        """Return the factory of a channel that sends this region's log."""
+        return partial(StateSender, self.make_exchange(**settings), self.log)
+
+    async def _retake(self, partition: int) -> None:
+        await self.replica.drop(partition)
+        await self.replica.take(partition)
+
+    @contextlib.asynccontextmanager
+    async def listening(
+        self, settings: LinkSettings = SETTINGS, relays: Sequence[str] = ()
+    ) -> AsyncIterator[LinkListener]:
+        """Listen for peers; `relays` may pass on what others wrote."""
+        if not self.replica.held:
+            await self.replica.restore()
+        self.exchange = self.make_exchange(relays=relays)
+        channels = [partial(StateReceiver, self.exchange), partial(VerifyClient, self.verifier)]
+        if self.mover is not None:
+            channels.append(partial(ImageReceiver, self.mover))
+        receiver = LinkListener(
+            InboundSettings(lambda: self.identity, settings, channels, self.tls)
+        )
+        self.exchange.reconnect = receiver.end_all
+        await receiver.start(self.address)
+        routing = asyncio.ensure_future(self.exchange.run())
+        try:
+            yield receiver
+        finally:
+            routing.cancel()
+            await asyncio.gather(routing, return_exceptions=True)
+            self.log.gate.set()
+            await receiver.stop()
+            await asyncio.gather(*self._retakes)
+
+    async def produce(self, count: int, *, value_bytes: int = 100) -> None:
+        """Append records to every partition of the state topic."""
+        for partition in range(PARTITION_COUNT):
+            _, end = self.cluster.offsets(topics.STATE)[partition]
+            await self.log.append(
+                topics.STATE,
+                partition,
+                [numbered(partition, end + n, value_bytes) for n in range(count)],
+            )
+
+    def stored(self, topic: str, partition: int) -> list[LogRecord]:
+        """Return all records of a partition."""
+        start, end = self.cluster.offsets(topic)[partition]
+        return self.cluster.read(topic, partition, start, end).records
+
+    def merged(self, partition: int) -> list[LogRecord]:
+        """Return what stands in the replica topic, without what `merge` has seen before."""
+        found: dict[Origin, LogRecord] = {}
+        for record in self.stored(topics.REPLICA, partition):
+            found.setdefault(read_origin(record.headers), record)
+        return list(found.values())
+
+    def count(self, topic: str) -> int:
+        return sum(len(self.stored(topic, p)) for p in range(len(self.cluster.offsets(topic))))
+
+
+def numbered(partition: int, offset: int, value_bytes: int) -> NewRecord:
+    text = b"%d/%d " % (partition, offset)
+    return NewRecord(text, text * (value_bytes // len(text)), (("n", text), ("n", b"")))
+
+
+def has_all(target: Region, source: Region) -> Callable[[], bool]:
+    """Return a question: does the target hold as many records as the source?"""
+
+    def is_there() -> bool:
+        merged = sum(len(target.merged(partition)) for partition in range(PARTITION_COUNT))
+        return merged >= source.count(topics.STATE)
+
+    return is_there
+
+
+def assert_same(target: Region, source: Region) -> None:
+    """Check that each record is merged once, in order, with its origin beside it."""
+    for partition in range(PARTITION_COUNT):
+        origins = source.stored(topics.STATE, partition)
+        starts = [0, *(record.offset + 1 for record in origins)]
+        expected = [
+            (
+                record.record_time_ms,
+                record.key,
+                record.value,
+                (
+                    *record.headers,
+                    *([("dwcp-origin-gap", b"%d" % start)] if start < record.offset else []),
+                    ("dwcp-origin-region", source.name.encode()),
+                    ("dwcp-origin-partition", b"%d" % partition),
+                    ("dwcp-origin-offset", b"%d" % record.offset),
+                ),
+            )
+            for record, start in zip(origins, starts, strict=False)
+        ]
+        assert [tuple(r[1:]) for r in target.merged(partition)] == expected
+
+
+@dataclass
+class Link:
+    """A running sender."""
+
+    outgoing: OutboundSettings
+    task: "asyncio.Task[None]"
+    sessions: list[LinkSession]
+
+    @property
+    def session(self) -> LinkSession:
+        """The newest session."""
+        return self.sessions[-1]
+
+    @property
+    def status(self) -> SenderStatus:
+        return self.outgoing.status
+
+    async def cut(self) -> None:
+        """End the sender, as its node would."""
+        self.task.cancel()
+        await asyncio.gather(self.task, return_exceptions=True)
+
+
+@contextlib.asynccontextmanager
+async def shipping(
+    source: Region,
+    peer: str,
+    address: str,
+    *,
+    settings: LinkSettings = SETTINGS,
+    identity: Identity | None = None,
+    flush_ms: int = 0,
+    **more: Any,
+) -> AsyncIterator[Link]:
+    """Run a sender from `source` to the region `peer` at `address`.
+
+    Args:
+        source: Whose log.
+        peer: Region to reach.
+        address: Where it listens.
+        settings: Limits and timers.
+        identity: Who we say we are.
+        flush_ms: Wait behind a small unit.
+        more: `mover` to send images, `replica` to give snapshots, and fields of
+            `OutboundSettings`.
+    """
+    sessions: list[LinkSession] = []
+
+    async def note(session: LinkSession) -> None:
+        sessions.append(session)
+
+    status = SenderStatus(peer, address)
+    gives_snapshots = more.pop("replica", None) is not None
+    channels = [
+        source.state_sender(flush_ms=flush_ms, gives_snapshots=gives_snapshots),
+        partial(VerifyServer, source.verifier),
+    ]
+    if mover := more.pop("mover", None):
+        channels.append(partial(ImageSender, mover))
+    outgoing = OutboundSettings(
+        lambda: identity or source.identity,
+        settings,
+        channels,
+        status,
+        source.tls,
+        **{"steer": note, **more},
+    )
+    link = Link(outgoing, asyncio.ensure_future(run_sender(outgoing)), sessions)
+    try:
+        yield link
+    finally:
+        await link.cut()
+
+
+@dataclass
+class Relay:
+    """Passes on frames of a link, and may change them on their way to the listener.
+
+    Attributes:
+        address: Of the listener.
+        tamper: Gets every frame of the sender and returns the bytes to pass on.
+    """
+
+    address: str
+    tamper: Callable[[Frame], bytes]
+
+    def listening(self, at: str = "") -> contextlib.AbstractAsyncContextManager[str]:
+        """Listen, at an address or wherever there is room, and return where."""
+        return relaying(self.address, self._forward, address=at)
+
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        decoder = FrameDecoder()
+        while data := await reader.read(1 << 16):
+            for frame in decoder.feed(data):
+                writer.write(self.tamper(frame))
+            await writer.drain()

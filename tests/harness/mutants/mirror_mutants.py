@@ -1,0 +1,55 @@
+"""Bugs of the mirror that its simulation has to find."""
+
+from typing import Final
+
+from tests.harness.mutants.planting import Mutant
+
+_SLOT: Final = "streams.mirror.io.slots:Slot"
+_PARTITION: Final = "streams.mirror.partition:Partition"
+
+MIRRORING: Final = (
+    Mutant(  # found in the real code
+        "mirror: positions are read up to the end that a broker tells",
+        f"{_SLOT}._read_positions",
+        "{self.number: offset + 1}",
+        "await self._log.end_offsets(topics.MIRROR, [self.number])",
+    ),
+    Mutant(  # found in the real code
+        "mirror: an operator's decision is carried out by each node",
+        f"{_PARTITION}.load",
+        "self.restart(now_s)",
+        "self.rewind()",
+    ),
+    Mutant(
+        "mirror: positions are stored behind the records, not with them",
+        "streams.mirror.io.slots:_commit",
+        "slot_tps, checkpoint)",
+        "slot_tps, lambda written: [[] for _ in checkpoint(written)]); "
+        "await writer.append_all([Append(*tp, records) for tp, records in "
+        "zip(slot_tps, checkpoint([results[p] for p in appends]))])",
+    ),
+    Mutant(
+        "mirror: writers of a slot with different transactional ids do not fence each other",
+        f"{_SLOT}._claim",
+        "claim_key(self.source)",
+        "claim_key(writer._name)",
+    ),
+    Mutant(
+        "mirror: writers of different group generations do not fence each other",
+        f"{_SLOT}._claim",
+        "self._generation",
+        "self._generation and b'any'",
+    ),
+    Mutant(
+        "mirror: what another node stored meanwhile is not looked at",
+        f"{_PARTITION}.load",
+        "position == self.position",
+        "position == self.position or self.phase is Phase.COPYING",
+    ),
+    Mutant(
+        "mirror: ranges whose schemas are known overtake others",
+        "streams.mirror.io.upstream:Upstream._translate",
+        "async with self._turns.setdefault(partition, asyncio.Lock()):",
+        "async with asyncio.Lock():",
+    ),
+)

@@ -1,0 +1,71 @@
+"""A stock consumer's table of `dwcp.merged`; it shares no code with the product."""
+
+import io
+import json
+import threading
+from collections import Counter
+from typing import Any
+
+import fastavro
+from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
+
+from tests.harness.repository import ROOT
+
+SCHEMA = fastavro.schema.load_schema(ROOT / "schemas" / "avro" / "dwcp.MergedEntity.avsc")
+HEADER_BYTES = 10
+
+
+class MergedTable(threading.Thread):
+    """Follows the topic from its beginning.
+
+    Attributes:
+        documents: By entity.
+        wrong: How often a version did not rise, or the counter `n` fell.
+    """
+
+    def __init__(self, bootstrap: str, partition_count: int, isolation: str) -> None:
+        super().__init__(daemon=True)
+        self.documents: dict[str, Any] = {}
+        self.wrong: Counter[str] = Counter()
+        self.record_count = 0
+        self._versions: dict[str, int] = {}
+        self._stopping = threading.Event()
+        self._consumer = Consumer(
+            {
+                "bootstrap.servers": bootstrap,
+                "group.id": "table",
+                "enable.auto.commit": False,
+                "isolation.level": isolation,
+                "log_level": 0,
+            }
+        )
+        self._consumer.assign(
+            [TopicPartition("dwcp.merged", p, OFFSET_BEGINNING) for p in range(partition_count)]
+        )
+
+    def run(self) -> None:
+        try:
+            while not self._stopping.is_set():
+                message = self._consumer.poll(0.1)
+                if message is not None and not message.error():
+                    self._take(message)
+        finally:
+            self._consumer.close()
+
+    def stop(self) -> None:
+        self._stopping.set()
+        self.join()
+
+    def _take(self, message: Any) -> None:
+        entity, version = message.key().decode(), int(dict(message.headers())["dwcp.version"])
+        self.record_count += 1
+        self.wrong["version fell"] += version <= self._versions.get(entity, 0)
+        self._versions[entity] = version
+        if message.value() is None:
+            self.documents.pop(entity, None)
+            return
+        merged: Any = fastavro.schemaless_reader(io.BytesIO(message.value()[HEADER_BYTES:]), SCHEMA)
+        document, before = json.loads(merged["document"]), self.documents.get(entity, {})
+        self.wrong["version differs"] += merged["version"] != version
+        self.wrong["counter fell"] += document.get("n", 0) < before.get("n", 0)
+        self.documents[entity] = document

@@ -1,0 +1,21 @@
+"""Runs the examples of `dwcp.testing` as a project of its own."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+from tests.harness.repository import ROOT
+
+
+def run_example(folder, **variables):
+    """Return pytest's output; fails unless the examples pass."""
+    for name in ("test_two_regions.py", "test_faust_shop.py", "faust_shop.py"):
+        shutil.copy(ROOT / "examples" / name, folder)
+    variables |= {"PYTHONPATH": str(ROOT), "DWCP_TEST_BACKEND": "auto"}  # no dwcp_client
+    command = [sys.executable, "-m", "pytest", "-p", "dwcp.testing", "--basetemp", "regions"]
+    done = subprocess.run(
+        command, cwd=folder, env=os.environ | variables, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout

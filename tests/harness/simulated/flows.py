@@ -1,0 +1,192 @@
+"""One flow under fire: units damaged, lost and repeated, baselines missing, memories full.
+
+No session and no clock: what a session does about a refused unit, a new epoch some units later, is
+done here. Both ends are the real ones, and what they remember is compared.
+"""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any, Final
+
+from schemas.errors import BadUnitError
+from tests.harness.changes import ChangeDice
+from tests.harness.simulated.violation import Violation, broken_promise
+from transport.hde.delta import DeltaDecoder, DeltaEncoder
+from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
+from transport.hde.unit import Encoding, UnitHeader, content_hash, read_unit_header, unit_bytes_max
+
+RAW_BYTES_MAX: Final = 1 << 22
+UNITS: Final = 40
+REFUSED_EPOCHS_MAX: Final = 3  # a baseline, both ends' bad luck, and one more
+ACTS: Final = ("damage", "lose", "repeat")
+SMALL_BYTES: Final = 12_000  # of a memory that is always full
+
+
+@dataclass(slots=True)
+class FlowReport:
+    """What became of one schedule; `check` names the broken promise, empty when none was."""
+
+    seed: int
+    steps: int = 0
+    check: str = ""
+    what: str = ""
+    faults: list[str] = field(default_factory=list)
+    encodings: Counter[Encoding] = field(default_factory=Counter)
+    forgotten: int = 0
+
+
+class Flow:
+    """Both ends of a flow, and what is done to the units between them.
+
+    Args:
+        seed: Decides everything.
+    """
+
+    def __init__(self, seed: int) -> None:
+        self.report = FlowReport(seed)
+        self.dice = dice = Random(f"{seed} flow")
+        self._settings = FlowSettings(
+            level=dice.choice((0, 1, 3, 3, 3)),
+            window_log=17,
+            bandwidth_threshold=dice.choice((0.0, 0.0, 0.6)),
+        )
+        self._memory_bytes = dice.choice((SMALL_BYTES, 1 << 20))
+        self._changes = ChangeDice(seed, dice.choice((4, 40)))
+        baseline = self._changes.unit() if dice.random() < 0.5 else b""
+        self._baselines = {content_hash(baseline): baseline} if dice.random() < 0.5 else {}
+        self._encoder = FlowEncoder(self._settings, baseline)
+        self._decoder = FlowDecoder(RAW_BYTES_MAX, self._settings, self._baselines.get)
+        self._weights = [dice.choice((0, 0, 1, 3)) for _ in ACTS]
+        # A flow leaves `delta` out after its second refusal: some have fewer.
+        self._fault_share = dice.choice((0.04, 0.04, 0.3))
+        self._next: tuple[int, int] | None = (0, 0)  # epoch and number that can be read
+        # A damaged unit may give the right bytes, and leave a window that reads no other.
+        self._is_tainted = False
+        self._due_units = 0  # until the sender learns that a unit was refused
+        self._refused_epochs = 0
+
+    def run(self) -> None:
+        """Send units under fire, then some in peace.
+
+        Raises:
+            Violation: A promise was broken.
+        """
+        for number in range(UNITS):
+            self.report.steps += 1
+            act = ""
+            is_fire = number < UNITS * 3 // 4 and any(self._weights)
+            if is_fire and self.dice.random() < self._fault_share:
+                (act,) = self.dice.choices(ACTS, self._weights)
+                self.report.faults.append(act)
+            self._send(act)
+
+    def _send(self, act: str) -> None:
+        if self._next is None:
+            if not self._due_units:
+                self._encoder.reset()
+                self._next = self._encoder.epoch, 0
+            self._due_units -= 1
+        is_noise = self.dice.random() < 0.1
+        raw = self.dice.randbytes(2_000) if is_noise else self._changes.unit(20)
+        self._shrink_memory(self._encoder)
+        unit = self._encoder.encode(raw, limited_share=self.dice.random())
+        header = read_unit_header(unit)
+        self.report.encodings[Encoding(header.codec)] += 1
+        if len(unit) > unit_bytes_max(len(raw)):
+            raise Violation("no unit grows beyond its bound", f"{len(unit)} of {len(raw)} bytes")
+        if act == "lose":
+            self._refuse()
+            return
+        for _ in range(2 if act == "repeat" else 1):
+            self._deliver(header, raw, self._damaged(unit) if act == "damage" else unit, unit)
+
+    def _shrink_memory(self, end: FlowEncoder | FlowDecoder) -> None:
+        """Give a new delta end a memory of this flow's size."""
+        kind: Any = DeltaEncoder if isinstance(end, FlowEncoder) else DeltaDecoder
+        if getattr(end, "_delta", None) is None:
+            end._delta = kind(self._memory_bytes)
+
+    def _deliver(self, header: UnitHeader, raw: bytes, unit: bytes, sent: bytes) -> None:
+        """Let the reading end read, and compare with what it has to do."""
+        is_damaged = unit is not sent
+        is_next = (header.epoch, header.number) == self._next and not self._is_tainted
+        is_held = not header.base or header.base in self._baselines
+        must = not is_damaged and (is_held if header.is_key else is_next)
+        result = _decoded(self._decode, unit)
+        if result is None:
+            if must:
+                raise Violation("an honest unit is read", header)
+            self._count_refusal(header, is_damaged=is_damaged)
+            return
+        if result != raw:
+            raise Violation("never other bytes", header)
+        if not must and not is_damaged and not self._is_tainted:
+            raise Violation("units are read once, in order", f"{header}, not {self._next}")
+        self._next = header.epoch, header.number + 1
+        self._refused_epochs = 0
+        self._is_tainted = is_damaged or (self._is_tainted and not header.is_key)
+        if header.codec == Encoding.DELTA and not self._is_tainted:
+            self._check_memory(self._encoder._delta, self._decoder._delta)
+
+    def _decode(self, unit: bytes) -> bytes:
+        begin = self._decoder._begin
+
+        def begin_small(base: int) -> None:
+            begin(base)
+            self._shrink_memory(self._decoder)
+
+        self._decoder._begin = begin_small  # type: ignore[method-assign]
+        try:
+            return self._decoder.decode(unit)
+        finally:
+            self._decoder._begin = begin  # type: ignore[method-assign]
+
+    def _count_refusal(self, header: UnitHeader, *, is_damaged: bool) -> None:
+        if header.is_key and not is_damaged:
+            self._refused_epochs += 1
+        if self._refused_epochs > REFUSED_EPOCHS_MAX:
+            raise Violation("an epoch that is refused is followed by one that is read", header)
+        self._refuse()
+
+    def _refuse(self) -> None:
+        if self._next is not None:
+            self._due_units = self.dice.choice((0, 0, 1, 3))
+        self._next = None
+
+    def _check_memory(self, *ends: Any) -> None:
+        ours, theirs = (end.memory for end in ends)
+        for name in ("size_bytes", "shapes_bytes", "texts", "next_entity"):
+            if getattr(ours, name) != getattr(theirs, name):
+                raise Violation("both ends remember the same", name)
+        if list(ours.by_number) != list(theirs.by_number):
+            raise Violation("both ends remember the same", "other entities")
+        counted = sum(entity.size_bytes for entity in ours.by_number.values())
+        if counted != ours.size_bytes or (counted > self._memory_bytes and len(ours.by_number) > 2):
+            raise Violation("what is remembered is counted, and bounded", ours.size_bytes)
+        self.report.forgotten = ours.next_entity - len(ours.by_number)
+
+    def _damaged(self, unit: bytes) -> bytes:
+        data = bytearray(unit)
+        for _ in range(self.dice.choice((1, 1, 3))):
+            place = self.dice.randrange(len(data))
+            if self.dice.random() < 0.3:
+                del data[place:]
+                break
+            data[place] ^= 1 << self.dice.randrange(8)
+        return bytes(data)
+
+
+def _decoded(decode: Callable[[bytes], bytes], unit: bytes) -> bytes | None:
+    try:
+        return decode(unit)
+    except BadUnitError:
+        return None
+
+
+def run_flow(seed: int) -> FlowReport:
+    """Run one schedule and say what came of it."""
+    flow = Flow(seed)
+    flow.report.check, flow.report.what = broken_promise(flow.run)
+    return flow.report

@@ -1,0 +1,377 @@
+"""Regions on any graph of links, in virtual time.
+
+Nodes run the product's dialler, listener, channels, exchange and replica with default timers.
+Sockets and Kafka are simulated, and `Node._apply` stands in for Faust.
+
+    python -m tests.harness.simulated.topology --schedules 28 --seed 0
+"""
+
+import argparse
+import asyncio
+import contextlib
+import gc
+import logging
+import sys
+import time
+from collections import Counter
+from dataclasses import dataclass, field, replace
+from functools import partial, wraps
+from random import Random
+
+import networkx as nx
+import structlog
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryCluster, MemoryLog
+from connectors.regions import claim_region
+from dwcp.node.links import mirror_through_tunnels
+from schemas.partitioning import partition_of
+from streams import topics
+from streams.federation.peers import Peers
+from streams.gossip.io.exchange import Exchange, ExchangeSettings
+from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.gossip.io.receiver import StateReceiver
+from streams.gossip.io.remote import RemoteState
+from streams.gossip.io.sender import StateSender
+from streams.gossip.io.status import origins_json
+from streams.links.io.dialler import run_sender
+from streams.links.io.inbound_settings import InboundSettings
+from streams.links.io.listener import LinkListener
+from streams.links.io.outbound_settings import OutboundSettings
+from streams.links.status import SenderStatus
+from streams.mirror.io.channel import MirrorReceiver, MirrorSender
+from streams.mirror.io.mirror import Mirror, MirrorSettings
+from streams.node import Gossip
+from streams.replication import read_origin
+from streams.state.io.replica import Replica
+from streams.verify.io.channel import VerifyClient, VerifyServer
+from streams.verify.io.verifier import Verifier
+from tests.harness.events import event, put
+from tests.harness.network import PORT, Network, NetworkLoop, virtual_sockets
+from tests.harness.virtual_time import OWNER, virtual_process
+from transport.aio.stream_pool import StreamSettings
+from transport.session.events import Identity, LinkSettings
+
+GOSSIP = ExchangeSettings(flush_ms=25, is_gossip_enabled=True)
+
+
+@dataclass
+class Region:
+    """A region's Kafka and configuration.
+
+    Attributes:
+        shares: The partitions of each of its nodes.
+        is_legacy: Its nodes announce no capability, like the release before gossip.
+        reads_kafka_of: Its `fallback.kafka`.
+        rules: Of its mirror; None turns that off.
+    """
+
+    name: str
+    cluster: MemoryCluster
+    peers: Peers
+    shares: list[tuple[int, ...]]
+    settings: ExchangeSettings = GOSSIP
+    is_legacy: bool = False
+    reads_kafka_of: tuple[str, ...] = ()
+    rules: list | None = None
+    nodes: list["Node"] = field(default_factory=list)
+
+    @property
+    def node(self):
+        return self.nodes[0]
+
+    @property
+    def hosts(self):
+        return [f"{self.name}-{number}" for number in range(len(self.shares))]
+
+    def configure(self, **settings):
+        self.settings = replace(self.settings, **settings)
+
+    def entities(self):
+        stores = [node.replica.store for node in self.nodes]
+        return {e.entity_id for store in stores for e in store.entities() if e.is_visible}
+
+    def records(self, topic):
+        spans = enumerate(self.cluster.offsets(topic))
+        return [r for p, span in spans for r in self.cluster.read(topic, p, *span).records]
+
+    def origin(self, name):
+        """Return the first node's status row of an origin."""
+        (row,) = (row for row in origins_json(self.node.exchange) if row["origin"] == name)
+        return row
+
+
+class Node:
+    """One life of one node."""
+
+    def __init__(self, federation, region, host, partitions):
+        self.federation, self.region, self.host = federation, region, host
+        self.partitions = partitions
+        self.log = MemoryLog(region.cluster)
+        self.replica = Replica(region.name, federation.partition_count, self.log)
+        self.digests = Gossip(self.replica.store)
+        self.exchange = Exchange(
+            region.settings,
+            region.peers,
+            self.replica,
+            self.log,
+            self.digests.digest,
+            self.digests.hear,
+        )
+        self.verifier = Verifier(self.replica, 300, is_shared=region.settings.is_replicated)
+        self.remote = RemoteState(self.exchange, self.verifier)
+        channels = [partial(StateReceiver, self.exchange), partial(VerifyClient, self.verifier)]
+        self.mirror = None if region.rules is None else self._mirror()
+        channels += [partial(MirrorReceiver, self.mirror)] if self.mirror else []
+        self.listener = LinkListener(InboundSettings(self._identity, LinkSettings(), channels))
+        self.exchange.reconnect = self.listener.end_all
+        shared = FallbackSettings(3, self.exchange, self.replica)
+        self.fallbacks = [
+            KafkaFallback(shared, peer, MemoryLog(federation[peer].cluster))
+            for peer in region.reads_kafka_of
+        ]
+        self.senders = [
+            self._sender(peer, target)
+            for peer in region.peers.linked
+            for target in federation[peer].hosts
+        ]
+        self.spawn(self._run())
+
+    def spawn(self, work):
+        """Run something for as long as the node lives; its failure fails the run."""
+        token = OWNER.set(self)
+        self.federation.tasks.append(asyncio.ensure_future(work))
+        OWNER.reset(token)
+
+    def _mirror(self):
+        region, count = self.region, self.federation.partition_count
+        settings = MirrorSettings(
+            region.name, region.peers.known, count, residency=region.settings.residency
+        )
+        mirror = Mirror(settings, self.log, region.rules)
+        mirror.federation = self.exchange.residencies
+        self.spawn(mirror.run())
+        self.spawn(mirror_through_tunnels(mirror, self.exchange))
+        return mirror
+
+    def _identity(self):
+        identity = Identity(
+            "simulation",
+            self.region.name,
+            self.host,
+            "hash",
+            self.federation.partition_count,
+            partitions=self.partitions,
+            left=self.region.peers.left,
+            log_id=self.replica.log_id,
+        )
+        return replace(identity, capabilities=frozenset()) if self.region.is_legacy else identity
+
+    def _sender(self, peer, target):
+        channels = [
+            partial(StateSender, self.exchange, self.log),
+            partial(VerifyServer, self.verifier),
+        ]
+        channels += [partial(MirrorSender, self.mirror)] if self.mirror else []
+        status = SenderStatus(peer, f"{self.host}>{target}:{PORT}")
+        return OutboundSettings(
+            self._identity, LinkSettings(), channels, status, streams=StreamSettings(1)
+        )
+
+    async def _run(self):
+        await claim_region(self.log, self.region.name)
+        await self.exchange.load()
+        await self.replica.restore(self.partitions)
+        await self.listener.start(f"{self.host}:{PORT}")
+        self.spawn(self._apply(topics.STATE, self.replica.fold_state))
+        self.spawn(self._apply(topics.REPLICA, self.replica.fold_replica))
+        for part in (self.exchange, *self.fallbacks):
+            self.spawn(part.run())
+        for sender in self.senders:
+            self.spawn(run_sender(sender))
+        while True:
+            await self.replica.mark_time()
+            await asyncio.sleep(1)
+
+    async def _apply(self, topic, fold):
+        positions = {p: self.replica._holdings[p].positions[topic] for p in self.partitions}
+        async with contextlib.aclosing(self.log.tail(topic, positions)) as tail:
+            async for ranges in tail:
+                for part in ranges:
+                    for record in part.records:
+                        await fold(part.partition, record)
+
+
+class Federation:
+    """Regions and their links. Configure regions, then `start` them."""
+
+    NODES_MAX = 3
+
+    def __init__(self, edges, partition_count=2, seed=0):
+        self.graph = nx.Graph([tuple(edge) for edge in edges])
+        self.partition_count = partition_count
+        self.regions = {name: self._region(name) for name in sorted(self.graph)}
+        self.written = set()
+        self.tasks = []
+        self.loop = asyncio.get_running_loop()
+        hosts = [f"{name}-{n}" for name in self.regions for n in range(self.NODES_MAX)]
+        self.network = self.loop.network = Network(self.loop, Random(seed), hosts)
+        for path in self.network.paths.values():
+            path.delay_ms_min, path.split_share = 30, 0
+
+    def __getitem__(self, name):
+        return self.regions[name]
+
+    def _region(self, name):
+        cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
+        for spec in topics.topic_specs(topics.TopicSettings(self.partition_count)):
+            cluster.create(spec)
+        peers = Peers(name, dict.fromkeys(self.graph[name], ()))
+        return Region(name, cluster, peers, [tuple(range(self.partition_count))])
+
+    def start(self, *names):
+        for region in map(self.regions.get, names or self.regions):
+            shares = zip(region.hosts, region.shares, strict=True)
+            region.nodes = [Node(self, region, host, share) for host, share in shares]
+
+    def kill(self, name):
+        for node in self[name].nodes:
+            self.network.kill(node.host)
+            self.loop.cancel_all_of(node)
+        self[name].nodes = []
+
+    def cut(self, left, right):
+        """Drop all packets between two regions, without telling either."""
+        for pair in self._host_pairs(left, right):
+            self.network.cut(*pair)
+
+    def heal(self, left, right):
+        for pair in self._host_pairs(left, right):
+            self.network.heal(*pair)
+
+    def _host_pairs(self, left, right):
+        pairs = [(a, b) for a in self[left].hosts for b in self[right].hosts]
+        return pairs + [pair[::-1] for pair in pairs]
+
+    async def write(self, name, count=1, key_space="vm", log=None):
+        """Create entities in a region and return their ids."""
+        first = len(self.written)
+        ids = [f"{key_space}/{name}-{first + number}" for number in range(count)]
+        self.written.update(ids)
+        for entity_id in ids:
+            record = NewRecord(entity_id.encode(), event(put(entity_id, origin_region=name)))
+            partition = partition_of(entity_id, self.partition_count)
+            await (log or MemoryLog(self[name].cluster)).append(topics.STATE, partition, [record])
+        return set(ids)
+
+    async def write_everywhere(self, count=4):
+        for name in self.regions:
+            await self.write(name, count)
+
+    async def sleep(self, seconds):
+        await asyncio.sleep(seconds)
+        for task in self.tasks:
+            if task.done() and not task.cancelled():
+                task.result()
+
+    async def until(self, condition, within_s, what):
+        """Wait for a condition; returns how long that took."""
+        began_s = self.loop.time()
+        while not condition():
+            assert self.loop.time() - began_s < within_s, f"no {what} within {within_s} s"
+            await self.sleep(0.05)
+        return self.loop.time() - began_s
+
+    async def converge(self, within_s=10):
+        """Wait until every running region has every entity, each record stored once."""
+        running = [region for region in self.regions.values() if region.nodes]
+        seconds = await self.until(
+            lambda: all(region.entities() == self.written for region in running),
+            within_s,
+            "convergence",
+        )
+        for region in running:
+            copies = Counter(read_origin(r.headers) for r in region.records(topics.REPLICA))
+            assert set(copies.values()) <= {1}, f"{region.name} stored a record twice"
+            assert not any(node.digests.contradictions for node in region.nodes)
+        return seconds
+
+
+def simulate(scenario):
+    """Run a coroutine that builds a `Federation`; an exception that a node only logs fails it."""
+    crashes = []
+
+    def note_crash(_logger, _level, entry):
+        if "exc_info" in entry:
+            crashes.append(entry)
+        raise structlog.DropEvent
+
+    logs = structlog.get_config()
+    structlog.configure([note_crash], structlog.make_filtering_bound_logger(logging.WARNING))
+    with asyncio.Runner(loop_factory=NetworkLoop) as runner:
+        loop = runner.get_loop()
+        with virtual_process(loop), virtual_sockets():
+            try:
+                return runner.run(scenario)
+            finally:
+                while tasks := asyncio.all_tasks(loop):
+                    for task in sorted(tasks, key=hash):
+                        task.cancel()
+                    loop.run_until_complete(asyncio.wait(tasks))
+                structlog.configure(**logs)
+                gc.unfreeze()  # what restores froze is garbage now
+                assert not crashes
+
+
+def simulated(test):
+    """Turn an async test into one that runs in virtual time."""
+
+    @wraps(test)
+    def run(*args, **kwargs):
+        simulate(test(*args, **kwargs))
+
+    return run
+
+
+async def random_schedule(seed, region_count):
+    """Write on a random connected graph while links are cut for good and a region restarts."""
+    dice = Random(seed)
+    names = [f"r{number}" for number in range(region_count)]
+    edges = [(name, dice.choice(names[:index])) for index, name in enumerate(names) if index]
+    edges += [dice.sample(names, 2) for _ in range(2 + region_count // 4)]
+    federation = Federation(edges, partition_count=2 if region_count <= 10 else 1, seed=seed)
+    if federation.partition_count == 2:
+        federation[dice.choice(names)].shares = [(1,), (0,)]
+    federation.start()
+    graph = federation.graph
+    for step in range(4):
+        await federation.write_everywhere(2)
+        await federation.sleep(dice.uniform(0, 2))
+        bridges = set(map(frozenset, nx.bridges(graph)))
+        if spare := [edge for edge in graph.edges if frozenset(edge) not in bridges]:
+            graph.remove_edge(*(edge := dice.choice(spare)))
+            federation.cut(*edge)
+        if step == 2:
+            federation.kill(victim := dice.choice(names))
+            await federation.sleep(dice.uniform(0.1, 2))
+            federation.start(victim)
+    await federation.write_everywhere(2)
+    seconds = await federation.converge(within_s=20)
+    for region in federation.regions.values():
+        assert all(node.replica.regions == set(names) for node in region.nodes)
+    return seconds
+
+
+def main():
+    parser = argparse.ArgumentParser(description="Random connected graphs of 3 to 30 regions.")
+    parser.add_argument("--schedules", type=int, default=28)
+    parser.add_argument("--seed", type=int, default=0)
+    options = parser.parse_args()
+    for seed in range(options.seed, options.seed + options.schedules):
+        count = 3 + seed % 28
+        seconds = simulate(random_schedule(seed, count))
+        sys.stdout.write(f"seed {seed}: {count} regions converged in {seconds:.1f} s\n")
+
+
+if __name__ == "__main__":
+    main()

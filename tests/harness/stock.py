@@ -1,0 +1,192 @@
+"""What users do to a Kafka cluster, through confluent-kafka. Shares no code with the product.
+
+All calls block: run concurrent scenarios in threads.
+"""
+
+import contextlib
+import os
+import time
+from typing import NamedTuple
+
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+)
+
+from tests.harness.waiting import wait_until
+
+TIMEOUT_S = 90
+_GONE = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION, KafkaError._UNKNOWN_TOPIC)
+
+
+class Content(NamedTuple):
+    """Everything in a record that a mirror must preserve."""
+
+    key: bytes | None
+    value: bytes | None
+    timestamp: int
+    headers: tuple
+
+
+class StockKafka:
+    """One cluster; `config` holds more librdkafka settings."""
+
+    def __init__(self, bootstrap, config=None):
+        self.config = {
+            "bootstrap.servers": bootstrap,
+            "allow.auto.create.topics": False,
+            "log_level": 0,
+            **(config or {}),
+        }
+        self.admin = AdminClient(self.config)
+
+    def partition_count(self, topic):
+        """Return 0 for a topic that does not exist."""
+        return len(self.admin.list_topics(topic, TIMEOUT_S).topics[topic].partitions)
+
+    def create(self, topic, partitions=1, settings=None, replication_factor=1):
+        """Create a topic; return False if it exists."""
+        spec = NewTopic(topic, partitions, replication_factor, config=settings or {})
+        try:
+            _wait(self.admin.create_topics([spec]))
+        except KafkaException as error:
+            if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
+                raise
+            return False
+        wait_until(lambda: self.partition_count(topic) >= partitions, TIMEOUT_S, topic)
+        return True
+
+    def delete(self, topic):
+        _wait(self.admin.delete_topics([topic]))
+
+    def grow(self, topic, partitions):
+        _wait(self.admin.create_partitions([NewPartitions(topic, partitions)]))
+        wait_until(lambda: self.partition_count(topic) >= partitions, TIMEOUT_S, topic)
+
+    def alter(self, topic, settings):
+        entries = [
+            ConfigEntry(name, value, incremental_operation=AlterConfigOpType.SET)
+            for name, value in settings.items()
+        ]
+        resource = ConfigResource("topic", topic, incremental_configs=entries)
+        _wait(self.admin.incremental_alter_configs([resource]))
+
+    def settings(self, topic):
+        entries = _wait(self.admin.describe_configs([ConfigResource("topic", topic)]))
+        return {name: entry.value for name, entry in entries.items()}
+
+    def trim(self, topic, before_offset, partition=0):
+        _wait(self.admin.delete_records([TopicPartition(topic, partition, before_offset)]))
+
+    def write(self, topic, records, partition=0, config=None):
+        """Write values or (key, value) pairs, by default in one batch; return their offsets."""
+        producer = Producer({**self.config, "linger.ms": 1_000, **(config or {})})
+        return _produce(producer, topic, records, partition)
+
+    @contextlib.contextmanager
+    def transaction(self, topic, records, partition=0, *, commit=True):
+        """Write records in a transaction that stays open during the block."""
+        config = {"transactional.id": os.urandom(8).hex(), "transaction.timeout.ms": 600_000}
+        producer = Producer(self.config | config)
+        producer.init_transactions(TIMEOUT_S)
+        producer.begin_transaction()
+        try:
+            yield _produce(producer, topic, records, partition)
+        finally:
+            (producer.commit_transaction if commit else producer.abort_transaction)(TIMEOUT_S)
+
+    def read(self, topic, *, committed=True):
+        """Return {partition: {offset: Content}}; empty if the topic does not exist."""
+        records = {partition: {} for partition in range(self.partition_count(topic))}
+        unfinished, deadline = set(records), time.monotonic() + TIMEOUT_S
+        isolation = "read_committed" if committed else "read_uncommitted"
+        with self._consumer("oracle", {"isolation.level": isolation}) as consumer:
+            consumer.assign([TopicPartition(topic, p, OFFSET_BEGINNING) for p in records])
+            while unfinished:
+                assert time.monotonic() < deadline, f"cannot read {topic} {unfinished}"
+                if (message := consumer.poll(1)) is None:
+                    continue
+                if message.error() is None:
+                    headers = tuple(message.headers() or ())
+                    records[message.partition()][message.offset()] = Content(
+                        message.key(), message.value(), message.timestamp()[1], headers
+                    )
+                elif message.error().code() in (KafkaError._PARTITION_EOF, *_GONE):
+                    unfinished.discard(message.partition())
+                else:
+                    raise KafkaException(message.error())
+        return records
+
+    def values(self, topic, partition=0):
+        return [record.value for record in self.read(topic).get(partition, {}).values()]
+
+    def commit(self, group, topic, offset, partition=0, metadata=""):
+        position = TopicPartition(topic, partition, offset, metadata)
+        with self._consumer(group) as consumer:
+            consumer.commit(offsets=[position], asynchronous=False)
+
+    def committed(self, group, topic):
+        """Return a group's commits by partition; each has `offset` and `metadata`."""
+        request = [ConsumerGroupTopicPartitions(group)]
+        commits = _wait(self.admin.list_consumer_group_offsets(request)).topic_partitions
+        return {c.partition: c for c in commits if c.topic == topic and c.offset >= 0}
+
+    def unread(self, group, topic):
+        """Return what a group would read next with `auto.offset.reset=earliest`, like `read`."""
+        offsets = {p: commit.offset for p, commit in self.committed(group, topic).items()}
+        return {
+            partition: {at: r for at, r in records.items() if at >= offsets.get(partition, 0)}
+            for partition, records in self.read(topic).items()
+        }
+
+    def _consumer(self, group, config=None):
+        defaults = {
+            "group.id": group,
+            "enable.auto.commit": False,
+            "enable.partition.eof": True,
+            "auto.offset.reset": "earliest",
+            "check.crcs": True,
+            "fetch.wait.max.ms": 20,
+        }
+        return contextlib.closing(Consumer(self.config | defaults | (config or {})))
+
+
+@contextlib.contextmanager
+def unless_deleted():
+    """Ignore a missing topic. Asking first would not do: metadata lags behind a deletion."""
+    try:
+        yield
+    except KafkaException as error:
+        if error.args[0].code() not in _GONE:
+            raise
+
+
+def _wait(futures):
+    (future,) = futures.values()
+    return future.result(TIMEOUT_S)
+
+
+def _produce(producer, topic, records, partition):
+    reports = []
+    producer.list_topics(topic, TIMEOUT_S)  # otherwise it looks for the leader a second later
+    for record in records:
+        key, value = record if isinstance(record, tuple) else (None, record)
+        producer.produce(topic, value, key, partition, lambda *report: reports.append(report))
+    assert producer.flush(TIMEOUT_S) == 0
+    for error, _ in reports:
+        if error is not None:
+            raise KafkaException(error)
+    return [message.offset() for _, message in reports]

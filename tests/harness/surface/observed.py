@@ -1,0 +1,128 @@
+"""The part of the public surface that only running nodes show: JSON keys and metrics."""
+
+import asyncio
+import contextlib
+import json
+import re
+import subprocess
+
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from prometheus_client.parser import text_string_to_metric_families
+
+from connectors.kafka.log import KafkaLog
+from connectors.log import NewRecord, TopicSpec
+from tests.harness.waiting import until
+
+GETS = (
+    *("/", "/status", "/ready", "/links", "/links/shape", "/baselines", "/config", "/stats"),
+    *("/state", "/state/vm-east", "/entities", "/answers/state/vm-east", "/overview"),
+    *("/events", "/deadletters", "/deadletters/0", "/audit", "/moves", "/placements"),
+    *("/mirror", "/mirror/groups", "/mirror/moves", "/mirror/ranges?from=east&topic=orders"),
+    "/mirror/checksum?topic=east.orders&partition=0&from_offset=0&to_offset=1",
+    *("/federation", "/federation/metrics", "/federation/sync/vm-east", "/forecasts"),
+    *("/kv/jobs/next", "/consensus"),
+    *("/mirror/rules", "/mirror/readiness"),
+)
+POSTS = {
+    "/state": {"entity": "vm-posted", "type": "vm", "document": {"power": "on"}},
+    "/baselines": {},
+    "/state/verify": {},
+    "/links/shape": {"pacing_mbit_s": 0},
+    "/mirror": {"from": "east", "topic": "orders"},
+    "/kv/jobs/next": {"value": "a"},
+    "/sessions/jobs": {},
+}
+COMMANDS = (
+    *("status --url URL", "link status --url URL", "hde baseline --url URL"),
+    *("state get vm-east --url URL", "state verify --url URL", "kv get jobs/next --url URL"),
+    *("mirror status --url URL", "mirror list --url URL", "mirror groups --url URL"),
+    "mirror add orders --from east --to west --url URL",
+    "mirror verify orders --from east --to west --url URL --source-url SOURCE",
+    "mirror translate orders 0:1 --from east --to west --url URL",
+    *("mirror readiness --url URL", "mirror failover billing --to west --dry-run --url URL"),
+    *("federation list --url URL", "deadletter list --config CONFIG"),
+    *("config check CONFIG", "certs show", "kafka acls --user dwcp --region west"),
+)
+# Their keys are data, or depend on what happened to occur.
+_OPAQUE = ("document", "decisions", "choices", "zstd_levels", "refused_connections")
+_MAPS = ("encodings", "levels")
+
+
+async def write_state(east, west):
+    """Give both regions an entity of the other, and west a dead letter."""
+    for region, peer in ((east, west), (west, east)):
+        entity = f"vm-{region.name}"
+        await region.request("/state", POSTS["/state"] | {"entity": entity})
+        await peer.until_shown(f"/state/{entity}", "power")
+    async with AIOKafkaProducer(bootstrap_servers=west.broker.bootstrap) as producer:
+        await producer.send_and_wait("dwcp.state", b"not Avro", partition=0)
+
+
+async def mirror_orders(east, west):
+    """Mirror a topic and sync a consumer group from east to west."""
+    client = {"bootstrap_servers": east.broker.bootstrap}
+    async with KafkaLog(client) as log:
+        await log.create_topics([TopicSpec("orders", 1)])
+        await log.append("orders", 0, [NewRecord(None, b"order")])
+    async with AIOKafkaConsumer(**client, group_id="billing", enable_auto_commit=False) as consumer:
+        consumer.assign([TopicPartition("orders", 0)])
+        await consumer.commit({TopicPartition("orders", 0): 1})
+    await west.request("/mirror", POSTS["/mirror"])
+    for region in (east, west):
+        await region.request("/mirror/groups", {"group": "billing", "home": "east"})
+
+    async def is_mirrored():
+        return any(row["records"] for row in json.loads(await west.request("/mirror"))["topics"])
+
+    await until(is_mirrored, 90, "the mirrored record")
+
+
+def key_paths(value, path=""):
+    if path.endswith(_OPAQUE):
+        return
+    if isinstance(value, list):
+        for item in value:
+            yield from key_paths(item, f"{path}[]")
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            is_data = path.endswith(_MAPS) or re.fullmatch(r"\d+|.*127\.0\.0\.1.*", key)
+            child = f"{path}.{'*' if is_data else key.replace(' ', '_')}"
+            yield child
+            yield from key_paths(item, child)
+
+
+def _json_entries(source, text):
+    for line in text.splitlines():
+        with contextlib.suppress(ValueError):  # the release does not have this route or command
+            answer = json.loads(line)
+            if isinstance(answer, dict) and not answer.get("error"):
+                yield from (f"json {source}: {path}" for path in key_paths(answer))
+
+
+async def http_surface(region):
+    entries = set()
+    for path, body in POSTS.items():
+        entries.update(_json_entries(f"POST {path}", await region.request(path, body)))
+    for path in GETS:
+        entries.update(_json_entries(f"GET {path}", await region.request(path)))
+    for family in text_string_to_metric_families(await region.request("/metrics")):
+        entries.add(f"metric {family.name} ({family.type})")
+        labels = {label for sample in family.samples for label in sample.labels}
+        entries.update(f"metric {family.name}: {label}" for label in labels)
+    return entries
+
+
+async def command_surface(release, east, west, commands=COMMANDS):
+    values = {"URL": west.url, "SOURCE": east.url, "CONFIG": west.config}
+    entries = set()
+    for command in commands:
+        result = await asyncio.to_thread(
+            subprocess.run,
+            release.command(*(values.get(word, word) for word in command.split()), "--json"),
+            env=release.env | dict.fromkeys(("XDG_DATA_HOME", "XDG_CONFIG_HOME"), str(west.folder)),
+            cwd=west.folder,
+            capture_output=True,
+            text=True,
+        )
+        entries.update(_json_entries(f"dwcp {command}", result.stdout))
+    return entries

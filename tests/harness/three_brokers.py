@@ -1,0 +1,137 @@
+"""A Kafka cluster of three brokers on loopback, to kill and to pause them."""
+
+import asyncio
+import subprocess
+from pathlib import Path
+from typing import Final
+
+from aiokafka.admin import AIOKafkaAdminClient
+from aiokafka.errors import KafkaError
+
+from connectors.embedded.host import LOOPBACK, free_port
+from connectors.embedded.java import Java, find_java
+from connectors.embedded.launch import fetched_jars
+from connectors.embedded.process import GuardedProcess
+from connectors.embedded.settings import (
+    LOG_SETTINGS,
+    LOG_SETTINGS_NAME,
+    PROPERTIES_NAME,
+    broker_command,
+    broker_properties,
+    format_command,
+    new_cluster_id,
+)
+from tests.harness.waiting import until
+
+START_S: Final = 180.0
+REPLICATED: Final = {
+    "offsets.topic.replication.factor": "3",
+    "transaction.state.log.replication.factor": "3",
+    "transaction.state.log.min.isr": "2",
+    "min.insync.replicas": "2",
+    "replica.lag.time.max.ms": "3000",
+    # Leaders go back to a broker that returned after some seconds, not minutes.
+    "leader.imbalance.check.interval.seconds": "5",
+}
+
+
+class Broker:
+    """One broker, which is a controller, too."""
+
+    def __init__(self, number: int, folder: Path, port: int) -> None:
+        self.name = f"broker-{number}"
+        self.port = port
+        self._folder = folder
+        self._command: list[str] = []
+        self.process: GuardedProcess | None = None
+
+    async def prepare(self, java: Java, jars: list[Path], cluster_id: str, text: str) -> None:
+        """Write the settings and format the data folder."""
+        (self._folder / "logs").mkdir(parents=True)
+        (self._folder / PROPERTIES_NAME).write_text(text)
+        (self._folder / LOG_SETTINGS_NAME).write_text(LOG_SETTINGS)
+        self._command = broker_command(java, jars, self._folder, self.port)
+        await self._run(format_command(java, jars, cluster_id))
+        assert self.process is not None
+        assert await self.process.wait() == 0, (self._folder / "console").read_text()
+
+    async def start(self) -> None:
+        """Start the process."""
+        await self._run(self._command)
+
+    async def stop(self) -> None:
+        """End the process."""
+        if self.process is not None:
+            await self.process.stop()
+
+    async def _run(self, command: list[str]) -> None:
+        if self.process is not None:
+            await self.process.wait()
+        with (self._folder / "console").open("ab") as console:
+            self.process = await GuardedProcess.start(
+                command, cwd=self._folder, stdout=console, stderr=subprocess.STDOUT
+            )
+
+
+class ThreeBrokers:
+    """The cluster.
+
+    Args:
+        folder: Where all files are.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.brokers = [Broker(n, folder / f"broker-{n}", free_port()) for n in (1, 2, 3)]
+        self.bootstrap = ",".join(f"{LOOPBACK}:{broker.port}" for broker in self.brokers)
+
+    async def start(self) -> None:
+        """Start all and wait until they answer."""
+        java, jars, cluster_id = find_java(), await fetched_jars(), new_cluster_id()
+        controllers = [free_port() for _ in self.brokers]
+        voters = ",".join(f"{n}@{LOOPBACK}:{port}" for n, port in enumerate(controllers, start=1))
+        for number, broker in enumerate(self.brokers, start=1):
+            text = broker_properties(broker.port, controllers[number - 1], REPLICATED)
+            text += f"node.id={number}\ncontroller.quorum.voters={voters}\n"  # the last word counts
+            await broker.prepare(java, jars, cluster_id, text)
+        await asyncio.gather(*(broker.start() for broker in self.brokers))
+        await self.wait_for_all()
+
+    async def wait_for_all(self) -> None:
+        """Wait until each knows of all."""
+        await until(self._are_all_there, START_S, "three brokers")
+
+    async def settle(self) -> None:
+        """Wait until each broker has all records again: only then may the next one die."""
+        await until(self._is_in_sync, START_S, "all copies to be in sync")
+
+    async def stop(self) -> None:
+        """End all."""
+        await asyncio.gather(*(broker.stop() for broker in self.brokers))
+
+    async def _is_in_sync(self) -> bool:
+        admin = AIOKafkaAdminClient(bootstrap_servers=self.bootstrap, request_timeout_ms=2_000)
+        try:
+            await admin.start()
+            topics = await admin.describe_topics()
+        except KafkaError:
+            return False
+        finally:
+            await admin.close()
+        partitions = [one for topic in topics for one in topic["partitions"]]
+        return all(len(one["isr"]) == len(one["replicas"]) for one in partitions)
+
+    async def _are_all_there(self) -> bool:
+        counts = await asyncio.gather(*(self._count_known(one.port) for one in self.brokers))
+        return counts == [len(self.brokers)] * len(self.brokers)
+
+    async def _count_known(self, port: int) -> int:
+        """Return how many brokers one of them tells clients of; 0 while it does not answer."""
+        address = f"{LOOPBACK}:{port}"
+        admin = AIOKafkaAdminClient(bootstrap_servers=address, request_timeout_ms=2_000)
+        try:
+            await admin.start()
+            return len((await admin.describe_cluster())["brokers"])
+        except KafkaError:
+            return 0
+        finally:
+            await admin.close()

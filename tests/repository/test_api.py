@@ -1,0 +1,32 @@
+"""The description of the HTTP API names every route of a node, and no other."""
+
+import ast
+import re
+from collections.abc import Iterator
+from typing import Final
+
+import yaml
+
+from tests.harness.repository import ROOT, python_files, tree_of
+
+DESCRIPTION: Final = ROOT / "streams" / "web" / "openapi.yaml"
+PAGES: Final = {("get", "/"), ("get", "/console/{name}")}  # for browsers
+
+
+def routes() -> Iterator[tuple[str, str]]:
+    """Yield method and path of every `router.add_get("/path", ...)` and `add_post`."""
+    calls = (node for path in python_files("streams") for node in ast.walk(tree_of(path)))
+    for node in calls:
+        match node:
+            case ast.Call(ast.Attribute(router, name), [ast.Constant(str(path)), *_]):
+                method = name.removeprefix("add_")
+                if method in ("get", "post") and ast.unparse(router).endswith("router"):
+                    yield method, re.sub(r":[^}]+}", "}", path)
+
+
+def test_every_route_is_described() -> None:
+    described = yaml.safe_load(DESCRIPTION.read_text())["paths"]
+
+    assert {(m, path) for path, methods in described.items() for m in methods} == (
+        set(routes()) - PAGES
+    )

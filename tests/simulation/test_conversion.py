@@ -1,0 +1,352 @@
+"""Framed records, exact schemas and Faust's models are converted once, at their origin."""
+
+import asyncio
+import json
+
+import faust
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryWriter
+from connectors.regions import claim_region
+from dwcp.config.region import parse_config
+from schemas.changes import set_field
+from schemas.errors import ConfigError, OutcomeUnknownError, SchemaRegistryError
+from schemas.field_writes import add_to_field, discard_member, insert_member
+from schemas.framing import merged_entity, schema_id_of
+from schemas.input_forms import change_header, change_schemas, form_of
+from schemas.registry import FOLDER, encode_event
+from streams import topics
+from streams.federation.peers import Peer
+from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.mirror.io.registry import Registry
+from streams.state.io import converter
+from streams.state.io.operators import dead_letters, skip_record
+from streams.state.io.schema_ids import SchemaIds
+from tests.harness.conversions import FOREIGN_ID, Origin, exact, faust_json, framed
+from tests.harness.events import batch, event, patch
+from tests.harness.links import Region, has_all, shipping
+from tests.harness.waiting import until
+
+ADD = add_to_field("/n", 1)
+ORIGINALS = {"framed": framed(ADD), "exact": exact(ADD), "faust": faust_json(add={"/n": 1})}
+MARK = batch()
+each_form = pytest.mark.parametrize("original", ORIGINALS.values(), ids=ORIGINALS)
+
+
+@pytest.fixture
+async def ams():
+    origin = Origin()
+    await origin.start()
+    return origin
+
+
+async def details(origin):
+    return [letter["detail"] for letter in (await dead_letters(origin.log)).values()]
+
+
+@each_form
+@pytest.mark.parametrize("round_bytes", [1, 1 << 18])
+async def test_it_counts_once_also_on_replay_without_a_registry(
+    ams, original, round_bytes, monkeypatch
+):
+    monkeypatch.setattr(converter, "ROUND_BYTES", round_bytes)
+    ams.append(*[original] * 5)
+    await ams.fold()
+    assert ams.document == {"n": 5}
+
+    ams.registry = None
+    await ams.start()
+
+    assert ams.document == {"n": 5}
+    assert await details(ams) == []
+
+
+@each_form
+async def test_what_came_while_no_node_ran_is_converted(ams, original):
+    await ams.replica.snapshot()
+    ams.append(original)
+    await ams.start()
+
+    assert ams.document == {"n": 1}
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+async def test_an_append_without_an_answer_counts_once(ams, monkeypatch, is_written):
+    append = MemoryWriter.append
+
+    async def unanswered(*arguments):
+        if is_written:
+            await append(*arguments)
+        raise OutcomeUnknownError("no answer")
+
+    monkeypatch.setattr(MemoryWriter, "append", unanswered)
+    ams.append(framed(ADD), MARK, framed(ADD))
+    await ams.fold()
+    monkeypatch.undo()
+    await ams.replica.snapshot()
+    assert [error.reason for error in ams.lost] == ["OutcomeUnknown"]
+
+    await ams.start()
+
+    assert ams.document == {"n": 2}
+
+
+async def test_a_cancelled_append_is_not_repeated_by_the_same_owner(ams, monkeypatch):
+    append = MemoryWriter.append
+
+    async def cancelled(*arguments):
+        await append(*arguments)
+        raise asyncio.CancelledError
+
+    monkeypatch.setattr(MemoryWriter, "append", cancelled)
+    ams.append(framed(ADD))
+    with pytest.raises(asyncio.CancelledError):
+        await ams.fold()
+    monkeypatch.undo()
+    await ams.fold()
+    assert ams.lost
+
+    await ams.start()
+
+    assert ams.document == {"n": 1}
+
+
+async def test_a_node_that_has_lost_the_partition_converts_nothing(ams):
+    zombie = ams.replica
+    await ams.start()
+    ams.append(framed(ADD))
+
+    await zombie.fold_state(0, ams.records()[-1])
+    await ams.fold()
+
+    assert [error.reason for error in ams.lost] == ["WriterFenced"]
+    assert ams.document == {"n": 1}
+
+
+async def test_a_conversion_behind_an_open_transaction_is_waited_for(ams):
+    ams.append(framed(ADD))
+    opened_at = ams.append(MARK)
+    await ams.fold()
+    ams.cluster.open_transactions[topics.STATE, 0] = opened_at
+
+    await ams.start()
+    assert ams.replica.pauses[0].reason == "ConversionPending"
+    ams.cluster.open_transactions.clear()
+    ams.append(MARK)
+    await ams.fold()
+
+    assert (ams.document, ams.replica.pauses) == ({"n": 1}, {})
+
+
+async def test_a_registry_that_is_down_pauses_and_loses_nothing(ams):
+    ams.registry.is_down = True
+    ams.append(exact(ADD), framed(ADD), event(patch("e", ADD)), MARK, MARK)
+    await ams.fold()
+    await ams.replica.snapshot()
+    assert ams.document is None
+    assert "schema id 7 from state.schema_registry.url (connection refused)" in str(
+        ams.replica.pauses[0]
+    )
+    assert ams.registry.lookups == 1  # the fold waits for no further timeout
+
+    await ams.start()
+    assert ams.replica.pauses[0].reason == "SchemaRegistry"
+    ams.registry.is_down = False
+    await ams.replica.conversions.ids.retry()
+    ams.append(MARK)
+    await ams.fold()
+
+    assert (ams.document, ams.replica.pauses) == ({"n": 3}, {})
+    assert await details(ams) == []
+
+
+async def test_an_operator_can_skip_what_waits_for_the_registry(ams):
+    ams.registry.is_down = True
+    offset = ams.append(framed(ADD))
+    ams.append(exact(ADD))
+    await ams.fold()
+
+    await skip_record(ams.log, 0, offset)
+    await ams.fold()
+
+    assert (ams.document, ams.replica.pauses) == ({"n": 1}, {})
+    assert await details(ams) == ["an operator skipped the record: produce the change again"]
+
+
+@pytest.mark.parametrize(
+    ("value", "remedy"),
+    [
+        (framed(ADD, schema_id=9), "schema id 9 is not in the registry"),
+        (framed(ADD, schema_id=FOREIGN_ID), "serialize with an unchanged schema"),
+        (framed(ADD)[:-3], "do not decode as StateChange"),
+        (exact(ADD)[:-3], "do not decode as StateChange"),
+        (faust_json(colour="red"), "colour = 'red': known are"),
+        (faust_json(), "send either document, or"),
+        (framed(set_field("/a", "x" * ((1 << 20) - 50))), "bytes"),
+    ],
+    ids=["unknown id", "foreign", "cut", "cut exact", "field", "empty", "outgrown"],
+)
+async def test_a_refusal_has_one_letter_and_is_final(ams, value, remedy):
+    ams.append(exact(ADD), value)
+    await ams.fold()
+    ams.registry.texts[9] = change_schemas()[-1]
+    await ams.start()
+
+    (detail,) = await details(ams)
+    assert remedy in detail
+    assert len(ams.records(topics.DEADLETTER)) == 1
+    assert ams.document == {"n": 1}
+
+
+async def test_without_a_registry_the_letter_names_the_setting(ams):
+    ams.replica.conversions.ids = None
+    ams.append(framed(ADD))
+    await ams.fold()
+
+    assert "set state.schema_registry.url" in (await details(ams))[0]
+
+
+@pytest.mark.parametrize("step_ms", [0, 1])
+@pytest.mark.parametrize("forms", ["cc", "cp", "pc", "ccp", "pcc"])
+async def test_the_last_of_one_producer_s_writes_wins(ams, forms, step_ms):
+    for number, form in enumerate(forms):
+        delta = set_field("/n", number)
+        ams.append(framed(delta) if form == "c" else event(patch("e", delta)), step_ms=step_ms)
+    await ams.fold()
+
+    assert ams.document == {"n": len(forms) - 1}
+
+
+async def test_a_discard_spares_an_insert_that_came_before_its_conversion(ams):
+    ams.append(event(patch("e", insert_member("/s", 1), insert_member("/s", 2))))
+    ams.append(framed(discard_member("/s", 1), discard_member("/s", 2)))
+    ams.append(event(patch("e", insert_member("/s", 2))))
+    await ams.fold()
+
+    assert ams.document == {"s": [2]}
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_discard_removes_an_insert_that_was_converted_late(ams, is_restarted):
+    ams.registry.is_down = True
+    ams.append(exact(insert_member("/s", 1)), framed(discard_member("/s", 1)))
+    await ams.fold()
+    await ams.replica.snapshot()
+    ams.registry.is_down = False
+    await (ams.start() if is_restarted else ams.replica.conversions.ids.retry())
+    ams.append(MARK)
+    await ams.fold()
+
+    assert ams.document == {"s": []}
+
+
+class Disk(faust.Record):
+    size: int
+
+
+class Change(faust.Record, serializer="json"):
+    entity: str
+    type: str = None
+    document: dict = None
+    add: dict = None
+
+
+async def test_a_faust_record_is_stored_without_its_marks(ams):
+    put = Change("e", document={"disks": [Disk(4)], "load": 4.0, "task": None})
+    ams.append(put.dumps(), Change("e", add={"/n": 2}).dumps())
+    await ams.fold()
+    assert json.dumps(ams.document) == '{"disks": [{"size": 4}], "load": 4.0, "task": null, "n": 2}'
+
+    ams.append(Change("e").dumps())
+    await ams.fold()
+    assert ams.document is None
+
+
+async def test_json_that_releases_apply_keeps_its_meaning(ams):
+    ams.append(b'{"entity": "e", "document": {"__faust": 1}}')
+    await ams.fold()
+
+    assert ams.document == {"__faust": 1}
+
+
+@pytest.mark.parametrize("route", ["link", "fallback"])
+async def test_no_original_reaches_another_region(route):
+    source, target = Region("ams"), Region("iad")
+    await claim_region(source.log, "ams")
+    await source.log.append(topics.STATE, 0, [NewRecord(b"e", v) for v in ORIGINALS.values()])
+    async with target.listening():
+        if route == "link":
+            async with shipping(source, "iad", target.address):
+                await until(has_all(target, source), 20, "the records")
+        else:
+            target.peers.known["ams"] = Peer()
+            settings = FallbackSettings(0, target.exchange, target.replica)
+            running = asyncio.ensure_future(KafkaFallback(settings, "ams", source.log).run())
+            await until(has_all(target, source), 20, "the records")
+            running.cancel()
+            await asyncio.gather(running, return_exceptions=True)
+
+    empty = encode_event("StateBatch", {"producer": "", "changes": []})
+    assert [(record.key, record.value) for record in target.merged(0)] == [(None, empty)] * 3
+
+
+@pytest.mark.parametrize("text", ["", "syntax = 'proto3';", "4", '{"type": "dwcp.Other"}', "[[]]"])
+def test_any_other_schema_is_foreign(text):
+    assert change_header(text) is None
+    assert change_header((FOLDER / "history" / "DeadLetter.1.avsc").read_text()) is None
+
+
+@pytest.mark.parametrize("value", [None, b"", b"\0\0", b'["__faust"]', b'{"__faust"', b"{" * 9_999])
+def test_other_garbage_is_left_to_the_fold(value):
+    assert form_of(value) is None
+
+
+@pytest.mark.parametrize(
+    ("status", "body"),
+    [(404, {"error_code": 404}), (401, {"error_code": 40101}), (500, "oops"), (200, [])],
+)
+async def test_only_the_registry_s_own_word_makes_an_id_unknown(status, body):
+    async def answer(request):
+        if request.path == "/schemas/ids/1":
+            return web.json_response({"error_code": 40403}, status=404)
+        return web.json_response(body, status=status)
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", answer)
+    async with TestServer(app) as server:
+        registry = Registry(str(server.make_url("")))
+        assert await registry.schema_text(1) is None
+        with pytest.raises(SchemaRegistryError):
+            await registry.schema_text(2)
+        ids = SchemaIds(registry)
+        await ids.retry()
+
+    assert "cannot register schemas" in ids.trouble
+    with pytest.raises(SchemaRegistryError, match="cannot register"):
+        ids.frame_merged({})
+
+
+async def test_a_merged_entity_is_read_in_both_formats(ams):
+    merged = {"entity_id": "e", "entity_type": "vm", "document": "{}", "version": 3}
+    ids = ams.replica.conversions.ids
+    await ids.retry()
+    value = ids.frame_merged(merged)
+
+    assert schema_id_of(value) == 1
+    assert merged_entity(value) == merged_entity(encode_event("MergedEntity", merged))
+    assert merged_entity(value) == merged
+
+
+@pytest.mark.parametrize(
+    ("state", "field"),
+    [
+        ({"merged_framing": "confluent"}, "state.schema_registry.url"),
+        ({"schema_registry": {"username": "dwcp"}}, "state.schema_registry.password"),
+    ],
+)
+def test_incomplete_settings_are_named(state, field):
+    with pytest.raises(ConfigError, match=field):
+        parse_config({"region": "ams", "state": state})

@@ -1,0 +1,63 @@
+"""`make mirror-faults`: operator cases and random sequences on real Kafka with real nodes."""
+
+import json
+import shutil
+import tempfile
+import time
+import traceback
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+import click
+
+from tests.harness.mirror_regions import running_regions
+from tests.harness.oracles.mirror import STATUS_S, SilentDifferenceError
+from tests.soak.mirror_faults.cases import CASES, make_broker
+from tests.soak.mirror_faults.run import submit_all
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--sequences", default=200, help="Number of random sequences.")
+@click.option("--seed", default=0, help="Seed of the first sequence.")
+@click.option("--cases", default="*", help="Pattern of the fixed cases to run; '' for none.")
+@click.option("--jobs", default=28, help="How many run at once; a node takes 32 requests.")
+@click.option("--release", help="Run the nodes from this commit instead of the working tree.")
+@click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
+def main(sequences, seed, cases, jobs, release, as_json):
+    """Check that each copy equals its source, or that status says why not. Exit code 1 if not."""
+    folder, began = Path(tempfile.mkdtemp(prefix="dwcp-faults-")), time.monotonic()
+    case_names = [name for name in CASES if fnmatchcase(name, cases)]
+    outcomes, failed = Counter(silent_differences=0), []
+    click.echo(f"logs: {folder} (kept if anything fails)", err=True)
+    with (
+        running_regions(folder, make_broker=make_broker, release=release) as regions,
+        ThreadPoolExecutor(jobs) as pool,
+    ):
+        futures = submit_all(pool, regions, case_names, range(seed, seed + sequences))
+        names = {future: name for name, future in futures.items()}
+        for number, future in enumerate(as_completed(names), start=1):
+            verdict = "ok"
+            if error := future.exception():
+                failed.append(names[future])
+                outcomes["silent_differences"] += isinstance(error, SilentDifferenceError)
+                verdict = "FAILED " + "".join(traceback.format_exception_only(error)).strip()
+            else:
+                outcomes.update(future.result())
+            click.echo(f"[{number}/{len(names)}] {names[future]}: {verdict}", err=True)
+    outcomes["repeated_commands"] = sum(
+        region.repeated_commands for region in (regions.source, regions.target)
+    )
+    result = {"cases": len(case_names), "sequences": sequences, "failed": sorted(failed)}
+    result |= dict(sorted(outcomes.items()))
+    result |= {"status_s": STATUS_S, "seconds": round(time.monotonic() - began)}
+    lines = (f"{name}: {value}" for name, value in result.items())
+    click.echo(json.dumps(result) if as_json else "\n".join(lines))
+    if failed:
+        raise SystemExit(1)
+    shutil.rmtree(folder)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,53 @@
+"""A browser clicks through the console of two real regions, cuts their link and sees it heal."""
+
+from pathlib import Path
+
+import pytest
+
+from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.steady import steady_load
+from tests.harness.browser import Browser, chromium
+
+pytestmark = pytest.mark.timeout(300)
+
+PAGES = {
+    "Links": "Link, worst first",
+    "Topics": "Add a mirror",
+    "Consumer groups": "No consumer groups are synced yet",
+    "State": "Last written in",
+    "Locks": "Nobody holds a lock",
+    "Placement": "No task graphs",
+    "Dead letters": "No dead letters in east",
+    "Agents": "apply_deltas",
+    "Events": "newest first",
+    "Overview": "Do all regions hold the same state?",
+}
+
+
+async def test_all_pages_open_and_a_cut_link_is_seen_to_heal(tmp_path: Path) -> None:
+    quick = {"link": {"heartbeat_ms": 300, "silence_ms": 1_500}}
+    settings = ClusterSettings(("east", "west"), tmp_path, delay_ms=2.0, node_config=quick)
+    cluster = DemoCluster(settings)
+    with chromium(cluster.urls["east"]) as browser:
+        try:
+            await cluster.start()
+            async with steady_load(cluster.bootstraps, 20):
+                await browser.open("overview")
+                for title, text in PAGES.items():
+                    await browser.click(title)
+                    await browser.until_text(text)
+                await cut_and_heal(browser)
+        finally:
+            await cluster.stop()
+        assert browser.errors() == []
+
+
+async def cut_and_heal(browser: Browser) -> None:
+    await browser.open("links/east/west")
+    await browser.click("Cut this link")
+    await browser.until_text("Down for")
+    await browser.until_text("The records wait in")
+    await browser.click("Heal this link")
+    await browser.until_text("is back")
+    await browser.open("overview")
+    await browser.until_text("All 2 links are up")

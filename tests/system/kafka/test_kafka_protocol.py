@@ -1,0 +1,157 @@
+"""`KafkaLog` on a broker behind a proxy: lost requests, quotas, refusals, and a changed address."""
+
+import asyncio
+import math
+import os
+
+import pytest
+
+from connectors.embedded.broker import KafkaBroker
+from connectors.embedded.settings import front
+from connectors.kafka.log import KafkaLog
+from connectors.kafka.quotas import PRODUCE
+from connectors.log import EpochOffset, PartitionOffsets, TopicSpec
+from connectors.record_batch import ZSTD, rebuilt
+from schemas.errors import LogUnavailableError, NoLeaderError
+from tests.harness.clusters import new_topic, values
+from tests.harness.faults.kafka_proxy import Action, Api, KafkaProxy
+from tests.harness.kafka import free_port, unique_topic
+from tests.harness.waiting import until
+from tests.system.contracts.test_copying import copy, in_batches, source_records, stored
+
+
+class Site:
+    """A broker that advertises a proxy; clients bootstrap at the port behind that."""
+
+    def __init__(self, folder):
+        self.folder, self.port = folder, free_port()
+
+    async def start(self):
+        self.proxy = KafkaProxy(self.port)
+        settings = front(self.port, self.proxy.port)
+        self.broker = KafkaBroker(self.folder, port=free_port(), settings=settings)
+        await self.proxy.start()
+        await self.broker.start()
+
+    async def stop(self):
+        await self.proxy.stop()
+        await self.broker.stop()
+
+    def log(self, **settings):
+        return KafkaLog({"bootstrap_servers": f"127.0.0.1:{self.port}", **settings})
+
+
+@pytest.fixture(scope="module")
+async def site(tmp_path_factory):
+    running = Site(tmp_path_factory.mktemp("proxied"))
+    await running.start()
+    yield running
+    await running.stop()
+
+
+@pytest.fixture
+async def log(site):
+    async with site.log() as opened:
+        yield opened
+
+
+async def copy_all(log, topic, batches):
+    writer = await log.open_writer(unique_topic("writer"))
+    try:
+        return await copy(writer, topic, batches)
+    finally:
+        await writer.close()
+
+
+async def test_a_timestamp_that_the_topic_refuses_is_named(log):
+    topic = await new_topic(log, 2, message_timestamp_after_max_ms="1000")
+    records = source_records(10)
+    records[7] = records[7]._replace(record_time_ms=10**13)
+    results = await copy_all(log, topic, in_batches(records, 5))
+    assert "offset 107: INVALID_TIMESTAMP" in str(results[-1].refused)
+    assert len(await stored(log, topic, results)) == 7
+
+
+async def test_a_record_that_is_too_large_only_once_the_broker_expands_it(log):
+    topic = await new_topic(log, 2, compression_type="uncompressed", max_message_bytes="5000")
+    records = [record._replace(value=bytes(2_000)) for record in source_records(10)]
+    records[7] = records[7]._replace(value=bytes(6_000))
+    results = await copy_all(log, topic, [rebuilt(records, 110, ZSTD)])
+    assert "offset 107: MESSAGE_TOO_LARGE" in str(results[-1].refused)
+    assert len(await stored(log, topic, results)) == 7
+
+
+async def test_the_refusal_of_a_repeated_produce_fails_only_that_transaction(site, log):
+    topic = await new_topic(log, 2, message_timestamp_after_max_ms="1000")
+    records = source_records(2)
+    records[1] = records[1]._replace(record_time_ms=10**13)
+    with (
+        site.proxy.fault(Api.PRODUCE, Action.CUT_RESPONSE, topic),
+        pytest.raises(LogUnavailableError, match="INVALID_TIMESTAMP") as caught,
+    ):
+        await copy_all(log, topic, in_batches(records, 2))
+    assert (caught.value.topic, caught.value.partition) == (topic, 0)
+
+    results = await copy_all(log, topic, in_batches(records, 2))
+    assert (results[-1].refused.offset, len(await stored(log, topic, results))) == (101, 1)
+
+
+async def test_a_dropped_end_txn_is_repeated(site, log):
+    topic = await new_topic(log, 2)
+    async with site.log(request_timeout_ms=2_000) as impatient:
+        with site.proxy.fault(Api.END_TXN, Action.DROP, topic) as dropped:
+            results = await copy_all(impatient, topic, in_batches(source_records(10), 5))
+    assert (dropped.hits, len(await stored(log, topic, results))) == (1, 10)
+
+
+async def test_a_quota_aborts_no_transaction(site, log):
+    await log.set_quota("client-id", "limited", {PRODUCE: 20_000})
+    topic = await new_topic(log, 2)
+    records = [
+        record._replace(value=os.urandom(size))
+        for record, size in zip(source_records(2), (260_000, 20_000), strict=True)
+    ]
+    async with site.log(client_id="limited") as limited:
+        results = await copy_all(limited, topic, in_batches(records, 1))
+    assert [result.offsets for result in results] == [[0], [2]]
+
+
+async def test_questions_about_many_topics_share_connections(site, log):
+    names = [unique_topic("wide") for _ in range(20)]
+    before = site.proxy.connection_count
+    await log.create_each([TopicSpec(name, 1) for name in names])
+    await asyncio.gather(*(log.end_offsets(name) for name in names))
+    with site.proxy.fault(Api.LIST_OFFSETS, Action.DELAY, times=math.inf) as requests:
+        offsets = await log.partition_offsets([(name, 0) for name in names])
+    assert [*offsets.values()] == [PartitionOffsets(0, 0, 0, 0)] * len(names)
+    assert requests.hits == 3
+    assert site.proxy.connection_count - before < len(names) / 2
+
+
+async def test_all_clients_find_a_broker_that_returns_at_another_address(site, log):
+    topic = await new_topic(log, 2)
+    reader, writer = await log.open_batches(), await log.open_writer(unique_topic("writer"))
+    batches = in_batches(source_records(2), 1)
+    (before,) = await copy(writer, topic, batches[:1])
+    (offset,) = await log.append(other := await new_topic(log), 0, values("before"))
+    reader.follow(other, 0, offset)
+    await reader.read()
+    reading = asyncio.create_task(reader.read())
+
+    await site.stop()
+    await until(lambda: isinstance(reader.status(other, 0).error, NoLeaderError), 30, "the cause")
+    await site.start()
+
+    assert await log.append(other, 0, values("after")) == [1]
+    assert [(fetched.to_offset, fetched.error) for fetched in await reading] == [(2, None)]
+    (after,) = await copy(writer, topic, batches[1:])
+    assert after.end.leader_epoch > before.end.leader_epoch + 1
+    for written in (before, after):
+        assert await log.check_positions({(topic, 0): written.end}) == {}
+    # The epoch in which the broker was away has no records, which is no sign of a loss.
+    empty_epoch = after.end.leader_epoch - 1
+    assert await log.check_positions({(other, 0): EpochOffset(1, empty_epoch)}) == {}
+    reader.follow(other, 0, 1, leader_epoch=empty_epoch)
+    assert [(fetched.to_offset, fetched.error) for fetched in await reader.read()] == [(2, None)]
+    await reader.close()
+    await writer.close()

@@ -1,0 +1,28 @@
+"""Topics get three copies where Kafka has three brokers, without a setting."""
+
+from pathlib import Path
+
+import pytest
+
+from connectors.kafka.log import KafkaLog
+from dwcp.config.region import RegionConfig
+from dwcp.node.preparation import prepare_topics
+from tests.harness.three_brokers import ThreeBrokers
+
+pytestmark = pytest.mark.timeout(300)
+
+
+async def test_topics_keep_three_copies_also_while_a_broker_is_away(tmp_path: Path) -> None:
+    kafka = ThreeBrokers(tmp_path)
+    log = KafkaLog({"bootstrap_servers": kafka.bootstrap})
+    config = RegionConfig.model_validate({"region": "eu", "link": {"plain": True}})
+
+    try:
+        await kafka.start()
+        assert await prepare_topics(config, log) == 3
+
+        await kafka.brokers[2].stop()
+        assert await prepare_topics(config, log) == 3
+    finally:
+        await log.close()
+        await kafka.stop()

@@ -1,0 +1,96 @@
+"""While there is no link, a peer's Kafka is read directly; each record still arrives once."""
+
+import asyncio
+
+from connectors.log import NewRecord, TopicSpec
+from connectors.regions import claim_region
+from dwcp.config.region import parse_config
+from dwcp.node.fallbacks import Fallbacks
+from streams.federation.peers import Peer
+from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.mirror.io.fallback import copy_from_kafka
+from streams.mirror.io.mirror import Mirror, MirrorSettings
+from streams.mirror.rules import Rule
+from tests.harness.links import PARTITION_COUNT, Region, assert_same, has_all, shipping
+from tests.harness.waiting import until
+
+WAIT_S = 20
+
+
+def fallback(target: Region, source: Region) -> tuple[KafkaFallback, Mirror]:
+    target.peers.known[source.name] = Peer()
+    mirror = Mirror(
+        MirrorSettings(target.name, (source.name,), PARTITION_COUNT),
+        target.log,
+        [Rule(source.name, "orders")],
+    )
+    settings = FallbackSettings(1, target.exchange, target.replica)
+    return KafkaFallback(settings, source.name, source.log), mirror
+
+
+async def refusal(target: Region, source: Region, wait_s: float) -> str:
+    """Run a fallback until it fails, and return why."""
+    async with target.listening():
+        one, _ = fallback(target, source)
+        running = asyncio.ensure_future(one.run())
+        await until(lambda: one.status.state == "failed", wait_s, "the refusal")
+        error = one.status.error
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+    return error
+
+
+async def test_it_takes_over_from_a_link_and_hands_back() -> None:
+    ams, iad = Region("ams"), Region("iad")
+    await claim_region(ams.log, "ams")
+    ams.cluster.create(TopicSpec("orders", 2))
+    await ams.log.append("orders", 1, [NewRecord(b"k", b"%d" % n) for n in range(10)])
+    await ams.produce(20)
+    async with iad.listening():
+        one, mirror = fallback(iad, ams)
+        tasks = [asyncio.ensure_future(one.run()), asyncio.ensure_future(mirror.run())]
+        copying = copy_from_kafka(mirror, "ams", ams.log, 1, lambda: not iad.exchange.linked)
+        tasks.append(asyncio.ensure_future(copying))
+        await until(has_all(iad, ams), WAIT_S, "all records without a link")
+        await until(lambda: "ams.orders" in iad.cluster.topics(), WAIT_S, "the copied topic")
+        await until(lambda: iad.count("ams.orders") == 10, WAIT_S, "its records")
+        assert one.status.state == "copying"
+
+        async with shipping(ams, "iad", iad.address) as link:
+            await until(lambda: link.status.state == "up", WAIT_S, "the link")
+            await until(lambda: one.status.state == "ready", WAIT_S, "the end of the fallback")
+            await ams.produce(20)
+            await until(has_all(iad, ams), WAIT_S, "all records over the link")
+        over_kafka = one.status.records
+
+        await ams.produce(20)
+        await until(has_all(iad, ams), WAIT_S, "all records after the link was lost")
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    assert_same(iad, ams)
+    assert (over_kafka, one.status.records) == (20 * PARTITION_COUNT, 40 * PARTITION_COUNT)
+
+
+async def test_another_region_s_kafka_is_refused() -> None:
+    ams, iad = Region("ams"), Region("iad")
+    await claim_region(ams.log, "fra")
+    await ams.produce(1)
+
+    assert "belongs to region fra" in await refusal(iad, ams, WAIT_S)
+    assert iad.count("dwcp.replica.state") == 0
+
+
+async def test_a_region_that_joins_later_is_reported_too() -> None:
+    ams, iad = Region("ams"), Region("iad")
+    async with iad.listening():
+        _, mirror = fallback(iad, ams)
+        settings = FallbackSettings(1, iad.exchange, iad.replica)
+        fallbacks = Fallbacks(parse_config({"region": "iad"}), settings, mirror)
+        iad.peers.known["fra"] = Peer()
+
+        found = fallbacks.to_json()
+    assert {peer: one["state"] for peer, one in found.items()} == dict.fromkeys(
+        ("ams", "fra"), "unavailable"
+    )

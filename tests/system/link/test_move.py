@@ -1,0 +1,224 @@
+"""Images between two nodes, over real sockets."""
+
+import contextlib
+import errno
+import hashlib
+import os
+import shutil
+import stat
+import threading
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from schemas.errors import InvalidChangeError
+from streams.move import status
+from streams.move.io.files import HalfImage, SourceImage
+from streams.move.io.mover import Mover
+from streams.move.io.receiving import Halves
+from streams.move.pages import EXTENT_BYTES, PAGE_BYTES
+from streams.move.status import MoveOrder, MoveStatus
+from tests.harness.links import Region, shipping
+from tests.harness.waiting import until
+
+WAIT_S = 30
+NAME = "vm/web.img"
+
+
+class Ends:
+    """Movers of two regions and their folders."""
+
+    def __init__(self, folder: Path) -> None:
+        self.here, self.there = folder / "here", folder / "there"
+        self.source, self.target = Mover(self.here, ["iad"]), Mover(self.there, ["ams"])
+        self.ams, self.iad = Region("ams"), Region("iad")
+
+    @contextlib.asynccontextmanager
+    async def linked(self) -> AsyncIterator[None]:
+        self.iad.mover = self.target
+        address = self.iad.address
+        async with self.iad.listening(), shipping(self.ams, "iad", address, mover=self.source):
+            yield
+
+    async def move(self, name: str = NAME) -> MoveStatus:
+        """Move an image and wait for the end."""
+        move = self.source.start(MoveOrder(name, "iad"))
+        await self.ended(move)
+        return move
+
+    async def ended(self, move: MoveStatus, wait_s: float = WAIT_S) -> None:
+        await until(lambda: move.state in status.ENDED, wait_s, "the move's end")
+
+    def arrived(self) -> list[str]:
+        return sorted(path.name for path in self.there.rglob("*") if path.is_file())
+
+
+@pytest.fixture
+async def ends(tmp_path: Path) -> AsyncIterator[Ends]:
+    made = Ends(tmp_path)
+    yield made
+    await made.source.close()
+    await made.target.close()
+
+
+@pytest.fixture
+def gate(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimpleNamespace]:
+    """Stop the target before its third extent, until `opened` is set."""
+    made = SimpleNamespace(reached=threading.Event(), opened=threading.Event())
+    write = HalfImage.write
+
+    def wait_and_write(half: HalfImage, unit: bytes) -> None:
+        if half.next_index == 2:
+            made.reached.set()
+            made.opened.wait(WAIT_S)
+        write(half, unit)
+
+    monkeypatch.setattr(HalfImage, "write", wait_and_write)
+    yield made
+    made.opened.set()
+
+
+def write(path: Path, content: bytes) -> bytes:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content)
+    return content
+
+
+def image(extents: float = 3.3) -> bytes:
+    """An image of random pages, zeros, and pages that come again."""
+    part = os.urandom(EXTENT_BYTES // 2)
+    size = int(extents * EXTENT_BYTES)
+    return (part + bytes(EXTENT_BYTES // 2) + part * 10)[:size]
+
+
+async def test_an_image_arrives_and_its_next_version_costs_what_changed(ends: Ends) -> None:
+    content = write(ends.here / NAME, image())
+    async with ends.linked():
+        move = await ends.move()
+
+        assert (move.state, move.reason) == (status.DONE, "")
+        assert (ends.there / NAME).read_bytes() == content
+        assert move.sha256 == hashlib.sha256(content).hexdigest()
+        assert move.sent_bytes < EXTENT_BYTES * 0.51  # repeated and zero pages cost nothing
+        assert stat.S_IMODE((ends.there / NAME).stat().st_mode) == 0o600
+        (ends.there / NAME).chmod(0o660)
+
+        changed = bytearray(content) + b"longer"
+        changed[5 * PAGE_BYTES + 7] ^= 1
+        write(ends.here / NAME, bytes(changed))
+        move = await ends.move()
+
+        assert (ends.there / NAME).read_bytes() == changed
+        assert move.sent_bytes < 4 * PAGE_BYTES
+        assert stat.S_IMODE((ends.there / NAME).stat().st_mode) == 0o660
+    assert ends.arrived() == ["web.img"]
+
+
+async def test_a_move_outlives_its_link(ends: Ends, gate: SimpleNamespace) -> None:
+    content = write(ends.here / NAME, os.urandom(12 * EXTENT_BYTES))
+    move = ends.source.start(MoveOrder(NAME, "iad"))
+    async with ends.linked():
+        await until(gate.reached.is_set, WAIT_S, "two extents")
+        assert ends.arrived() == [".web.img.dwcp-half"]
+    await until(lambda: move.state == status.WAITING, WAIT_S, "the cut")
+    gate.opened.set()
+    async with ends.linked():
+        await ends.ended(move)
+
+    assert (ends.there / NAME).read_bytes() == content
+    assert move.breaks == 1
+    assert move.sent_bytes < len(content) + 9 * EXTENT_BYTES  # what was under way comes again
+
+
+async def test_after_a_restart_of_both_ends_only_the_rest_travels(
+    ends: Ends, gate: SimpleNamespace, tmp_path: Path
+) -> None:
+    content = write(ends.here / NAME, os.urandom(4 * EXTENT_BYTES))
+    async with ends.linked():
+        move = ends.source.start(MoveOrder(NAME, "iad"))
+        await until(gate.reached.is_set, WAIT_S, "two extents")
+        gate.opened.set()
+        assert (await ends.source.cancel(move.id)).state == status.CANCELLED
+    await ends.target.close()
+    again = Ends(tmp_path)
+    async with again.linked():
+        move = await again.move()
+
+    assert (ends.there / NAME).read_bytes() == content
+    assert move.sent_bytes < 2.1 * EXTENT_BYTES
+
+
+async def test_a_move_whose_disk_fails_ends_and_the_next_one_arrives(
+    ends: Ends, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    content = write(ends.here / NAME, image())
+
+    def fail(*_: object) -> bytes:
+        raise OSError(errno.EIO, "Input/output error")
+
+    def slow_hashes(half, index):
+        """Keep the target busy with the failed move until the next one has begun."""
+        if index:
+            began_again.wait(WAIT_S)
+        return hashes(half, index)
+
+    async def note_open(halves, *arguments):
+        if halves._busy:
+            began_again.set()
+        return await open_half(halves, *arguments)
+
+    began_again, hashes, open_half = threading.Event(), HalfImage.hashes, Halves.open
+    monkeypatch.setattr(HalfImage, "hashes", slow_hashes)
+    monkeypatch.setattr(Halves, "open", note_open)
+    async with ends.linked():
+        with monkeypatch.context() as patched:
+            patched.setattr(SourceImage, "read", fail)
+            move = await ends.move()
+        assert (move.state, "Input/output error" in move.reason) == (status.FAILED, True)
+
+        assert (await ends.move()).state == status.DONE
+    assert (ends.there / NAME).read_bytes() == content
+
+
+async def test_what_cannot_be_moved_is_said(
+    ends: Ends, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write(ends.here / NAME, b"content")
+    write(tmp_path / "secret", b"")
+    (ends.here / "link").symlink_to(tmp_path)
+    (ends.there / "out").mkdir(parents=True)
+    (ends.there / "out" / "vm").symlink_to(tmp_path)
+    for path in ("../secret", "/etc/passwd", "link/secret", "", ".", "vm/"):
+        with pytest.raises(InvalidChangeError, match=r"move\.folder"):
+            ends.source.start(MoveOrder(path, "iad"))
+    with pytest.raises(InvalidChangeError, match="peers: iad"):
+        ends.source.start(MoveOrder(NAME, "mars"))
+
+    async with ends.linked():
+        missing = await ends.move("vm/none.img")
+        assert "is not a file" in missing.reason
+        for target in ("../../secret", "out/vm/secret"):  # the target trusts no peer
+            escaping = ends.source.start(MoveOrder(NAME, "iad", "", target))
+            await ends.ended(escaping)
+            assert "move.folder" in escaping.reason
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1))
+        full = await ends.move()
+        assert "iad-1: web.img needs" in full.reason
+        assert full.state == status.FAILED
+    assert ends.arrived() == []
+
+
+async def test_time_left_comes_from_the_link_while_it_is_the_limit(ends, gate, monkeypatch):
+    monkeypatch.setattr("streams.links.control.LinkControl.transfer_s", lambda *_: 42.0)
+    write(ends.here / NAME, image())
+    async with ends.linked():
+        move = ends.source.start(MoveOrder(NAME, "iad"))
+        assert ends.source.to_json()[0]["remaining_s"] is None
+        await until(gate.reached.is_set, WAIT_S, "the third extent")
+        assert ends.source.to_json()[0]["remaining_s"] == 42
+        gate.opened.set()
+        await ends.ended(move)
+
+    assert ends.source.to_json()[0]["remaining_s"] == 0

@@ -1,0 +1,20 @@
+"""The runbook of `docs/failover.md`, with stock clients under load."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from benchmarks.failover import run
+
+pytestmark = pytest.mark.timeout(600)
+
+
+def test_a_group_changes_region_and_loses_one_without_losing_its_place(tmp_path: Path) -> None:
+    rows = asyncio.run(run("DWCP", tmp_path, rate=200, seconds=5.0))
+
+    repeated = {row["stay"]: row["repeated"] for row in rows}
+    assert (repeated["planned switch"], repeated["back again"], repeated["home again"]) == (0, 0, 0)
+    assert [row["skipped"] for row in rows] == [0] * 5
+    assert rows[-1]["never_read"] == 0
+    assert all(row["read"] for row in rows[:4])

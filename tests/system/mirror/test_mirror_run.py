@@ -1,0 +1,313 @@
+"""`dwcp mirror run` between two real clusters, beside real MirrorMaker 2."""
+
+import itertools
+import os
+import shutil
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from connectors.embedded.host import free_port
+from streams.mirror.mirrormaker_records import read_checkpoint
+from tests.harness.mirror_run import WAIT_S, two_clusters
+from tests.harness.releases import THIRD, unpack_release
+from tests.harness.waiting import wait_until
+
+__all__ = ["two_clusters"]
+pytestmark = pytest.mark.timeout(400)
+
+MIRRORED = ("orders", "orders-eu", "C_orders", "orders.internal", "pay.in", "payXin")
+SKIPPED = ("orders-test1", "B_orders", "C_B_orders", "__orders", "mm2-orders_internal", "pay.in2")
+
+
+def topics(kafka):
+    return {*kafka.admin.list_topics(timeout=60).topics}
+
+
+def contents(kafka, topic):
+    return {partition: [*records.values()] for partition, records in kafka.read(topic).items()}
+
+
+def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_clusters):
+    a, b = two_clusters.a, two_clusters.b
+    producer = Producer(a.config | {"compression.type": "lz4"})
+    for name in (*MIRRORED, *SKIPPED):
+        a.create(name, 2, {"retention.ms": "-1"})
+        for n, value in enumerate([b"text", None, b"", bytes(range(256))] * 5):
+            key, headers = b"k%d" % n if n % 3 else None, [("h", b"1"), ("h", None)][: n % 3]
+            producer.produce(name, value, key, n % 2, timestamp=1_000 + n, headers=headers)
+    assert producer.flush(60) == 0
+    path = two_clusters.properties(r"""
+        A->B.topics = .*orders.*, \
+                      pay.in
+        topics.exclude: .*-test\\d+
+        replication.policy.separator = _
+        offset-syncs.topic.location = target
+    """)
+    at_target, heartbeats = topics(b), ("heartbeats", "A_heartbeats")
+
+    def is_copied():
+        has_beats = all(b.values(name) for name in heartbeats)
+        return has_beats and all(contents(b, f"A_{name}") == contents(a, name) for name in MIRRORED)
+
+    def comparable(name):
+        records = contents(b, name)
+        if name in heartbeats:
+            shapes = {(record.key, record.value[:2], len(record.value)) for record in records[0]}
+            return shapes, len(records), b.settings(name)["cleanup.policy"]
+        return records, b.settings(name)["retention.ms"]
+
+    def outcome():
+        return {
+            name: comparable(name)
+            for name in topics(b) - at_target
+            if not name.startswith(("dwcp.", "mm2-", "__", "A_checkpoints"))
+        }
+
+    with two_clusters.mirror_maker(path):
+        wait_until(is_copied, WAIT_S, "MirrorMaker's copies")
+    by_mirrormaker, at_source = outcome(), topics(a)
+    for name in (*by_mirrormaker, "mm2-offsets.A.internal"):
+        b.delete(name)
+    wait_until(lambda: not topics(b) & {*by_mirrormaker}, WAIT_S, "an empty target")
+
+    with two_clusters.mirror_run(path) as run:
+        run.until(is_copied, "DWCP's copies")
+    assert outcome() == by_mirrormaker
+    assert topics(a) - at_source <= {"__consumer_offsets"}
+    assert run.process.returncode == 0
+
+
+def test_both_directions_with_a_failover_and_a_failback(two_clusters):
+    a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
+    for kafka in (a, b):
+        kafka.create("events")
+    with a.transaction("events", [b"aborted"], commit=False):
+        pass
+    offsets = a.write("events", [b"a0", b"a1", b"a2"])
+    a.commit("billing", "events", offsets[1])
+    b.write("events", [b"b0"])
+    path = two_clusters.properties("""
+        B->A.enabled = true
+        topics = .*events
+        sync.group.offsets.enabled = true
+    """)
+
+    def unread(kafka, topic):
+        return [record.value for record in kafka.unread("billing", topic).get(0, {}).values()]
+
+    with two_clusters.mirror_run(path) as run:
+        run.until(lambda: a.values("B.events") == [b"b0"], "the copy in A")
+        run.until(lambda: unread(b, "A.events") == [b"a1", b"a2"], "the group's offset in B")
+        assert dwcp("mirror", "verify", "events", "--from", "A", "--to", "B")["records"] == 3
+        run.until(lambda: run.get("/mirror/readiness")["verdict"] == "ready", "readiness")
+        assert [one["to"] for one in run.get("/mirror/readiness")["directions"]] == ["b", "a"]
+        assert dwcp("mirror", "failover", "billing", "--to", "B")["exact"]
+        b.commit("billing", "A.events", max(b.read("A.events")[0]))
+        run.until(lambda: unread(a, "events") == [b"a2"], "the group's offset back in A")
+        assert dwcp("mirror", "failback", "billing", "--to", "A")["exact"]
+        rows = dwcp("mirror", "status")["topics"]
+    assert {row["target"]: row["state"] for row in rows} == {"A.events": "up", "B.events": "up"}
+
+
+def test_a_reader_outside_its_group_holds_up_a_move_and_leaves_no_lag(two_clusters):
+    a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
+    a.create("clicks")
+    with a.transaction("clicks", [b"c0", b"c1"]):
+        pass
+    path = two_clusters.properties("topics = clicks\nsync.group.offsets.enabled = true")
+    stop, failover = Event(), ("mirror", "failover", "flink", "--to", "B")
+
+    def keep_committing():
+        with Consumer(a.config | {"group.id": "flink"}) as consumer:
+            for number in itertools.count():
+                position = TopicPartition("clicks", 0, 2, str(number))
+                consumer.commit(offsets=[position], asynchronous=False)
+                if stop.wait(0.5):
+                    return
+
+    def lag():
+        with Consumer(b.config | {"group.id": "lag"}) as consumer:
+            _, end = consumer.get_watermark_offsets(TopicPartition("A.clicks", 0), WAIT_S)
+        return end - b.committed("flink", "A.clicks")[0].offset
+
+    with ThreadPoolExecutor() as pool, two_clusters.mirror_run(path) as run:
+        reader = pool.submit(keep_committing)
+        try:
+            run.until(lambda: b.values("A.clicks") and b.committed("flink", "A.clicks"), "the sync")
+            problems = dwcp(*failover, "--dry-run", exit_code=1)["problems"]
+        finally:
+            stop.set()
+        reader.result()
+        assert "offsets in a " in problems[0]
+        run.until(lambda: lag() == 0, "no lag")
+        with b.transaction("A.clicks", [b"aborted"], commit=False):
+            pass
+        assert dwcp(*failover)["exact"]
+        assert lag() == 0
+
+
+def test_processes_share_the_work_and_survive_a_kill(two_clusters):
+    a, b = two_clusters.a, two_clusters.b
+    a.create("shared", 4)
+    path = two_clusters.properties("""
+        topics = shared
+        replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy
+    """)
+
+    def write():
+        for partition in range(4):
+            a.write("shared", [b"%d" % n for n in range(100)], partition)
+
+    def has_copied(run):
+        return any(row["records"] for row in run.get("/status")["copies"])
+
+    with two_clusters.mirror_run(path) as first, two_clusters.mirror_run(path) as second:
+        write()
+        first.until(lambda: has_copied(first) and has_copied(second), "both to copy")
+        write()
+        first.process.kill()
+        write()
+        second.until(lambda: contents(b, "shared") == contents(a, "shared"), "each record once")
+
+
+@pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")
+def test_kafkas_own_client_reads_heartbeats_and_checkpoints(two_clusters):
+    a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
+    a.create("ledger", 2)
+    with a.transaction("ledger", [b"aborted"], commit=False):
+        pass
+    offsets = a.write("ledger", [b"a0", b"a1", b"a2"])
+    a.write("ledger", [b"other"], 1)
+    a.commit("audit", "ledger", offsets[1], metadata="m")
+    a.commit("audit", "ledger", 1, partition=1)
+    path = two_clusters.properties(
+        "topics = ledger\nreplication.policy.separator = -\nemit.checkpoints.interval.seconds = 1"
+    )
+    at_source = topics(a)
+    translate = ("mirror", "translate", "ledger", "--from", "A", "--to", "B")
+
+    with two_clusters.mirror_run(path) as run:
+        run.until(lambda: b.values("A-ledger", 1) and b.values("A-ledger"), "the copies")
+        run.until(lambda: b.values("A-heartbeats") and b.values("heartbeats"), "heartbeats")
+        a1 = next(at for at, record in b.read("A-ledger")[0].items() if record.value == b"a1")
+        # The first ones may be lower: they are written before the records are mirrored.
+        run.until(lambda: checkpoints(b) == {0: a1, 1: 2}, "the exact checkpoints")
+        there = dwcp(*translate, f"0:{offsets[1]}", "1:1", "--exact")["partitions"]
+        assert [row["translated"] for row in there] == [a1, 1]
+        back = dwcp(*translate, f"0:{a1},1:99", "--back", exit_code=1)["partitions"]
+        assert [row["translated"] for row in back] == [offsets[1], None]
+        assert not b.committed("audit", "A-ledger"), "sync.group.offsets.enabled is off by default"
+        assert dwcp("mirror", "failover", "audit", "--to", "B")["exact"]
+        assert b.committed("audit", "A-ledger")[0].offset == a1
+
+    lines = two_clusters.remote_cluster_utils("audit", "replication.policy.separator=-")
+    assert {line.rstrip("\0") for line in lines} == {  # confluent-kafka commits the terminator
+        "upstream [A]",
+        "hops 1",
+        "checkpoints A-checkpoints-internal",
+        f"offset A-ledger-0 {a1} m",
+        "offset A-ledger-1 2 ",
+        "heartbeat heartbeats A->B",
+        "heartbeat A-heartbeats B->A",
+    }
+    assert topics(a) == at_source
+
+
+def checkpoints(kafka):
+    """Return the newest checkpoint's offset for each partition."""
+    records = kafka.read("A-checkpoints-internal").get(0, {}).values()
+    return {key.partition: value.downstream for key, value in map(read_checkpoint, records)}
+
+
+def test_a_promoted_topic_comes_home_without_its_history(two_clusters):
+    a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
+    a.create("trades", 2)
+    with a.transaction("trades", [b"a0", b"a1"]):
+        pass
+    a.write("trades", [b"other"], 1)
+    flow = """
+        topics = trades
+        emit.heartbeats.enabled = false
+        replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy
+    """
+    outward = two_clusters.properties(flow)
+    with two_clusters.mirror_run(outward) as run:
+        run.until(lambda: b.values("trades") and b.values("trades", 1), "the copy in B")
+    stranded = a.write("trades", [b"stranded0", b"stranded1"])
+
+    lost = two_clusters.properties(f"{flow}\nA.bootstrap.servers = 127.0.0.1:{free_port()}")
+    with two_clusters.mirror_run(lost):
+        promote = ("mirror", "promote", "trades", "--from", "A", "--to", "B")
+        assert "does not answer" in dwcp(*promote, "--wait", "0", exit_code=1)["problems"][0]
+        assert dwcp(*promote, "--force")["promoted"]
+    b.write("trades", [b"b0"])
+
+    homeward = two_clusters.properties(f"{flow}\nA->B.enabled = false\nB->A.enabled = true")
+    with two_clusters.mirror_run(homeward) as run:
+        run.until(lambda: "UnknownPosition" in str(run.get("/mirror")), "the stop before reverse")
+        (left,) = dwcp("mirror", "reverse", "trades", "--from", "B", "--to", "A")["unreplicated"]
+        assert (left["from_offset"], left["to_offset"] - 1, left["records"]) == (*stranded, 2)
+        b.write("trades", [b"b1"])
+        run.until(lambda: b"b1" in a.values("trades"), "the way home")
+        assert "UnreplicatedRecords" in str(run.get("/mirror"))
+    assert a.values("trades") == [b"a0", b"a1", b"stranded0", b"stranded1", b"b0", b"b1"]
+    assert a.values("trades", 1) == b.values("trades", 1) == [b"other"]
+    assert b.values("trades") == [b"a0", b"a1", b"b0", b"b1"]
+
+
+def test_different_files_share_the_work_beside_the_last_release(two_clusters, tmp_path):
+    a, b = two_clusters.a, two_clusters.b
+    names = ("kept", "added", "other")
+    for name in names:
+        a.create(name, 4)
+    old = unpack_release(THIRD, tmp_path).prefix
+
+    def file(*selected):
+        return two_clusters.properties(f"topics = {', '.join(selected)}")
+
+    def write_and_wait(run, *selected):
+        producer = Producer(a.config)
+        for name, partition in itertools.product(names, range(4)):
+            producer.produce(name, os.urandom(8), partition=partition)
+        assert producer.flush(60) == 0
+        run.until(lambda: all(contents(b, f"A.{n}") == contents(a, n) for n in selected), selected)
+
+    def owned(run):
+        rows = run.get("/status")["copies"]
+        return {row["topic"]: len(row["partitions"]) for row in rows if row["partitions"]}
+
+    with two_clusters.mirror_run(file("kept"), prefix=old) as first:
+        write_and_wait(first, "kept")
+        with two_clusters.mirror_run(file("kept", "added")) as second:
+            second.until(lambda: owned(second) == {"kept": 2, "added": 4}, "the new one's share")
+            write_and_wait(second, "kept", "added")
+            assert (first.get("/status")["version"], owned(first)) == ("0.2.0", {"kept": 2})
+            first.process.terminate()
+            with two_clusters.mirror_run(file("other")) as third:
+                write_and_wait(third, *names)
+                second.until(lambda: owned(second) == {"kept": 4, "added": 4}, "its whole file")
+                assert owned(third) == {"other": 4}
+
+
+def test_two_aliases_for_one_cluster_make_no_loop(two_clusters):
+    b = two_clusters.b
+    b.create("round")
+    flow = f"A.bootstrap.servers = {b.config['bootstrap.servers']}\ntopics = .*round\n"
+    identity = (
+        "replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy"
+    )
+
+    with two_clusters.mirror_run(two_clusters.properties(flow + identity)) as run:
+        run.until(lambda: "source and target are one cluster" in str(run.get("/mirror")), "a stop")
+        b.write("round", [b"once"])
+    with two_clusters.mirror_run(two_clusters.properties(f"{flow}source.cluster.alias = a")) as run:
+        run.until(lambda: run.get("/mirror")["left_out"], "its own mirror topic to be left out")
+        run.until(lambda: b.values("a.round"), "the copy")
+
+    assert {n: b.values(n) for n in topics(b) if n.endswith("round")} == {
+        "round": [b"once"],
+        "a.round": [b"once"],
+    }

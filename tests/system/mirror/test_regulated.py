@@ -1,0 +1,231 @@
+"""What regulated places demand, on two real regions."""
+
+import asyncio
+import json
+import sys
+from collections.abc import AsyncIterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from connectors.kafka.log import KafkaLog
+from connectors.records import records_until
+from dwcp.client.http import get_json, post_json, user_name
+from dwcp.config.encryption import add_master_key
+from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.ends import End
+from dwcp.demo.shaper import ShapedLink
+from schemas.errors import NodeError
+from streams import topics
+from tests.harness.waiting import until
+from tests.system.mirror.test_mirror import create, produce, row
+
+pytestmark = pytest.mark.timeout(240)
+
+CONFIG: dict[str, Any] = {
+    "residency": {"topics": {"payments": []}, "key_spaces": {"patients": []}},
+    "hde": {"enabled": False},  # so that the wire can be read
+}
+wire = bytearray()
+
+
+@pytest.fixture(scope="module")
+async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[DemoCluster]:
+    """Run two regions that may read the key-space `staff`, and note what crosses their links."""
+    folder = tmp_path_factory.mktemp("regulated")
+    add_master_key(folder / "keys.json")
+    encryption = {"key_spaces": ["staff"], "keys": str(folder / "keys.json")}
+    config = CONFIG | {"encryption": encryption}
+    made = DemoCluster(
+        ClusterSettings(("east", "west"), folder, delay_ms=2.0, node_config=config, is_plain=True),
+        lambda port: ReadLink("127.0.0.1", port, delay_ms=2.0),
+    )
+    try:
+        await made.start()
+        yield made
+    finally:
+        await made.stop()
+
+
+class ReadLink(ShapedLink):
+    """A link on which somebody listens."""
+
+    def opened(self, end: End) -> None:
+        receive = end.data_received
+
+        def heard(data: bytes) -> None:
+            wire.extend(data)
+            receive(data)
+
+        end.data_received = heard  # type: ignore[method-assign]
+        super().opened(end)
+
+
+async def test_residency_holds_against_a_mistaken_mirror(cluster: DemoCluster) -> None:
+    east, west = cluster.bootstraps["east"], cluster.urls["west"]
+    for topic in ("payments", "parcels"):
+        create(east, topic)
+        await asyncio.to_thread(produce, east, topic, range(30))
+    await post_json(west, "/mirror", {"from": "east", "topic": "pa*"})
+
+    async def is_refused() -> bool:
+        rows = (await get_json(west, "/mirror"))["topics"]
+        states = {one["topic"]: one["state"] for one in rows}
+        return {"payments": "stopped", "parcels": "up"}.items() <= states.items()
+
+    await until(is_refused, 60, "one copy and one refusal")
+    assert "never leaves its region" in (await row(cluster, "west", "payments"))["reason"]
+    assert (await get_json(west, "/mirror"))["residency"]["west"] == CONFIG["residency"]
+
+
+async def test_a_key_space_stays_while_all_else_is_replicated(cluster: DemoCluster) -> None:
+    east, west = cluster.urls["east"], cluster.urls["west"]
+    changes = [{"entity": f"{space}/1", "document": {"n": 1}} for space in ("patients", "vm")]
+    token = (await post_json(east, "/state", {"changes": changes}))["token"]
+
+    assert (await get_json(west, f"/state/vm%2F1?token={token}"))["document"] == {"n": 1}
+    with pytest.raises(NodeError, match="there is no entity"):
+        await get_json(west, f"/state/patients%2F1?token={token}")
+    status = await get_json(east, "/status")
+    assert status["links_out"][0]["withheld"] == 1
+    assert not status["contradictions"]
+
+
+async def test_every_administrative_act_is_recorded_and_a_changed_line_is_found(
+    cluster: DemoCluster, tmp_path: Path
+) -> None:
+    west, kafka = cluster.urls["west"], cluster.bootstraps["west"]
+    await post_json(west, "/links/shape", {"pacing_mbit_s": 50})
+    await post_json(west, "/state", {"entity": "vm/1", "document": {}})  # no act
+    assert (await dwcp("deadletter", "replay", "--reason", "None", "--bootstrap", kafka))[0] == 0
+    with pytest.raises(NodeError, match="no such mirror"):
+        await post_json(west, "/mirror/remove", {"from": "east", "topic": "none"})
+
+    acts = json.loads((await dwcp("audit", "list", "--json", "--url", west))[1])["acts"]
+    assert acts[0]["act"] == "start"
+    assert acts[0]["content"]["residency"] == CONFIG["residency"]
+    assert [act["act"] for act in acts[-3:]] == [
+        "POST /links/shape",
+        "POST /mirror/remove",
+        "failed",
+    ]
+    assert acts[-3]["who"] == user_name()
+    assert acts[-3]["content"] == {"pacing_mbit_s": 50}
+
+    exported = (await dwcp("audit", "export", "--url", west))[1]
+    file = tmp_path / "audit.jsonl"
+    file.write_text(exported)
+    assert (await dwcp("audit", "verify", str(file)))[0] == 0
+    assert (await dwcp("audit", "verify", "--url", west))[0] == 0
+    file.write_text(
+        exported.replace('"pacing_mbit_s":50', '"pacing_mbit_s":5').replace(
+            '"pacing_mbit_s": 50', '"pacing_mbit_s": 5'
+        )
+    )
+    code, output = await dwcp("audit", "verify", str(file), "--json")
+    assert code == 3
+    assert f"record {acts[-3]['number']} was changed" in output
+
+
+async def test_kafka_keeps_the_quotas_of_clients(cluster: DemoCluster) -> None:
+    kafka = ("--json", "--bootstrap", cluster.bootstraps["west"])
+    await dwcp("quota", "set", "--client", "billing", "--produce-mib", "5", *kafka)
+    await dwcp("quota", "set", "--consume-mib", "20", *kafka)
+    code, output = await dwcp("quota", "set", "--client", "billing", "--consume-mib", "1", *kafka)
+
+    assert code == 0
+    assert sorted(json.loads(output)["quotas"], key=lambda row: row["name"] or "") == [
+        {"kind": "client-id", "name": None, "consumer_byte_rate": 20 << 20},
+        {
+            "kind": "client-id",
+            "name": "billing",
+            "producer_byte_rate": 5 << 20,
+            "consumer_byte_rate": 1 << 20,
+        },
+    ]
+    acts = json.loads((await dwcp("audit", "list", "--json", "--url", cluster.urls["west"]))[1])
+    assert acts["acts"][-1]["act"].endswith("quota set")
+
+
+async def test_what_is_encrypted_stands_nowhere_in_clear_and_can_be_erased_everywhere(
+    cluster: DemoCluster,
+) -> None:
+    east, west = cluster.urls["east"], cluster.urls["west"]
+    for entity, text in (("staff/17", "SECRET"), ("vm/17", "PUBLIC")):
+        await post_json(east, "/state", {"entity": entity, "document": {"name": text}})
+        change = {"entity": entity, "patch": {"/note": f"{text} too"}}
+        token = (await post_json(east, "/state", change))["token"]
+
+    async def is_read() -> bool:
+        found = await get_json(west, f"/state/staff%2F17?token={token}")
+        return bool(found["document"] == {"name": "SECRET", "note": "SECRET too"})
+
+    await until(is_read, 60, "a reader with the key in the other region")
+    for bootstrap in cluster.bootstraps.values():
+        await until(partial(holds, bootstrap, b"PUBLIC", topics.SNAPSHOTS), 60, "a snapshot")
+        for topic in (topics.STATE, topics.REPLICA, topics.SNAPSHOTS, topics.BASELINES):
+            assert not await holds(bootstrap, b"SECRET", topic)
+    assert b"PUBLIC" in wire
+    assert b"SECRET" not in wire
+
+    (old,) = (await get_json(west, "/state/staff%2F17?versions=5"))["versions"][1:]
+    assert old["document"] == {"name": "SECRET"}
+    code, output = await dwcp("erase", "staff/17", "--url", east, "--json")
+    erased = json.loads(output)
+    assert (code, erased["entities"], erased["keys"], erased["waiting"]) == (0, 1, 1, [])
+    gone = "/state/staff%2F17?token=" + erased["token"]
+    for url in (east, west):
+        with pytest.raises(NodeError, match="there is no entity"):
+            await get_json(url, gone)
+    back = await post_json(west, "/state", {"entity": "staff/17", "document": {"seen": 1}})
+    found = await get_json(west, f"/state/staff%2F17?versions=5&token={back['token']}")
+    assert found["versions"][0]["document"] == {"seen": 1}
+    assert "SECRET" not in json.dumps(found)  # the log still has it, and nobody the key
+
+
+async def test_a_region_that_is_away_is_named_and_hears_of_the_erasure_when_it_is_back(
+    cluster: DemoCluster,
+) -> None:
+    east, west = cluster.urls["east"], cluster.urls["west"]
+    change = {"entity": "staff/18", "document": {"name": "Eve"}}
+    token = (await post_json(east, "/state", change))["token"]
+
+    async def shown() -> Any:
+        return (await get_json(west, f"/state/staff%2F18?token={token}"))["document"]
+
+    async def is_read() -> bool:
+        return bool(await shown() == {"name": "Eve"})
+
+    await until(is_read, 60, "the key in the other region")
+    cluster.cut("east")
+    code, output = await dwcp("erase", "staff/18", "--wait-s", "0", "--url", east, "--json")
+    assert (code, json.loads(output)["waiting"]) == (1, ["west"])
+    assert await is_read()
+    cluster.heal("east")
+
+    async def is_gone() -> bool:
+        try:
+            return "jwe" in await shown()  # the key goes first, or the entity
+        except NodeError as error:
+            return "there is no entity" in str(error)
+
+    await until(is_gone, 60, "the erasure")
+
+
+async def holds(bootstrap: str, word: bytes, topic: str) -> bool:
+    """Tell whether a topic's records, as its readers get them, contain a word."""
+    async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
+        starts, ends = await log.start_offsets(topic), await log.end_offsets(topic)
+        records = [r async for _, r in records_until(log, topic, starts, ends)]
+        return any(word in (record.value or b"") for record in records)
+
+
+async def dwcp(*words: str) -> tuple[int | None, str]:
+    """Run a command and return its exit code and what it wrote."""
+    running = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "dwcp", *words, stdout=asyncio.subprocess.PIPE
+    )
+    output, _ = await running.communicate()
+    return running.returncode, output.decode()

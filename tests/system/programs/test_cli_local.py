@@ -1,0 +1,119 @@
+"""What commands say of the regions that `dwcp up` started, also where one is silent."""
+
+import json
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from connectors.embedded.host import LOOPBACK, free_port
+from dwcp import local
+from dwcp.cli import main
+from dwcp.client import http
+from streams.links.status import SenderStatus
+from tests.system.programs.test_cli_access import Node
+
+STATUS = {
+    "region": "eu-west",
+    "node": "eu-west-1",
+    "version": "1",
+    "is_ready": True,
+    "modules": {},
+    "ownership": {"holds": [0, 1]},
+    "entities": 0,
+    "changes_folded": {},
+    "deadletters": {},
+    "lag": {},
+    "visible_ms": {"p50": 0, "p99": 0},
+    "links_out": [
+        SenderStatus(
+            "us-east", "h:1", raw_bytes=10, wire_bytes=20, rtt_ms=60, encoding="window"
+        ).to_json()
+    ],
+}
+
+
+def run(*words: str) -> Result:
+    return CliRunner().invoke(main, words)
+
+
+@pytest.fixture
+def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, str]]:
+    """Two regions that `dwcp up` started; us-east is frozen: it only takes connections."""
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    for module in (http, local):
+        monkeypatch.setattr(module, "STATUS_S", 0.5)
+    nodes = {"eu-west": Node(200, json.dumps(STATUS).encode()), "us-east": Node(200, b"")}
+    answering = threading.Thread(target=nodes["eu-west"].serve_forever, args=(0.01,))
+    answering.start()
+    folder = tmp_path / "dwcp" / "local"
+    folder.mkdir(parents=True)
+    holder = subprocess.Popen(
+        [sys.executable, "-ISc", "input()", str(folder)], stdin=subprocess.PIPE
+    )
+    regions = [
+        {"region": name, "url": node.url, "bootstrap": node.url.removeprefix("http://")}
+        for name, node in nodes.items()
+    ]
+    (folder / "regions.json").write_text(json.dumps({"pid": holder.pid, "regions": regions}))
+    yield {name: node.url for name, node in nodes.items()}
+    holder.communicate(b"\n")
+    nodes["eu-west"].shutdown()
+    answering.join()
+    for node in nodes.values():
+        node.server_close()
+
+
+def test_status_shows_who_answers_and_names_who_does_not(urls: dict[str, str]) -> None:
+    found = run("status")
+    assert found.exit_code == 1
+    assert f"{urls['us-east']}: no answer in 0.5 s" in found.stdout
+    assert "eu-west-1" in found.stdout
+    (link,) = (line for line in found.stdout.splitlines() if line.startswith(" us-east"))
+    assert link.split() == ["us-east", "connecting", "-", "window", "60", "ms", "20", "bytes", "-"]
+
+
+def test_up_does_not_call_a_frozen_region_started(urls: dict[str, str]) -> None:
+    found = run("up")
+    assert found.exit_code == 3
+    assert (
+        "us-east does not answer: `dwcp down && dwcp up --regions eu-west,us-east`" in found.output
+    )
+    assert urls["eu-west"] not in found.output
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "state get vm-17 --region us-eats",
+        "mirror add orders --from eu-west --to us-eats",
+        "kafka topics --region us-eats --list",
+    ],
+)
+@pytest.mark.usefixtures("urls")
+def test_a_mistyped_region_gets_the_names_of_those_there_are(command: str) -> None:
+    found = run(*command.split())
+    assert found.exit_code == 3
+    assert "'us-eats'" in found.output
+    assert "eu-west, us-east" in found.output
+
+
+@pytest.mark.usefixtures("urls")
+def test_a_region_names_the_node_whose_answer_is_printed_as_json() -> None:
+    found = run("state", "get", "vm-17", "--region", "eu-west", "--url", "http://127.0.0.1:1")
+    assert json.loads(found.stdout)["node"] == "eu-west-1"
+
+
+def test_kafkas_tools_ask_for_a_region() -> None:
+    found = run("kafka", "topics", "--list")
+    assert found.exit_code == 2
+    assert "--region" in found.output
+
+
+def test_a_node_that_is_not_there_is_started_by_up() -> None:
+    found = run("state", "get", "vm-17", "--url", f"http://{LOOPBACK}:{free_port()}")
+    assert "`dwcp up`" in found.output

@@ -1,0 +1,137 @@
+"""A service's consensus log: appends, overwrites, and what other regions confirm."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from dwcp_client import DwcpError, LogEntry
+
+from connectors.log import NewRecord
+from dwcp.client.http import get_json, post_json
+from schemas.errors import NodeError
+from schemas.registry import encode_event
+from tests.harness.waiting import until
+
+
+def entries(first, terms):
+    return [LogEntry(int(t), i, f"{t}@{i}".encode()) for i, t in enumerate(terms, first)]
+
+
+async def read(region, log, from_index=0, **options):
+    return [entry async for entry in region.client.read_log(log, from_index, **options)]
+
+
+async def refusal(call):
+    with pytest.raises(DwcpError) as raised:
+        await call
+    return raised.value
+
+
+CASES = {
+    "extend": (entries(5, "2"), {}, "11222"),
+    "overlap": (entries(3, "223"), {}, "11223"),
+    "late-retry": (entries(1, "11"), {}, "1122"),
+    "overwrite": (entries(2, "3"), {}, "13"),
+    "older-entry-of-newer-leader": (entries(3, "1"), {"leader_term": 3}, "111"),
+    "old-leader": (entries(3, "1"), {}, "StaleTerm"),
+    "old-leader-extends": (entries(5, "1"), {}, "StaleTerm"),
+    "gap": (entries(6, "2"), {}, "IndexGap"),
+    "other-data": ([LogEntry(2, 4, b"x")], {}, "EntryMismatch"),
+    "other-predecessor": (entries(5, "3"), {"previous_term": 1}, "EntryMismatch"),
+    "too-large": ([LogEntry(2, 5, bytes(1 << 20))], {}, "RecordTooLarge"),
+}
+
+
+@pytest.mark.parametrize("log", CASES)
+async def test_append_follows_raft_s_rules(world, log):
+    added, options, expected = CASES[log]
+    await world.east.client.append_log(log, entries(1, "1122"), regions=[])
+
+    call = world.east.client.append_log(log, added, regions=[], **options)
+    if expected.isdigit():
+        await call
+    else:
+        assert (await refusal(call)).reason == expected
+
+    assert await read(world.east, log) == entries(1, expected if expected.isdigit() else "1122")
+
+
+async def test_concurrent_retries_store_one_record_that_is_read_in_pages(world):
+    many = entries(7, "1" * 2_100)
+    calls = (world.east.client.append_log("retry", many, regions=[]) for _ in range(3))
+
+    assert sorted(answer["appended"] for answer in await asyncio.gather(*calls)) == [0, 0, 2_100]
+    assert await world.east.log.end_offsets("dwcp.wal.retry") == {0: 1}
+    assert await read(world.east, "retry", 9) == many[2:]
+    assert await read(world.east, "retry", 9_999) == []
+
+
+async def test_readers_ignore_a_record_that_lost_a_race(world):
+    await world.east.client.append_log("race", entries(1, "13"), regions=[])
+    stale = {"log": "race", "leader_term": 2, "entries": [entries(2, "2")[0]._asdict()]}
+    values = (encode_event("ServiceLogBatch", stale), b"junk", None)
+    await world.east.log.append("dwcp.wal.race", 0, [NewRecord(None, value) for value in values])
+
+    assert await read(world.east, "race") == entries(1, "13")
+    assert (await get_json(world.east.url, "/logs/race"))["ignored_records"] == 3
+
+
+async def test_a_region_with_an_overwritten_tail_does_not_confirm(world):
+    append = world.east.client.append_log
+    await append("tail", entries(1, "1111"), wait="all", wait_s=50)
+    rule = world.south.mirror.rule("east", "dwcp.wal.tail")
+    await world.south.mirror.change("east", rule.topic, replace(rule, paused=True))
+
+    assert (await append("tail", entries(3, "2"), wait="one", wait_s=50))["held_by"] == ["west"]
+    error = await refusal(append("tail", entries(3, "2"), wait="majority", wait_s=1))
+    assert (error.reason, "south" in error.details["pending"]) == ("NotYet", True)
+
+    await world.south.mirror.change("east", rule.topic, rule)
+    await append("tail", entries(3, "2"), wait="all", wait_s=50)
+    assert await read(world.south, "tail") == entries(1, "112")
+
+
+async def test_a_target_that_was_cut_off_gets_the_log_without_another_append(world):
+    async def holds_all():
+        answer = await get_json(world.east.url, "/logs/later/regions")
+        return answer["regions"]["south"]["holds_all"]
+
+    await world.cut(world.south)
+    await world.east.client.append_log("later", entries(1, "11"), regions=["south"])
+    assert await holds_all() is None
+
+    await world.heal()
+    await until(holds_all, 60, "the copy")
+    assert (await refusal(read(world.west, "later"))).reason == "NotFound"
+
+
+async def test_a_region_may_decline_logs(world, monkeypatch):
+    monkeypatch.setattr(world.west.replicator, "_accepts", False)
+
+    reply = await world.east.replicator.ask("declined", "west", 1, subscribe=True)
+
+    assert (reply["has_rule"], "accept_logs" in reply["reason"]) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"entries": []}, "give a list"),
+        ({"entries": [{"term": True, "index": 1}]}, "term = True"),
+        ({"entries": [{"term": 1, "index": 1, "data": "ü"}]}, "base64"),
+        ({"entries": [{"term": 1, "index": 1}, {"term": 1, "index": 3}]}, "expected 2"),
+        ({"regions": [["mars"]]}, "other regions are: west, south"),
+        ({"regions": "west"}, "list of names"),
+        ({"regions": [], "wait": "all"}, "at least one other region"),
+        ({"wait": []}, "choose one of"),
+        ({"wait_s": float("nan")}, "give seconds"),
+        ({"targets": []}, "known are"),
+    ],
+)
+async def test_a_bad_append_creates_nothing(world, fields, message):
+    with pytest.raises(NodeError, match=message):
+        await post_json(
+            world.east.url, "/logs/bad", {"entries": [{"term": 1, "index": 1}]} | fields
+        )
+
+    assert "dwcp.wal.bad" not in await world.east.log.list_topics()

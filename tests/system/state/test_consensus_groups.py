@@ -1,0 +1,197 @@
+"""What a group promises, on every log that it can run on: memory, Kafka, Raft."""
+
+import asyncio
+import contextlib
+import itertools
+import time
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from connectors.embedded.broker import KafkaBroker
+from connectors.embedded.host import LOOPBACK, free_port
+from connectors.kafka.log import KafkaLog
+from connectors.log import Log
+from connectors.memory import MemoryCluster, MemoryLog
+from streams.consensus import agent as shell
+from streams.consensus.agent import GroupAgent
+from streams.consensus.io.raft import RaftLog
+from streams.consensus.io.topic import TopicLog
+from streams.consensus.log import GroupLog
+from streams.consensus.machine import Answer, Command
+from streams.topics import log_specs
+from tests.harness.waiting import until
+
+ANSWER_S = 10.0
+GROUPS = 16
+_groups = itertools.count()
+
+
+class Nodes:
+    """Three nodes of one group; one may stop and start again."""
+
+    def __init__(self, logs: list[GroupLog]) -> None:
+        self.logs = logs
+        self.agents: dict[int, GroupAgent] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+
+    def start(self, number: int) -> None:
+        agent = GroupAgent("test", self.logs[number], f"node-{number}", "")
+        self.agents[number] = agent
+        self._tasks[number] = asyncio.create_task(agent.run())
+
+    async def stop(self, number: int) -> None:
+        del self.agents[number]
+        task = self._tasks.pop(number)
+        task.cancel()
+        await asyncio.wait([task])
+
+    async def stop_all(self) -> None:
+        for number in list(self.agents):
+            await self.stop(number)
+
+    def leader(self) -> int | None:
+        return next((n for n, agent in self.agents.items() if agent.is_leader), None)
+
+    async def ask(self, operation: str, key: str, value: str | None = None, **more: int) -> Answer:
+        """Ask whoever leads, until there is an answer."""
+        answers: list[Answer] = []
+
+        async def is_answered() -> bool:
+            number = self.leader()
+            if number is not None:
+                command = Command(operation, key, value, **more)
+                answer = await self.agents[number].ask(command, ANSWER_S)
+                answers.extend([] if answer is None else [answer])
+            return bool(answers)
+
+        await until(is_answered, 30, f"an answer to {operation} {key}")
+        return answers[0]
+
+
+@contextlib.asynccontextmanager
+async def on_topic(log: Log, group: int) -> AsyncIterator[list[GroupLog]]:
+    await log.create_topics(log_specs(GROUPS, 1))
+    yield [TopicLog(log, group) for _ in range(3)]
+    await log.close()
+
+
+@contextlib.asynccontextmanager
+async def on_raft(folder: Path) -> AsyncIterator[list[GroupLog]]:
+    addresses = [f"{LOOPBACK}:{free_port()}" for _ in range(3)]
+    logs = [
+        RaftLog(own, [one for one in addresses if one != own], folder / str(n))
+        for n, own in enumerate(addresses)
+    ]
+    yield list(logs)
+    await asyncio.gather(*(log.close() for log in logs))
+
+
+@pytest.fixture(scope="module")
+async def own_broker(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[KafkaBroker]:
+    """Run a broker of our own: nodes of other tests make `dwcp.log` with one partition."""
+    async with KafkaBroker(tmp_path_factory.mktemp("groups"), port=free_port()) as broker:
+        yield broker
+
+
+@pytest.fixture(params=["memory", "kafka", "raft"])
+def place(request: pytest.FixtureRequest) -> str:
+    """Where Kafka is, or what stands for it."""
+    if request.param != "kafka":
+        return str(request.param)
+    return str(request.getfixturevalue("own_broker").bootstrap)
+
+
+@pytest.fixture
+async def nodes(place: str, tmp_path: Path) -> AsyncIterator[Nodes]:
+    """Three nodes on a log of their own."""
+    if place == "raft":
+        logs = on_raft(tmp_path)
+    elif place != "memory":
+        logs = on_topic(KafkaLog({"bootstrap_servers": place}), next(_groups))
+    else:
+        logs = on_topic(MemoryLog(MemoryCluster(lambda: time.time_ns() // 1_000_000)), 0)
+    async with logs as opened:
+        made = Nodes(opened)
+        for number in range(3):
+            made.start(number)
+        yield made
+        await made.stop_all()
+
+
+async def test_keys_are_written_on_condition_and_counted(nodes: Nodes) -> None:
+    put = await nodes.ask("put", "a", "1", expected=0)
+
+    assert await nodes.ask("get", "a") == Answer("", put.version, "1")
+    assert await nodes.ask("put", "a", "9", expected=0) == Answer("Conflict", put.version)
+    assert (await nodes.ask("add", "a", "41")).value == "42"
+    assert await nodes.ask("put", "a", None) == Answer()
+    assert await nodes.ask("get", "a") == Answer()
+
+
+async def test_a_command_that_is_sent_again_changes_nothing(nodes: Nodes) -> None:
+    session = (await nodes.ask("open", "")).version
+    first = await nodes.ask("add", "a", "1", session=session, sequence=1)
+
+    assert await nodes.ask("add", "a", "1", session=session, sequence=1) == first
+    assert (await nodes.ask("add", "a", "1", session=session, sequence=2)).value == "2"
+    assert (await nodes.ask("add", "a", "1", session=session, sequence=1)).refusal
+
+
+async def test_a_lock_goes_to_the_next_one_when_its_lease_ends(nodes: Nodes) -> None:
+    first = await nodes.ask("put", "lock", '"a"', expected=0, ttl_ms=1_500)
+    renewed = await nodes.ask("renew", "lock", expected=first.version, ttl_ms=1_500)
+    second = Answer("Conflict")
+    while second.refusal:
+        second = await nodes.ask("put", "lock", '"b"', expected=0, ttl_ms=60_000)
+
+    assert renewed == first
+    assert second.version > first.version
+    assert (await nodes.ask("renew", "lock", expected=first.version, ttl_ms=9)).refusal
+
+
+async def test_another_node_leads_when_the_leader_stops_and_knows_all(nodes: Nodes) -> None:
+    put = await nodes.ask("put", "a", "1")
+    stopped = nodes.leader()
+    assert stopped is not None
+    await nodes.stop(stopped)
+
+    assert await nodes.ask("get", "a") == put._replace(value="1")
+    assert nodes.leader() not in (None, stopped)
+
+    nodes.start(stopped)
+    await until(
+        lambda: nodes.agents[stopped].look("a")[0].version == put.version,
+        ANSWER_S,
+        "the log to be read",
+    )
+
+
+async def test_a_node_begins_with_the_snapshot(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shell, "SNAPSHOT_ENTRIES", 5)
+    for number in range(12):
+        last = await nodes.ask("put", f"k{number}", str(number))
+
+    async def is_kept() -> bool:
+        return await nodes.logs[0].load_snapshot() is not None
+
+    await until(is_kept, ANSWER_S, "a snapshot")
+    await nodes.stop(0)
+    nodes.start(0)
+
+    await until(
+        lambda: nodes.agents[0].look("k11")[0].version == last.version,
+        ANSWER_S,
+        "the state to be back",
+    )
+    assert nodes.agents[0].look("k0")[0].value == "0"
+
+
+async def test_what_a_stranger_writes_into_the_log_is_left_out(nodes: Nodes) -> None:
+    await nodes.ask("put", "a", "1")
+    await nodes.logs[0].append(b"not ours")
+
+    assert (await nodes.ask("get", "a")).value == "1"

@@ -1,0 +1,58 @@
+"""While regions are cut off from each other, each key-space keeps the promise of its scope."""
+
+import pytest
+
+from connectors.kafka.log import KafkaLog
+from dwcp.client.http import post_json
+from dwcp.client.keys import Found, Keys
+from dwcp.demo.cluster import DemoCluster
+from schemas.errors import LogUnavailableError
+from streams.consensus.io.topic import replay_all
+from streams.topics import LOG, LOG_SNAPSHOTS
+from tests.harness.waiting import until
+
+pytestmark = pytest.mark.timeout(300)
+
+
+async def test_regional_keys_go_on_and_global_ones_converge_after_a_cut(
+    cluster: DemoCluster,
+) -> None:
+    cluster.cut("east")
+    try:
+        async with Keys(cluster.urls["east"]) as east, Keys(cluster.urls["west"]) as west:
+            for keys in (east, west):
+                assert (await keys.add("jobs/count", 1)).value == 1  # each region has its own
+                async with keys.lock("scheduler") as lock:
+                    assert lock.fence
+            await east.put("shared/a", "east")
+            await west.put("shared/b", "west")
+            await west.put("shared/c", 1)
+            await east.put("shared/c", 2)
+            cluster.heal("east")
+
+            async def is_equal() -> bool:
+                found = [[await keys.get(f"shared/{k}") for k in "abc"] for keys in (east, west)]
+                return found == [[Found("east", 0), Found("west", 0), Found(2, 0)]] * 2
+
+            await until(is_equal, 60, "both regions to know all")
+    finally:
+        cluster.heal("east")
+    await keys_of_the_other_region_are_read_from_the_copy_of_its_log(cluster)
+
+
+async def keys_of_the_other_region_are_read_from_the_copy_of_its_log(cluster: DemoCluster) -> None:
+    for topic in (LOG, LOG_SNAPSHOTS):
+        await post_json(cluster.urls["west"], "/mirror", {"from": "east", "topic": topic})
+    log = KafkaLog({"bootstrap_servers": cluster.bootstraps["west"]})
+
+    async def is_there() -> bool:
+        try:
+            (group,) = await replay_all(log, "east")
+        except LogUnavailableError:  # the copy has not been made yet
+            return False
+        return group.term > 0 and group.machine.get("jobs/count").value == "1"
+
+    try:
+        await until(is_there, 60, "the copy of the other region's log")
+    finally:
+        await log.close()

@@ -1,0 +1,163 @@
+"""What NovaCron's services call, from Go and Python, against three real regions."""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+from confluent_kafka import Producer
+from dwcp_client import Client, DwcpError
+
+from connectors.kafka.log import KafkaLog
+from connectors.log import NewRecord, TopicSpec
+from dwcp.client.http import NodeAccess, get_json, get_text, post_json
+from dwcp.testing import Regions
+from schemas.errors import NodeError
+from tests.harness.repository import ROOT
+from tests.harness.waiting import until
+
+pytestmark = pytest.mark.timeout(600)
+
+GO = ROOT / "clients" / "go"
+TOKENS = {"read_token": "read-0123456789abcdef", "write_token": "write-0123456789abcdef"}
+VARIABLES = {f"DWCP_{name.upper()}": token for name, token in TOKENS.items()}
+ACCESS = NodeAccess(**TOKENS)
+
+
+@pytest.fixture(scope="module")
+def regions(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("regions")
+    for name, token in TOKENS.items():
+        (folder / name).write_text(token)
+    config = {
+        "web": {name: {"file": str(folder / name)} for name in TOKENS},
+        "state": {"partition_count": 2},
+        "encryption": {
+            "keys": str(GO / "testdata" / "master-keys.json"),
+            "key_spaces": ["patients"],
+            "clear_text": "withhold",
+        },
+    }
+    with Regions(folder, ("east", "west", "south"), config=config, backend="embedded") as running:
+        yield running
+
+
+def client(region):
+    return Client(region.url, **TOKENS, timeout_s=90)
+
+
+async def shows(region, path, holds):
+    async def is_shown():
+        return holds(await get_json(region.url, path, ACCESS))
+
+    await until(is_shown, 60, f"{path} in {region.name}")
+
+
+def dwcp(region, *words):
+    command = [sys.executable, "-m", "dwcp", *words, "--url", region.url]
+    return subprocess.run(
+        command, env=os.environ | VARIABLES, capture_output=True, text=True, check=False
+    )
+
+
+def go(regions, folder, *words, **options):
+    variables = dict(VARIABLES)
+    for name, region in regions.items():
+        variables |= {f"{name.upper()}_URL": region.url, f"{name.upper()}_KAFKA": region.bootstrap}
+    command = ["go", *words]
+    return subprocess.Popen(command, cwd=folder, env=os.environ | variables, text=True, **options)
+
+
+async def test_50_concurrent_requests_never_overdraw_an_offer(regions):
+    async with client(regions["east"]) as east, client(regions["west"]) as west:
+        await west.offer("gpu", 20)
+
+        async def borrow():
+            request = await east.request("gpu", 3)
+            try:
+                return await east.grant(request, "west")
+            except DwcpError as error:
+                return error.reason
+
+        outcomes = await asyncio.gather(*(borrow() for _ in range(50)))
+
+    assert sorted(outcomes) == ["NotEnoughFree"] * 44 + ["west"] * 6
+    await shows(regions["south"], "/federation/accounts/west/gpu", lambda row: row["free"] == 2)
+    table = dwcp(regions["south"], "federation", "accounts").stdout
+    assert ["west", "gpu", "20", "18", "2"] in [line.split() for line in table.splitlines()]
+
+
+async def test_faust_s_pages_show_every_agent_and_need_a_token(regions):
+    east = regions["east"]
+    log = KafkaLog({"bootstrap_servers": east.bootstrap})
+    await log.append("dwcp.tasks", 0, [NewRecord(b"graph", None)] * 3)
+    await log.close()
+
+    def counts_all(stats):
+        received = {row["agent"]: row["received"] for row in stats["nodes"][0]["agents"]}
+        return received["place_tasks"] == 3 and all(received.values())
+
+    await shows(east, "/stats?scope=node", counts_all)
+    assert (await get_json(east.url, "/assignment/", ACCESS))["actives"]["dwcp.state"] == [0, 1]
+    assert "place_tasks" in await get_text(east.url, "/graph/?format=dot", ACCESS)
+    for path in ("/assignment/", "/graph/"):
+        with pytest.raises(NodeError, match="Bearer"):
+            await get_text(east.url, path)
+
+
+async def test_clear_text_is_reported_withheld_and_found_by_erase(regions):
+    east, west = regions["east"], regions["west"]
+    log = KafkaLog({"bootstrap_servers": east.bootstrap})
+    await log.create_topics([TopicSpec("visits", 1)])
+    await log.close()
+    await post_json(west.url, "/mirror", {"from": "east", "topic": "visits"}, ACCESS)
+    producer = Producer({"bootstrap.servers": east.bootstrap, "partitioner": "murmur2_random"})
+    for topic in ("dwcp.state", "visits"):
+        change = {"entity": "patients/18", "document": {"name": "Ann"}}
+        producer.produce(topic, json.dumps(change), "patients/18")
+    assert producer.flush(60) == 0
+
+    await shows(east, "/status", lambda status: "clear text" in status["modules"]["state"]["cause"])
+    metrics = await get_text(east.url, "/metrics", ACCESS)
+    assert 'dwcp_clear_text_changes_total{key_space="patients"} 1.0' in metrics
+    await shows(
+        west, "/mirror", lambda m: any(r["topic"] == "visits" and r["records"] for r in m["topics"])
+    )
+    erased = dwcp(east, "erase", "patients/18", "--json")
+
+    report = json.loads(erased.stdout)
+    places = {(row["region"], row["topic"]) for row in report["readable"]}
+    assert (erased.returncode, report["unsearched"]) == (1, [])
+    assert places - {("east", "dwcp.snapshots"), ("east", "dwcp.merged")} == {
+        ("east", "dwcp.state"),
+        ("east", "visits"),
+        ("west", "east.visits"),
+    }
+    assert not (await get_json(west.url, "/status", ACCESS))["contradictions"]
+
+
+def test_go_raft_log_is_equal_after_a_cut_and_a_leader_change(regions):
+    urls, lines = [region.url for region in regions.values()], []
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 1}
+    with go(regions, GO / "examples" / "raft", "run", ".", "-manual", *urls, **pipes) as example:
+        for line in example.stdout:
+            lines.append(line.strip())
+            if switch := {"cut south": regions.cut, "heal south": regions.heal}.get(lines[-1]):
+                switch("south")
+                example.stdin.write("\n")
+
+    assert example.returncode == 0, lines
+    assert "term 2: 11 new, last index 113, held by [west]" in lines
+    assert lines[-3:] == [f"{name}: 117 entries, equal to the Raft log" for name in regions]
+
+
+def test_go_client(regions):
+    with go(regions, GO, "test", "-tags=live", "-count=1", "-timeout=4m", "-v") as tests:
+        assert tests.wait() == 0
+
+    regions.heal()  # waits for the links that the Go tests had cut
+    erased = dwcp(regions["east"], "erase", "patients/go")
+    assert erased.returncode == 0, erased.stdout
+    assert "nothing readable" in erased.stdout

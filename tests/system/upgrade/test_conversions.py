@@ -1,0 +1,115 @@
+"""Released nodes, at the origin or elsewhere, come to the same state as one that converts."""
+
+import pickle
+import subprocess
+import sys
+
+import pytest
+
+from connectors.log import NewRecord, RecordRange
+from schemas.field_writes import add_to_field
+from streams import topics
+from streams.replication import replica_records
+from streams.state.conversion import without_originals
+from streams.state.io.operators import skip_record
+from streams.state.io.replica import Replica
+from tests.harness.conversions import Origin, exact, faust_json, framed
+from tests.harness.releases import SECOND, THIRD, unpack_release
+from tests.harness.repository import ROOT
+
+ADD = add_to_field("/n", 1)
+
+
+@pytest.fixture(scope="module", params=[SECOND, THIRD])
+def released(request, tmp_path_factory):
+    release = unpack_release(request.param, tmp_path_factory.mktemp("release"))
+
+    def fold(region, topic, records):
+        command = [sys.executable, str(ROOT / "tests/harness/upgrade/fold_records.py")]
+        question = pickle.dumps((region, topic, [tuple(record) for record in records]))
+        answer = subprocess.run(
+            command, input=question, stdout=subprocess.PIPE, env=release.env, check=True
+        )
+        return pickle.loads(answer.stdout)  # noqa: S301 - from our own child
+
+    return fold
+
+
+async def converted(*values):
+    ams = Origin()
+    await ams.start()
+    ams.append(*values)
+    await ams.fold()
+    return ams
+
+
+def copies(ams, prepare=lambda part: part):
+    """Return the replica topic of a peer; a released sender prepares nothing."""
+    records = ams.records()
+    part = prepare(RecordRange(0, 0, records[-1].offset + 1, records))
+    peer = Origin()
+    for record in replica_records("ams", part, {0: 0}):
+        peer.cluster.append(topics.REPLICA, 0, record)
+    return peer
+
+
+def assert_alike(old, ams):
+    assert not old["is_paused"]
+    assert old["document"] == ams.document
+    assert old["fingerprint"] == ams.replica.store.partitions[0].fingerprint
+
+
+async def test_over_a_link_a_release_applies_every_form(released):
+    ams = await converted(framed(ADD), exact(ADD), faust_json(add={"/n": 1}))
+
+    old = released("iad", topics.REPLICA, copies(ams, without_originals).records(topics.REPLICA))
+
+    assert ams.document == {"n": 3}
+    assert_alike(old, ams)
+    assert old["letters"] == []
+
+
+async def test_a_release_that_reads_the_originals_counts_each_once(released):
+    ams = await converted(framed(ADD), faust_json(add={"/n": 1}))
+
+    assert ams.document == {"n": 2}
+    assert_alike(released("ams", topics.STATE, ams.records()), ams)
+    assert_alike(released("iad", topics.REPLICA, copies(ams).records(topics.REPLICA)), ams)
+
+
+async def test_a_release_that_reads_an_exact_fingerprint_waits_and_may_skip_it(released):
+    ams = await converted(exact(ADD))
+    old = released("iad", topics.REPLICA, copies(ams).records(topics.REPLICA))
+    assert (old["is_paused"], old["document"]) == (True, None)
+
+    await skip_record(ams.log, 0, 0)
+
+    assert_alike(released("iad", topics.REPLICA, copies(ams).records(topics.REPLICA)), ams)
+
+
+async def test_originals_that_a_release_has_sent_change_nothing_here():
+    ams = await converted(framed(ADD), exact(ADD), faust_json(add={"/n": 1}))
+    peer = copies(ams)
+    iad = Replica("iad", 1, peer.log)
+
+    await iad.restore()
+
+    assert iad.store.partitions[0].fingerprint == ams.replica.store.partitions[0].fingerprint
+    assert (iad.pauses, iad.letters.written) == ({}, {})
+    assert peer.records() == []
+
+
+async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_applied(released):
+    ams = Origin()
+    ams.append(framed(ADD), faust_json(add={"/n": 1}))
+    skipped = ams.append(exact(ADD))
+    await skip_record(ams.log, 0, skipped)
+    ams.append(exact(add_to_field("/n", 10)), framed(add_to_field("/n", 100)))
+    old = released("ams", topics.STATE, ams.records())
+    assert (old["is_paused"], len(old["letters"])) == (True, 3)
+    await ams.log.append(topics.DEADLETTER, 0, [NewRecord(*letter) for letter in old["letters"]])
+
+    await ams.start()
+
+    assert ams.document == {"n": 110}
+    assert len(ams.records(topics.DEADLETTER)) == 3

@@ -1,0 +1,63 @@
+"""Offset maps that were stored in increments, read by the previous release."""
+
+import json
+import subprocess
+import sys
+
+from connectors.log import LogRecord, TopicSpec
+from connectors.memory import MemoryCluster, MemoryLog
+from connectors.record_batch import rebuilt
+from streams import topics
+from streams.mirror import slot_contents
+from streams.mirror.io import slots
+from tests.harness.releases import SECOND, unpack_release
+
+PLACE = ("orders", 0)
+READER = """
+import asyncio, json, sys
+from connectors.log import NewRecord, TopicSpec
+from connectors.memory import MemoryCluster, MemoryLog
+from streams.mirror.io.slots import Slot
+
+async def read():
+    log = MemoryLog(MemoryCluster(lambda: 0))
+    await log.create_topics([TopicSpec("dwcp.mirror", 1)])
+    records = [NewRecord(key.encode(), value.encode()) for key, value in json.load(sys.stdin)]
+    await log.append("dwcp.mirror", 0, records)
+    slot = Slot(log, "west", "east", 0)
+    await slot.open()
+    print(json.dumps([slot.positions["orders", 0].offset, slot.map(("orders", 0)).spans]))
+
+asyncio.run(read())
+"""
+
+
+def read_by(release, cluster):
+    records = cluster.read(topics.MIRROR, 0, *cluster.offsets(topics.MIRROR)[0]).records
+    stored = json.dumps([(record.key.decode(), record.value.decode()) for record in records])
+    command = [sys.executable, "-c", READER]
+    offset, spans = json.loads(
+        subprocess.check_output(command, input=stored.encode(), env=release.env)
+    )
+    return offset, [*map(tuple, spans)]
+
+
+async def test_a_rollback_finds_the_whole_map_or_after_a_kill_its_beginning(tmp_path, monkeypatch):
+    monkeypatch.setattr(slot_contents, "MAP_S", 0)
+    release, cluster = unpack_release(SECOND, tmp_path), MemoryCluster(lambda: 0)
+    log = MemoryLog(cluster)
+    await log.create_topics([TopicSpec(topics.MIRROR, 1), TopicSpec("copy", 1)])
+    slot = slots.Slot(log, "west", "east", 0)
+    await slot.open()
+    for offset in range(30):
+        batch = rebuilt([LogRecord(offset, 0, None, b"v", ())], offset + 1)
+        await slot.commit(
+            [slots.Stored(PLACE, "copy", [batch], slots.Position(offset + 1, "", ""))]
+        )
+    await slot.commit(())
+    spans, increments = slot.map(PLACE).spans, slot.map(PLACE).increment_count
+
+    assert increments > 0
+    assert read_by(release, cluster) == (30, spans[:-increments])
+    await slot.close()
+    assert read_by(release, cluster) == (30, spans)

@@ -1,0 +1,137 @@
+"""Earlier releases are upgraded node by node under writes, and then rolled back."""
+
+import asyncio
+import contextlib
+import os
+from unittest.mock import patch
+
+import pytest
+from aiokafka import AIOKafkaConsumer, TopicPartition
+
+import dwcp
+from dwcp.client.http import get_json, post_json
+from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from tests.harness.releases import SECOND, THIRD, unpack_release
+from tests.harness.upgrade.load import Load, StateLoad, TopicLoad, eventually
+
+pytestmark = pytest.mark.timeout(900)
+
+OLD, RECENT, NEW = "0.1.0", "0.2.0", dwcp.__version__
+# Region, node, the version it restarts with, and whether it is killed rather than stopped.
+STEPS = [
+    ("west", 0, NEW, False),  # an old group leader
+    ("west", 1, NEW, True),  # west spreads its work, and east is still old
+    ("east", 0, RECENT, False),
+    ("west", 0, RECENT, True),  # it shares the work with a new node
+    ("east", 0, NEW, False),
+    ("west", 0, NEW, False),
+    ("west", 1, OLD, True),  # a new group leader
+    ("west", 0, OLD, False),
+    ("east", 0, OLD, False),
+]
+
+
+class KeyLoad(Load):
+    """Increments a linearizable key, retrying within a session while nodes restart."""
+
+    name = "a key"
+
+    def __init__(self, region):
+        self._nodes = region.nodes
+
+    async def connect(self, _stack):
+        self._session = (await self._post("/sessions/default", {}))["session"]
+
+    async def write(self):
+        command = {"add": 1, "session": self._session, "sequence": self.written + 1}
+        assert int((await self._post("/kv/default/count", command))["value"]) == self.written + 1
+
+    async def has_arrived(self, rounds):
+        answers = [await get_json(node.url, "/kv/default/count") for node in self._nodes]
+        return all(int(answer["value"] or 0) >= rounds for answer in answers)
+
+    async def _post(self, path, body):
+        answer = {}
+
+        async def is_answered():
+            url = next(node.url for node in self._nodes if node.is_running)
+            answer.update(await post_json(url, path, body))
+            return True
+
+        await eventually(is_answered, path)
+        return answer
+
+
+async def check_group(load, home, step):
+    """Commit at a group's home, and expect the offsets of the same records in the other region."""
+    next_round = min(map(len, load.copied.values())) - 1
+    # Between the two bounds in a copy there are only transaction markers and aborted records.
+    in_copy = {tp: (at[next_round - 1] + 1, at[next_round]) for tp, at in load.copied.items()}
+    in_source = {TopicPartition(t.partition(".")[2], p): (next_round,) * 2 for t, p in in_copy}
+    bounds = {load.source: in_source, load.target: in_copy}
+    (away,) = bounds.keys() - {home}
+    group = f"readers-{home.name}"
+
+    def consumer(region):
+        servers = region.broker.bootstrap
+        return AIOKafkaConsumer(bootstrap_servers=servers, group_id=group, enable_auto_commit=False)
+
+    async with consumer(home) as at_home, consumer(away) as elsewhere:
+        at_home.assign([*bounds[home]])
+        await at_home.commit({tp: low for tp, (low, _) in bounds[home].items()})
+
+        async def is_synced():
+            for tp, (low, high) in bounds[away].items():
+                offset = await elsewhere.committed(tp) or 0
+                assert offset <= high, f"{step}: {group} would skip records of {tp}"
+                if offset < low:
+                    return False
+            return True
+
+        await eventually(is_synced, f"{step}: offsets of {group} in {load.name}")
+
+
+async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
+    environments = {
+        OLD: unpack_release(SECOND, tmp_path).env,
+        RECENT: unpack_release(THIRD, tmp_path).env,
+        NEW: {},
+    }
+    cluster = DemoCluster(ClusterSettings(("east", "west"), tmp_path, delay_ms=2.0, node_count=2))
+    east, west = regions = cluster.regions.values()
+    del east.nodes[1:]
+    topics = [
+        TopicLoad(east, west, {"orders": 5, "audit": 1}),
+        TopicLoad(west, east, {"payments": 4}),
+    ]
+    loads = [*topics, *(StateLoad(r, cluster.urls.values()) for r in regions), KeyLoad(west)]
+
+    async def check(step):
+        await asyncio.gather(*(load.check(step) for load in loads))
+        await asyncio.gather(*(check_group(t, home, step) for t in topics for home in regions))
+
+    async with contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(cluster.stop)
+        with patch.dict(os.environ, environments[OLD]):
+            await cluster.start()
+        for load in loads:
+            await load.start(stack)
+        for region in regions:
+            group = {"group": f"readers-{region.name}", "home": region.name}
+            await post_json(region.url, "/mirror/groups", group)
+            assert (await get_json(region.url, "/status"))["version"] == OLD
+        await check("before the upgrade")
+
+        for name, number, version, is_killed in STEPS:
+            node = cluster.regions[name].nodes[number]
+            if is_killed:
+                node.kill()
+            await node.stop()
+            with patch.dict(os.environ, environments[version]):
+                await cluster.regions[name].start_node(number)
+            assert (await get_json(node.url, "/status"))["version"] == version
+            await check(f"{node.name} on {version}")
+
+        for load in loads:
+            await load.stop()
+        await check("after the last write")

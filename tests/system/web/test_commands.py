@@ -1,0 +1,217 @@
+"""Commands and the nodes that they ask, whose Kafka is in memory."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestClient, TestServer
+from click.testing import CliRunner
+
+from connectors.memory import MemoryCluster, MemoryLog
+from dwcp.cli import main
+from dwcp.client import http
+from schemas.errors import NodeError
+from streams import topics
+from streams.mirror.io.mirror import Mirror, MirrorSettings
+from streams.mirror.status import CopyStatus, topic_row
+from streams.web.mirror import add_routes
+from streams.web.routes import errors_as_json
+from streams.web.server.forwarding import FORWARDED, Forwarder, Neighbours
+from tests.harness.waiting import until
+from tests.system.web.test_web import Node, node
+
+__all__ = ["node"]  # the fixture
+
+
+@pytest.fixture
+async def us_east() -> AsyncIterator[tuple[str, Mirror]]:
+    cluster = MemoryCluster(lambda: 0)
+    for spec in topics.topic_specs(topics.TopicSettings()):
+        cluster.create(spec)
+    mirror = Mirror(MirrorSettings("us-east", ("eu-west", "ap-south"), 4), MemoryLog(cluster))
+    app = web.Application(middlewares=[errors_as_json])
+    add_routes(app, mirror, "us-east", Forwarder(Neighbours()))
+    running = asyncio.ensure_future(mirror.run())
+    async with TestClient(TestServer(app)) as client:
+        yield str(client.make_url("/")), mirror
+    running.cancel()
+    await asyncio.gather(running, return_exceptions=True)
+
+
+async def run(*words: str) -> tuple[int, str]:
+    found = await asyncio.to_thread(CliRunner().invoke, main, words)
+    return found.exit_code, found.output
+
+
+async def test_entities_are_written_whole_and_by_field(node: Node) -> None:
+    url = str(node.client.make_url("/"))
+
+    async def then(*words: str) -> Any:
+        """Write, and return what is there afterwards."""
+        token = json.loads((await run("state", *words, "--json", "--url", url))[1])["token"]
+        read = await run("state", "get", "vm", "--after", token, "--json", "--url", url)
+        found = json.loads(read[1].splitlines()[0])
+        return found.get("document"), found.get("type"), read[0]
+
+    whole = await then("put", "vm", '{"power": "on", "n": 1}', "--type", "virtual")
+    assert whole == ({"power": "on", "n": 1}, "virtual", 0)
+    assert (await then("patch", "vm", "/n=2"))[0] == {"power": "on", "n": 2}
+    assert (await then("remove", "vm", "/power"))[0] == {"n": 2}
+    assert await then("delete", "vm") == (None, None, 3)
+    code, text = await run("state", "put", "vm", "{power: on}", "--url", url)
+    assert (code, "not valid JSON" in text) == (3, True)
+
+
+async def test_a_node_of_another_region_changes_nothing(us_east: tuple[str, Mirror]) -> None:
+    url, mirror = us_east
+    here, elsewhere = (
+        ("--from", "eu-west", "--to", to, "--url", url) for to in ("us-east", "ap-south")
+    )
+    assert (await run("mirror", "add", "orders", *here))[0] == 0
+    await until(lambda: len(mirror.to_json()) == 1, 5, "the rule")
+
+    for words in (
+        ("add", "orders2"),
+        ("pause", "orders"),
+        ("remove", "orders"),
+        ("resume", "orders"),
+    ):
+        code, text = await run("mirror", *words, *elsewhere)
+        assert code == 3
+        assert "to = 'ap-south': this node is in us-east" in text
+    code, text = await run(
+        "mirror", "failover", "billing", "--to", "ap-south", "--force", "--url", url
+    )
+    assert (code, "this node is in us-east" in text) == (3, True)
+
+    assert (await run("mirror", "add", "payments", *here))[
+        0
+    ] == 0  # settings are read in their order
+    await until(lambda: len(mirror.to_json()) > 1, 5, "the second rule")
+    assert {row["topic"] for row in mirror.to_json()} == {"orders", "payments"}
+    assert not mirror.rule("eu-west", "orders").paused
+
+
+async def test_what_was_added_is_listed_with_its_options(us_east: tuple[str, Mirror]) -> None:
+    url, mirror = us_east
+    place = ("--from", "eu-west", "--to", "us-east", "--url", url)
+    assert "dwcp mirror add" in (await run("mirror", "list", "--url", url))[1]
+    assert "dwcp mirror list" in (await run("mirror", "status", "--url", url))[1]
+    await run("mirror", "add", "pay.*", *place, "--priority", "state", "--limit-mib-s", "2.5")
+    await until(lambda: len(mirror.all_rules()) == 1, 5, "the rule")
+    await run("mirror", "pause", "pay.*", *place)
+    await until(lambda: mirror.rule("eu-west", "pay.*").paused, 5, "the pause")
+
+    row = (await run("mirror", "list", "--url", url))[1].splitlines()[1].split()
+    assert row == ["pay.*", "eu-west", "us-east", "state", "paused,", "limit-mib-s", "2.5"]
+    assert "pay.*: eu-west does not answer" in (await run("mirror", "status", "--url", url))[1]
+
+    assert (await run("mirror", "resume", "pay.eu", *place))[0] == 0
+    await until(lambda: len(mirror.all_rules()) == 2, 5, "a rule of its own")
+    assert not mirror.rule("eu-west", "pay.eu").paused
+
+
+async def test_a_group_stays_while_part_of_its_offsets_is_unknown(
+    us_east: tuple[str, Mirror],
+) -> None:
+    url, mirror = us_east
+    add = ("mirror", "add-group", "billing", "--url", url, "--home")
+    assert (await run(*add, "eu-west"))[0] == 0
+    assert "use `dwcp mirror failover`" in (await run(*add, "ap-south"))[1]
+    mirror.hold(frozenset({0}))  # the other node does not answer
+
+    failover = ("mirror", "failover", "billing", "--to", "us-east", "--wait", "1")
+    code, text = await run(*failover, "--url", url)
+    assert (code, "held by no node that answers" in text) == (1, True)
+
+
+async def test_a_copy_that_lost_its_place_is_resumed_only_with_a_new_one(
+    us_east: tuple[str, Mirror],
+) -> None:
+    url, mirror = us_east
+    topic = ("orders", "--from", "eu-west", "--to", "us-east", "--url", url)
+    assert (await run("mirror", "add", *topic))[0] == 0
+    await until(lambda: len(mirror.to_json()) == 1, 5, "the rule")
+    copy = CopyStatus("eu-west.orders", "stopped", "RetentionOverrun: it begins at 15")
+    mirror.to_json = lambda: [topic_row("eu-west", "us-east", "orders", {0: copy})]
+
+    code, text = await run("mirror", "resume", *topic)
+    assert (code, "choose earliest or latest (--at): orders is stopped" in text) == (3, True)
+    assert (await run("mirror", "resume", *topic, "--at", "latest"))[0] == 0
+    copy.reason = "RecordTooLarge: raise the setting"
+    assert (await run("mirror", "resume", *topic))[0] == 0
+
+
+async def test_a_region_that_is_not_linked_is_refused(us_east: tuple[str, Mirror]) -> None:
+    command = f"mirror add orders --from eu-wset --to us-east --url {us_east[0]}"
+    code, text = await run(*command.split())
+    assert code == 3
+    assert "from = 'eu-wset': no such region; linked are: ap-south, eu-west" in text
+
+
+async def test_the_status_of_copies_names_a_dead_region_and_goes_on_counting_in_a_cut(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def row(state: str, lag: int) -> dict[str, Any]:
+        copy = CopyStatus("eu.orders", state, lag_records=lag, records=lag)
+        return topic_row("eu", "us", "orders", {0: copy})
+
+    async def answer(region: str, *_: object) -> dict[str, Any]:
+        if region == "ap":
+            raise NodeError("ap: no answer")
+        rows = {"eu": row("down", 70), "us": row("down", 3)}
+        return {"topics": [rows[region]], "residency": {region: {}}}
+
+    monkeypatch.setattr(http, "get_json", answer)
+    command = "mirror status --json --url us --url ap --url eu"
+    found = await asyncio.to_thread(CliRunner().invoke, main, command.split())
+    said = json.loads(found.stdout)
+    assert (found.exit_code, said["silent"]) == (1, ["ap: no answer"])
+    assert [(one["lag_records"], one["records"]) for one in said["topics"]] == [(70, 3)]
+
+
+async def test_a_saved_token_goes_only_to_the_node_that_it_was_saved_for(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    shown: list[tuple[int | None, str | None]] = []
+
+    async def note(request: web.Request) -> web.Response:
+        shown.append((request.url.port, request.headers.get("Authorization")))
+        return web.json_response({"topics": [], "residency": {}})
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", note)
+    async with TestServer(app) as east, TestServer(app) as west:
+        urls = [str(server.make_url("")) for server in (east, west)]
+        for name, url in zip(("east", "west"), urls, strict=True):
+            await run("context", "add", name, "--url", url, "--token", f"of-{name}")
+        stranger = urls[0].replace("127.0.0.1", "localhost")
+        await run("mirror", "status")
+        await run("mirror", "status", "--url", urls[0])
+        await run("mirror", "status", "--url", stranger)
+        await run("mirror", "pause", "orders", "--from", "west", "--to", "east")
+        assert shown == [
+            (west.port, "Bearer of-west"),  # the one in use
+            (east.port, "Bearer of-east"),
+            (east.port, None),
+            (east.port, "Bearer of-east"),  # saved under the region's name
+        ]
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"), [("", ("waiting", 0.0)), ("?rows=2", ("starting", None))]
+)
+async def test_a_node_of_the_previous_release_gets_rows_that_it_can_join(us_east, query, expected):
+    url, mirror = us_east
+    mirror.to_json = lambda: [topic_row("eu-west", "us-east", "t", {0: CopyStatus("eu-west.t")})]
+    async with (
+        ClientSession(headers={FORWARDED: "sibling"}) as client,
+        client.get(f"{url}mirror{query}") as response,
+    ):
+        (row,) = (await response.json())["topics"]
+    assert (row["state"], row["lag_s"]) == expected

@@ -1,0 +1,148 @@
+"""Readiness, topic pages and consumer lag over HTTP, from regions with several nodes."""
+
+import asyncio
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from connectors.log import TopicSpec
+from connectors.memory import MemoryGroups, MemoryLog
+from dwcp.cli import main
+from dwcp.client.http import get_json, post_json
+from schemas.errors import NodeError
+from streams.web.console.routes import Console
+from tests.harness.console_nodes import Regions
+from tests.harness.waiting import until
+
+ORDERS = "from=east&to=west&topic=orders"
+
+
+async def answer(node, path, predicate):
+    """Return the first answer that satisfies a predicate."""
+    answers = []
+
+    async def holds():
+        answers[:] = [await get_json(node.url, path)]
+        return predicate(answers[0])
+
+    await until(holds, 40, path)
+    return answers[0]
+
+
+async def cli(*nodes, as_json=True):
+    words = ["mirror", "readiness", *(f"--url={node.url}" for node in nodes), *["--json"] * as_json]
+    done = await asyncio.to_thread(CliRunner().invoke, main, words)
+    return done.exit_code, json.loads(done.stdout) if as_json else done.output
+
+
+def is_ready(readiness):
+    return readiness["verdict"] == "ready" and readiness["groups"]
+
+
+def at_risk(records):
+    return lambda readiness: readiness["directions"][0]["records_at_risk"] == records
+
+
+@pytest.fixture
+async def regions():
+    """Both partitions of `orders` have 10 records, of which `billing` has read 4."""
+    async with Regions() as regions:
+        regions.east.create(TopicSpec("orders", 2))
+        for partition in range(2):
+            regions.write("orders", partition, 10)
+        await MemoryGroups(regions.east).commit("billing", {("orders", 0): 4, ("orders", 1): 4})
+        west = regions.targets[0]
+        await post_json(west.url, "/mirror", {"from": "east", "topic": "orders"})
+        for node in (west, regions.source):
+            await post_json(node.url, "/mirror/groups", {"group": "billing", "home": "east"})
+        await answer(west, "/mirror/readiness", is_ready)
+        yield regions
+
+
+async def test_every_node_and_the_cli_agree_until_the_source_is_lost(regions):
+    west = regions.targets[0]
+    assert (await cli(west))[0] == 0
+    await post_json(west.url, "/mirror/pause", {"from": "east", "topic": "orders"})
+    await answer(west, "/mirror/readiness", lambda r: r["topics"][0]["state"] == "paused")
+    regions.write("orders", 0, 7)
+    regions.write("orders", 1, 5)
+
+    for node in regions.nodes:
+        readiness = await answer(node, "/mirror/readiness", at_risk(12))
+        assert readiness["seen_from"] == ["east", "west"]
+    exit_code, printed = await cli(regions.bystander, regions.source)
+    assert (exit_code, printed["verdict"]) == (1, "at risk")
+    assert at_risk(12)(printed)
+    assert "topic orders, east to west: paused, lag 12" in (await cli(west, as_json=False))[1]
+
+    await regions.link.running.aclose()
+    await regions.source.running.aclose()
+    readiness = await answer(
+        west, "/mirror/readiness", lambda r: at_risk(None)(r) and r["silent"] == ["east"]
+    )
+    assert readiness["directions"][0]["groups"]["unknown"] == 1
+    assert "unknown" in (await cli(west, as_json=False))[1]
+    detail = await get_json(west.url, f"/mirror/topic?{ORDERS}")
+    assert detail["settings"] is None
+    assert [(p["source_end"], p["target_end"] >= 10) for p in detail["partitions"]] == [
+        (None, True)
+    ] * 2
+
+
+async def test_details_join_all_nodes_and_a_silent_one_makes_them_unknown(regions):
+    west, other = regions.targets
+    await MemoryLog(regions.kafka["west"]).set_topic_settings("east.orders", {"segment.ms": "9"})
+    await MemoryLog(regions.east).set_topic_settings("orders", {"segment.ms": "7"})
+
+    detail = await answer(regions.source, f"/mirror/topic?{ORDERS}", lambda d: d["rule"])
+    assert [(p["source_end"], p["offset"]) for p in detail["partitions"]] == [(10, 10)] * 2
+    assert {"name": "segment.ms", "source": "7", "target": "9", "is_intended": False} in (
+        detail["settings"]
+    )
+    await answer(other, f"/mirror/history?{ORDERS}", lambda h: h["lag_records"][-1] == 0)
+    lags = (await get_json(regions.source.url, "/mirror/consumer-lag?group=billing"))["lags"]
+    assert [(one["region"], len(one["partitions"])) for one in lags] == [("east", 2), ("west", 2)]
+    assert lags[0]["lag"] == 12 <= lags[1]["lag"]
+    with pytest.raises(NodeError, match="not mirrored from east to west"):
+        await get_json(west.url, f"/mirror/topic?{ORDERS}-typo")
+
+    await other.running.aclose()
+    readiness = await answer(west, "/mirror/readiness", at_risk(None))
+    assert "west-2" in readiness["groups"][0]["standbys"][0]["reason"]
+    assert (await get_json(west.url, f"/mirror/history?{ORDERS}"))["lag_records"][-1] is None
+
+
+async def test_no_status_rows_are_built_each_second_without_a_viewer(monkeypatch):
+    looks, builds, look = [], [], Console._look
+    monkeypatch.setattr(Console, "_look", lambda console: looks.append(look(console)))
+    regions = Regions()
+    monkeypatch.setattr(regions.source.mirror, "to_json", lambda: builds.append(1) or [])
+    async with regions:
+        await until(lambda: len(looks) >= 5 * len(regions.nodes), 30, "four more looks")
+        assert len(builds) == 1
+
+        await asyncio.gather(*(get_json(regions.source.url, "/overview") for _ in range(5)))
+        assert len(builds) == 2
+
+
+async def test_what_is_left_out_reaches_readiness_and_status_on_every_node(regions, monkeypatch):
+    west = regions.targets[0]
+    regions.east.group_protocols["workers"] = "connect"
+    for node in (west, regions.source):
+        await post_json(node.url, "/mirror/groups", {"group": "w*", "home": "east"})
+    for node in regions.nodes:
+        await answer(node, "/mirror/readiness", lambda r: is_ready(r) and r["left_out_groups"])
+    expected = [("workers", "left out")]
+    await answer(
+        west,
+        "/mirror",
+        lambda s: [(row["group"], row["state"]) for row in s["groups_not_synced"]] == expected,
+    )
+
+    topic = {"from": "east", "to": "west", "topic": "b.orders", "reason": "its name"}
+    for node in regions.targets:
+        monkeypatch.setattr(node.mirror, "left_out", lambda: [topic])
+    for node in regions.nodes:
+        readiness = await answer(node, "/mirror/readiness", lambda r: r["left_out"])
+        assert readiness["verdict"] == "at risk"

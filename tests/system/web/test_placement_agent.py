@@ -1,0 +1,212 @@
+"""The agent `place_tasks` on a log in memory: graphs in, placements out."""
+
+import asyncio
+import contextlib
+import json
+from collections import Counter
+from collections.abc import AsyncIterator
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+
+from connectors.log import LogRecord, NewRecord
+from connectors.memory import MemoryCluster, MemoryLog
+from connectors.records import records_until
+from schemas.registry import Record, decode_event, encode_event
+from streams import topics
+from streams.placement.agent import (
+    Placing,
+    follow,
+    link_rates,
+    look_at_due,
+    newest_events,
+    take_graph,
+)
+from streams.placement.placements import Placements
+from streams.state.dead_letters import read_dead_letter
+from streams.state.io.dead_letter_writer import DeadLetterWriter
+from streams.topics import TopicSettings, topic_specs
+from streams.web.placements import add_routes
+from tests.harness.repository import ROOT
+from tests.harness.waiting import until
+
+
+def task_graph(*, slow: str = "", state_bytes: int = 0) -> Record:
+    """Twenty chains of two tasks, each with a gigabyte in between; some need thrice the time."""
+    names = [f"{chain}{step}" for chain in "abcdefghijklmnopqrst" for step in (0, 1)]
+    tasks = [
+        {"name": name, "work_s": 300 if name[0] in slow else 100, "state_bytes": state_bytes}
+        for name in names
+    ]
+    files = [
+        {"name": one, "size_bytes": 10**9, "writer": one, "readers": [other]}
+        for one, other in zip(names[::2], names[1::2], strict=True)
+    ]
+    return {"name": "shop", "tasks": tasks, "files": files}
+
+
+class Node:
+    """What a node runs of the agent, without Faust."""
+
+    def __init__(self, log: MemoryLog) -> None:
+        self.log = log
+        self.is_first = True
+        self.placements = Placements()
+        letters = DeadLetterWriter("eu", log)
+        self.placing = Placing(("eu", "us"), log, letters, lambda: self.is_first, self._fail)
+
+    @staticmethod
+    def _fail(error: BaseException) -> None:
+        raise error
+
+    async def take(self, record: LogRecord) -> None:
+        await take_graph(self.placements, self.placing, record)
+        await look_at_due(self.placements, self.placing)
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        task = asyncio.ensure_future(follow(self.log, self.take))
+        try:
+            yield
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    async def write(self, graph: Record) -> None:
+        value = encode_event("TaskGraph", graph)
+        await self.log.append(topics.TASKS, 0, [NewRecord(graph["name"].encode(), value)])
+
+    async def placed(self) -> Record:
+        newest = await newest_events(self.log, topics.PLACEMENTS, "Placement")
+        return newest.get("shop", {"reason": None, "assignment": {}, "moves": []})
+
+
+@pytest.fixture
+async def node() -> Node:
+    log = MemoryLog(MemoryCluster(lambda: 1_790_000_000_000))
+    await log.create_topics(topic_specs(TopicSettings()))
+    return Node(log)
+
+
+async def test_a_graph_is_placed_and_a_few_tasks_move_when_the_load_changes(node: Node) -> None:
+    async with node.running():
+        await node.write(task_graph())
+        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
+        first = await node.placed()
+        region = first["assignment"]["a0"]
+        slow = "".join({task[0] for task, at in first["assignment"].items() if at == region})
+        await node.write(task_graph(slow=slow))
+
+        async def is_moved() -> bool:
+            return bool((await node.placed())["moves"])
+
+        await until(is_moved, 30, "moves")
+        second = await node.placed()
+
+    assert (first["reason"], first["cross_bytes"], first["moves"]) == ("new", 0, [])
+    assert Counter(first["assignment"].values()) == {"eu": 20, "us": 20}
+    assert second["reason"] == "rebalance"
+    assert 1 <= len(second["moves"]) <= 4
+    assert {move["from_region"] for move in second["moves"]} == {region}
+
+
+async def test_what_costs_more_to_move_than_it_saves_stays(node: Node) -> None:
+    await node.write(task_graph(state_bytes=10**13))
+    async with node.running():
+        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
+        first = await node.placed()
+        slow = "".join({task[0] for task, at in first["assignment"].items() if at == "eu"})
+        await node.write(task_graph(slow=slow, state_bytes=10**13))
+        await node.write(task_graph() | {"name": "next"})
+        await until(lambda: "next" in node.placements.newest, 30, "the graph behind it")
+
+        assert await node.placed() == first
+
+
+async def test_only_one_node_places_and_the_next_one_goes_on(node: Node) -> None:
+    other = Node(node.log)
+    other.is_first = False
+    async with node.running(), other.running():
+        await node.write(task_graph())
+        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
+        await until(lambda: "shop" in other.placements.graphs, 30, "the graph at the other node")
+        assert not other.placements.newest
+
+        placed = await node.placed()
+        node.is_first, other.is_first = False, True
+        await node.write(task_graph())  # as it was
+        await until(lambda: "shop" in other.placements.newest, 30, "a look by the other node")
+        assert await node.placed() == placed
+
+
+async def test_what_is_no_graph_is_a_dead_letter_and_the_next_is_placed(node: Node) -> None:
+    await node.log.append(topics.TASKS, 0, [NewRecord(b"x", b"{}")])
+    async with node.running():
+        await node.write(task_graph())
+        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
+        (letter,) = (await node.log.read(topics.DEADLETTER, 0, 0, 1)).records
+
+    assert read_dead_letter(letter.value or b"")["reason"] == "TaskGraph"
+
+
+async def test_a_graph_that_cannot_be_placed_is_a_dead_letter(node: Node) -> None:
+    graph = task_graph()
+    graph["tasks"][3]["region"] = "mars"
+    await node.write(graph)
+    async with node.running():
+        letters = topics.DEADLETTER
+
+        async def is_written() -> bool:
+            return (await node.log.end_offsets(letters))[0] > 0
+
+        await until(is_written, 30, "a dead letter")
+        (letter,) = (await node.log.read(letters, 0, 0, 1)).records
+
+    assert "task 'b1', region = 'mars'" in read_dead_letter(letter.value or b"")["detail"]
+
+
+async def test_links_are_judged_when_they_were_full(node: Node) -> None:
+    golden = ROOT / "tests/unit/formats/golden/LinkSample.1.hex"
+    sample = decode_event(bytes.fromhex(golden.read_text()))[1] | {"goodput_bytes_per_s": 5e6}
+    idle = sample | {"goodput_bytes_per_s": 7.0, "is_app_limited": True}
+    values = [encode_event("LinkSample", one) for one in (sample, idle)]
+    await node.log.append(topics.LINKS, 0, [NewRecord(b"us-east", value) for value in values])
+
+    assert await link_rates(node.log) == [("eu-west", "us-east", 5e6)]
+
+
+async def test_a_json_graph_in_the_topic_is_placed(node):
+    graph = task_graph(state_bytes=7e9)
+    await node.log.append(topics.TASKS, 0, [NewRecord(b"shop", json.dumps(graph).encode())])
+
+    async with node.running():
+        await until(lambda: "shop" in node.placements.newest, 60, "a placement")
+
+    assert Counter((await node.placed())["assignment"].values()) == {"eu": 20, "us": 20}
+    assert "shop" in await newest_events(node.log, topics.TASKS, "TaskGraph")
+
+
+async def test_a_posted_graph_is_checked_and_stored_as_avro(node):
+    app = web.Application()
+    add_routes(app, node.placements, node.placing)
+    refused = {
+        "name the graph": {"tasks": [{"name": "a"}]},
+        "choose one of eu, us": {"name": "g", "tasks": [{"name": "a", "region": "mars"}]},
+        "work_s = True": {"name": "g", "tasks": [{"name": "a", "work_s": True}]},
+        "not a task graph": 7,
+    }
+
+    async with TestClient(TestServer(app)) as client:
+        for cause, body in refused.items():
+            answer = await client.post("/placements", json=body)
+            assert answer.status == 400
+            assert cause in (await answer.json())["error"]["message"]
+        assert (await client.post("/placements?dry_run=true", json=task_graph())).status == 200
+        answer = await client.post("/placements", json=task_graph(state_bytes=7e9))
+        assert (answer.status, await answer.json()) == (202, {"graph": "shop", "tasks": 40})
+
+    ends = await node.log.end_offsets(topics.TASKS)
+    ((_, record),) = [item async for item in records_until(node.log, topics.TASKS, {0: 0}, ends)]
+    assert record.key == b"shop"
+    assert decode_event(record.value)[1]["tasks"][0]["state_bytes"] == 7_000_000_000

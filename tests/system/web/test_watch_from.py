@@ -1,0 +1,164 @@
+"""`/watch?from=` over HTTP, through the Python client, its fake and the command."""
+
+import asyncio
+import contextlib
+import json
+from types import SimpleNamespace
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+from click.testing import CliRunner
+from dwcp_client import Client, DwcpError, FakeClient
+from prometheus_client import CollectorRegistry
+
+from dwcp.cli.state import watch
+from streams import topics
+from streams.ownership.assignment import MERGED_TOPIC, Assignment
+from streams.state.io.merged_topic import MergedTopic
+from streams.web.routes import Routes
+from streams.web.state import resuming, watching
+from tests.harness.waiting import until
+from tests.system.web.test_web import entity, node
+
+__all__ = ["node"]  # the fixture
+
+
+@pytest.fixture
+async def publishing(node):
+    """Return a second server of the node, with the topic on."""
+    failures = []
+    merged = MergedTopic(node.replica, node.log, failures.append)
+    await merged.start(topics.merged_spec(topics.TopicSettings()))
+    merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
+    merged.hold(range(4))
+    await until(lambda: not merged.to_json()["waiting"], 30, "the filled topic")
+    routes, app = (
+        Routes(node.replica, node.producer, dict, dict, CollectorRegistry()),
+        web.Application(),
+    )
+    routes.resumable = resuming.ResumableWatches(
+        node.log, node.replica, routes.forwarder, merged.to_json
+    )
+    routes.add_to(app)
+    async with TestClient(TestServer(app)) as client:
+        yield client
+    await merged.close()
+    assert not failures
+
+
+def url_of(client):
+    return str(client.make_url("")).rstrip("/")
+
+
+async def command(url, *arguments):
+    return await asyncio.to_thread(CliRunner().invoke, watch, [*arguments, "--url", url])
+
+
+async def first_of(entities):
+    async with contextlib.aclosing(entities):
+        return await anext(entities)
+
+
+@pytest.mark.parametrize("is_fake", [False, True])
+async def test_a_client_and_its_fake_resume_alike(publishing, is_fake):
+    async with FakeClient() if is_fake else Client(url_of(publishing)) as dwcp:
+        await dwcp.put("job-1", {})
+        await dwcp.put("vm-1", {"n": 1}, type="vm")
+        progress = []
+        written = await first_of(dwcp.watch("vm-", start="start", on_progress=progress.append))
+        await dwcp.delete("vm-1")
+        deleted = await first_of(dwcp.watch("vm-", start=written.position))
+        again = await first_of(dwcp.watch("vm-", start=progress[0].position))
+        with pytest.raises(DwcpError, match="give now, start") as refused:
+            await first_of(dwcp.watch(start="yesterday"))
+
+    assert (written.entity, written.type, written.document) == ("vm-1", "vm", {"n": 1})
+    assert (deleted.entity, deleted.type, deleted.document) == ("vm-1", "", None)
+    assert again.version == written.version < deleted.version
+    assert refused.value.reason == "InvalidChange"
+
+
+async def test_the_command_counts_entities_and_prints_positions(node, publishing):
+    await node.write({"entity": "vm-1", "document": {"n": 1}})
+
+    done = await command(url_of(publishing), "--from", "start", "--count", "1")
+
+    first, *_, last = map(json.loads, done.stdout.splitlines())
+    assert (done.exit_code, sorted(first)) == (0, ["caught_up", "position"])
+    assert sorted(last) == ["document", "entity", "position", "type", "version"]
+
+
+async def test_a_node_without_the_topic_names_the_setting(node):
+    status, body = await node.get("/watch?from=now")
+
+    assert (status, body["error"]["reason"]) == (404, "ModuleOff")
+    assert "state.merged_topic: true" in body["error"]["message"]
+
+
+async def test_a_release_that_ignores_the_position_is_not_believed():
+    async def released(_):
+        return web.Response(text='{"entity": "vm-1", "type": "", "document": {}}\n')
+
+    app = web.Application()
+    app.router.add_get("/watch", released)
+    async with TestClient(TestServer(app)) as server, Client(url_of(server)) as dwcp:
+        with pytest.raises(DwcpError, match="upgrade"):
+            await first_of(dwcp.watch(start="now"))
+        done = await command(url_of(server), "--from", "now")
+
+    assert done.exit_code != 0
+    assert "vm-1" not in done.output
+
+
+async def test_a_recreated_topic_ends_a_watch_and_refuses_its_position(node, publishing):
+    async with publishing.get("/watch?from=now") as response:
+        position = json.loads(await response.content.readline())["position"]
+        node.log._cluster.recreate(topics.MERGED)
+        last = json.loads((await response.text()).splitlines()[-1])
+    async with publishing.get("/watch", params={"from": position}) as refusal:
+        reasons = [answer["error"]["reason"] for answer in (last, await refusal.json())]
+
+    assert (refusal.status, reasons) == (410, ["PositionExpired"] * 2)
+
+
+async def test_watches_are_limited_and_one_that_left_makes_room(publishing, monkeypatch):
+    async def status():
+        async with publishing.get("/watch?from=now") as response:
+            return response.status
+
+    async def has_room():
+        return await status() == 200
+
+    monkeypatch.setattr(resuming, "RESUMABLE_MAX", 1)
+    monkeypatch.setattr(resuming, "KEEP_ALIVE_S", 0.02)
+    publishing.server.runner.server.handler_cancellation = False  # as in a node
+    async with publishing.get("/watch?from=now"):
+        assert await status() == 503
+    await until(has_room, 30, "a free place")
+
+
+async def test_a_server_that_stops_ends_its_watches(publishing):
+    async with publishing.get("/watch?from=now") as response:
+        await publishing.app.shutdown()
+        await until(lambda: response.content.exception() is not None, 30, "the watch's end")
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+async def test_a_plain_watch_keeps_nothing_for_a_client_that_is_too_far_behind(
+    node, monkeypatch, is_forwarded
+):
+    async def lines(*_):
+        for number in range(50):
+            yield b'{"entity": "%d"}\n' % number
+
+    monkeypatch.setattr(
+        watching, "WATCH_PENDING_BYTES_MAX" if is_forwarded else "WATCH_PENDING_MAX", 30
+    )
+    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), node.replica)
+    if is_forwarded:
+        await unread._follow(SimpleNamespace(lines=lines), "url", [])
+    else:
+        unread.note([entity(f"vm-{number}", "{}") for number in range(50)])
+
+    assert (unread._pending, unread._end[0]) == ({}, "TooSlow")

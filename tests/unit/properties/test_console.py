@@ -1,0 +1,142 @@
+"""The console's cores: how far a region is behind, what a link did, pages that miss nothing."""
+
+from typing import Any
+
+from aiohttp.test_utils import make_mocked_request
+from hypothesis import given
+from hypothesis import strategies as st
+
+from streams.state.store import Digest, PartitionDigest
+from streams.web.console.merging import join_columns, join_nodes, join_regions
+from streams.web.console.recorder import Recorder
+from streams.web.console.series import SECONDS_MAX, Positions, Series
+from streams.web.server.paging import page_of
+from tests.harness.console import status
+
+Json = dict[str, Any]
+BEGAN_MS = 1_000_000_000
+
+
+@given(
+    growth=st.lists(st.integers(0, 5), min_size=1, max_size=50),
+    acked=st.integers(0, 250),
+)
+def test_the_oldest_lacking_record_is_never_older_than_said(growth: list[int], acked: int) -> None:
+    positions, end, written_s = Positions(), 0, []
+    for second, count in enumerate(growth):
+        written_s += [second] * count  # between the last look and this one
+        end += count
+        positions.note(second, {0: end})
+    now_s = len(growth) - 1
+
+    records, behind_s = positions.behind(now_s, {0: acked})
+
+    assert records == max(0, end - acked)
+    if records:
+        true_s = now_s - written_s[acked]
+        assert true_s <= behind_s <= true_s + 1
+    else:
+        assert behind_s == 0
+
+
+@given(items=st.sets(st.integers(0, 10_000), max_size=200), limit=st.integers(1, 50))
+def test_pages_hold_every_item_once_and_in_order(items: set[int], limit: int) -> None:
+    found, token = list[int](), ""
+    while True:
+        query = f"/x?limit={limit}" + (f"&page={token}" if token else "")
+        page, following = page_of(make_mocked_request("GET", query), items, lambda one: (one,))
+        found += page
+        if following is None:
+            break
+        assert len(page) == limit
+        token = following
+
+    assert found == sorted(items)
+
+
+def test_a_series_keeps_seconds_for_a_quarter_of_an_hour_and_minutes_for_a_day() -> None:
+    series = Series({"rate": False, "peak": True})
+    for second in range(3_600):
+        series.add(second, {"rate": second % 60, "peak": second % 60})
+
+    recent, older = series.to_json(900), series.to_json(3_600)
+
+    assert len(recent["at_s"]) == SECONDS_MAX
+    assert recent["rate"][-1] == 59
+    assert older["at_s"][:2] == [59, 119]
+    assert (older["rate"][0], older["peak"][0]) == (29.5, 59)
+    assert series.to_json(900, since_s=3_597)["at_s"] == [3_598, 3_599]
+
+
+def digest(end: int) -> dict[str, Digest]:
+    return {"west": Digest({0: PartitionDigest({"east": end}, 0, 7)})}
+
+
+def test_a_cut_link_goes_down_says_why_and_what_waits_and_comes_back() -> None:
+    recorder = Recorder("east", BEGAN_MS, 3_600)
+    steps = [(i, i, "up") for i in range(10)]
+    steps += [(i, 9, "down") for i in range(10, 30)]
+    steps += [(30, 12, "up"), (31, 31, "up")]
+    states = []
+    for second, (end, acked, state) in enumerate(steps, start=1):
+        now_ms = BEGAN_MS + 1_000 * second
+        recorder.observe(now_ms, status(end, acked, state), digest(acked), {}, {})
+        states.append(recorder.view()["links"][0]["state"])
+    (link,) = recorder.view()["links"]
+    titles = [event["title"] for event in reversed(recorder.view()["events"])]
+
+    assert states[10:12] == ["up", "down"], "one second without a session is no link that is down"
+    assert titles == ["went down", "is back and catching up", "has caught up"]
+    assert recorder.view()["events"][-1]["text"] == "Nothing came for 5 s."
+    assert (link["state"], link["behind_records"], link["behind_s"]) == ("up", 0, 0)
+    assert recorder.view()["lacking"] == []
+
+
+def test_what_a_region_lacks_and_what_fails_is_said() -> None:
+    recorder = Recorder("east", BEGAN_MS, 3_600)
+    recorder.observe(BEGAN_MS + 1_000, status(5, 5), digest(5), {}, {})
+    worse = {"deadletters": {"ClockAhead": 2}, "contradictions": {"west": 1}}
+    recorder.observe(BEGAN_MS + 2_000, status(9, 5, other=worse), digest(5), {}, {})
+
+    view = recorder.view()
+
+    assert view["lacking"] == [{"region": "west", "origin": "east", "records": 4}]
+    assert view["equal_ms"] == BEGAN_MS + 1_000
+    assert {event["level"] for event in view["events"]} == {"warning", "alarm"}
+
+
+def view_of(region: str, *links: Json) -> Json:
+    own = {"node": f"{region}-1", "now_ms": 1, "entities": 3, "deadletters": 0, "equal_ms": 1}
+    more = {"contradictions": 0, "lacking": [], "events": [], "retention_s": 60}
+    return own | more | {"region": region, "links": list(links)}
+
+
+def link_of(origin: str, target: str, state: str, **other: Any) -> Json:
+    found = {"from": origin, "to": target, "state": state, "behind_s": 1.0, "behind_records": 2}
+    return found | {"reason": "", "since_ms": 0} | other
+
+
+def test_a_link_is_told_by_the_region_that_ships_and_its_delay_by_the_one_that_reads() -> None:
+    sent = link_of("east", "west", "up", sent_bytes=10)
+    received = link_of("east", "west", "up", delay_ms=40.0)
+    unheard = link_of("north", "west", "down", delay_ms=None)
+    east, west = (join_nodes([view_of(r, one)]) for r, one in (("east", sent), ("west", received)))
+    west["links"].append(unheard)
+
+    overview = join_regions([east, west])
+
+    assert [link["from"] for link in overview["links"]] == ["north", "east"], "the worst first"
+    assert overview["links"][1] == sent | {"delay_ms": 40.0}
+    assert [region["region"] for region in overview["regions"]] == ["east", "north", "west"]
+
+
+def test_nodes_of_a_region_are_added_up() -> None:
+    one, two = (link_of("east", "west", s, sent_bytes=10, raw_bytes=99) for s in ("up", "down"))
+    region = join_nodes([view_of("east", one), view_of("east", two)])
+    columns = join_columns(
+        [{"at_s": [1, 2], "sent_bytes_s": [5, 5]}, {"at_s": [2, 3], "sent_bytes_s": [7, None]}]
+    )
+
+    assert region["entities"] == 6
+    assert (region["links"][0]["state"], region["links"][0]["sent_bytes"]) == ("down", 20)
+    assert columns == {"at_s": [1, 2, 3], "sent_bytes_s": [5, 12, None]}
