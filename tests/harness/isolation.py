@@ -27,6 +27,7 @@ def pytest_asyncio_loop_factories(item):
 def pytest_collection_finish():
     gc.collect()
     gc.freeze()
+    gc.set_threshold(100_000)  # as in a node
 
 
 @pytest.fixture(autouse=True)
@@ -34,6 +35,8 @@ def _isolated(request):
     """Finalize a test's garbage within the test, so that a leaked socket fails no later one."""
     suite = _suite(request.node)
     with pytest.MonkeyPatch.context() as patch:
+        for name in ("freeze", "unfreeze"):  # a restore would freeze the test's garbage
+            patch.setattr(gc, name, lambda: None)
         if suite in (*_VIRTUAL, "repository"):
             for method in ("bind", "connect", "connect_ex", "sendto"):
                 patch.setattr(socket.socket, method, _refuse)
