@@ -6,6 +6,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from connectors.embedded.jars import ensure_jars, read_pins
 from tests.harness.kafka import kafka_broker
@@ -18,11 +19,14 @@ settings.register_profile("soak", deadline=None, print_blob=True, max_examples=5
 settings.register_profile(
     "seeded",
     deadline=None,
+    max_examples=40,
     derandomize=True,
     database=None,
     suppress_health_check=[HealthCheck.too_slow],
 )
 settings.load_profile("seeded")
+# Hypothesis also draws constants of the modules that are loaded, which differ from run to run.
+patch.object(providers, "_get_local_constants", lambda: providers._local_constants).start()
 
 
 def pytest_configure() -> None:

@@ -11,19 +11,16 @@ from streams.gossip.directory import RegionEntry, Update
 from streams.gossip.io import replica_writer
 from streams.gossip.io.forwarder import Forwarder
 from streams.residency import Residency
-from tests.harness.simulated.topology import Federation, random_schedule, simulate, simulated
+from tests.harness.simulated.topology import (
+    Federation,
+    converged,
+    random_schedule,
+    simulate,
+    simulated,
+)
 
 LINE = ["ab", "bc", "cd"]
 RING = [*LINE, "da"]
-
-
-async def converged(edges):
-    federation = Federation(edges)
-    federation.start()
-    await federation.write_everywhere()
-    await federation.converge()
-    await federation.sleep(1)
-    return federation
 
 
 def expire(region, topic):

@@ -23,9 +23,9 @@ from streams.state.merged import encode_value
 from streams.topics import MERGED
 from tests.harness.events import delete, put
 from tests.harness.simulated.merged import PARTITIONS, REGION, Region
+from tests.harness.simulated.merged_watch import changes, watched
 from tests.harness.simulated.topology import simulated
 from tests.harness.waiting import pause_s
-from tests.simulation.test_resumed_watch import changes, watched
 
 ANN = "patients/1"
 MASTER = Key("m", bytes(32))

@@ -1,31 +1,20 @@
 """A watch of `dwcp.merged` goes on from any of its lines, or says that it cannot."""
 
 import asyncio
-import contextlib
-import json
-from unittest import mock
 
 import pytest
 
-from connectors.memory import MemoryLog
 from schemas.errors import InvalidChangeError
 from streams.topics import MERGED, merged_spec
-from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.state.positions import Cursor, Position, PositionExpiredError, hash_of
-from streams.web.state.resuming import ResumableWatches
 from tests.harness.events import delete, put
 from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, Region, add
+from tests.harness.simulated.merged_watch import changes, lines_of, until_caught_up, watched
 from tests.harness.simulated.topology import simulated
 from tests.harness.waiting import pause_s
 
 NAMES = [f"vm-{number}" for number in range(6)]
 KEPT_S = 300
-
-
-@pytest.fixture(autouse=True)
-def _no_garbage_collection():
-    with mock.patch("streams.state.io.restore.gc"):
-        yield
 
 
 async def filled_region():
@@ -39,34 +28,6 @@ async def filled_region():
 def keep_tombstones(region, seconds):
     retention = {"delete.retention.ms": str(seconds * 1_000)}
     region.cluster.set_settings(MERGED, merged_spec(SETTINGS).settings | retention)
-
-
-async def lines_of(region, start, prefix=""):
-    node = region.node
-    watches = ResumableWatches(
-        MemoryLog(region.cluster), node.replica, Forwarder(Neighbours()), node.merged.to_json
-    )
-    watch = await watches.open(start, prefix)
-    async with contextlib.aclosing(watch.chunks()) as chunks:
-        async for chunk in chunks:
-            for line in chunk.splitlines():
-                yield json.loads(line)
-
-
-async def until_caught_up(lines):
-    read = [await anext(lines)]
-    while not read[-1].get("caught_up"):
-        read.append(await anext(lines))
-    return read
-
-
-async def watched(region, start, prefix=""):
-    async with contextlib.aclosing(lines_of(region, start, prefix)) as lines:
-        return await until_caught_up(lines)
-
-
-def changes(lines):
-    return [(line["entity"], line["version"], line["document"]) for line in lines if "type" in line]
 
 
 @simulated

@@ -8,9 +8,8 @@ from streams.federation.peers import LEFT, Peer, Peers
 from streams.gossip.io.status import directory_json
 from streams.state.io.transaction_monitor import TransactionMonitor
 from streams.web.metrics import _open_transactions
-from tests.harness.simulated.topology import Federation, simulated
-from tests.simulation.test_gossip import converged
-from tests.unit.test_health import health
+from tests.harness.simulated.topology import Federation, converged, simulated
+from tests.harness.statuses import health
 
 PARTITION = (topics.STATE, 1)
 

@@ -4,7 +4,7 @@ import pytest
 
 from streams import topics
 from tests.harness.simulated.topology import Federation, simulated
-from tests.unit.test_health import health
+from tests.harness.statuses import health
 
 
 @pytest.mark.parametrize(("origin", "is_busy"), [("a", True), ("b", False)])

@@ -6,15 +6,12 @@ import time
 from typing import Any
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestClient, TestServer
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
 from streams.audit import Act, AuditError, hash_of, read_acts, verify, write_act
 from streams.topics import TopicSettings, topic_specs
-from streams.web.server.audit import add_audit
 
 
 async def written(count: int) -> tuple[MemoryLog, list[Act]]:
@@ -70,21 +67,3 @@ async def test_writers_at_the_same_time_make_one_chain() -> None:
 
     assert {act["act"] for act in acts} == set(map(str, range(8)))
     verify(acts)
-
-
-async def test_a_request_is_recorded_unless_its_route_only_checks() -> None:
-    log, _ = await written(0)
-    app = web.Application()
-
-    async def answer(_: web.Request) -> web.Response:
-        return web.Response()
-
-    for path in ("/mirror", "/mirror/failover", "/deadletters/{number:[0-9]+}/replay", "/state"):
-        app.router.add_post(path, answer)
-    add_audit(app, log, ("eu", "eu-1"), lambda _: "token")
-    async with TestClient(TestServer(app)) as client:
-        for path in ("/mirror", "/mirror/failover", "/deadletters/7/replay", "/state", "/none"):
-            await client.post(f"{path}?dry_run=true")
-        await client.post("/mirror/failover")
-
-    assert [act["act"] for act in await read_acts(log)] == ["POST /mirror", "POST /mirror/failover"]

@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
@@ -12,8 +13,9 @@ from dwcp.config.region import config_problems
 
 
 @pytest.fixture(autouse=True)
-def _empty_home(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def _empty_home_and_no_node(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr("socket.socket.connect", Mock(side_effect=ConnectionRefusedError))
 
 
 def run(*words: str) -> Result:

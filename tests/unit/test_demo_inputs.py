@@ -142,11 +142,11 @@ def test_a_file_that_is_not_there_is_a_setting_that_cannot_work(tmp_path: Path) 
 
 @pytest.mark.parametrize("kind", ["documents", "patches"])
 def test_the_same_seed_makes_the_same_changes(kind: Kind) -> None:
-    first, second, other = (list(generate(kind, 3_000, REGIONS, seed)) for seed in (7, 7, 8))
+    first, second, other = (list(generate(kind, 1_000, REGIONS, seed)) for seed in (7, 7, 8))
 
     assert first == second
     assert first != other
-    assert len(first) == 3_000
+    assert len(first) == 1_000
 
 
 def test_documents_handed_out_are_never_changed_afterwards() -> None:

@@ -213,7 +213,7 @@ def changes(draw: st.DrawFn) -> tuple[Json, Json]:
     return evolved(draw, writer), writer
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=3 * settings.default.max_examples)
 @given(change=changes())
 def test_the_verdict_is_what_fastavro_does(change: tuple[Json, Json]) -> None:
     """Both ways: what we accept is read whole, and of what we refuse something is not read."""

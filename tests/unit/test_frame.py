@@ -95,13 +95,13 @@ def test_an_unknown_type_is_refused() -> None:
         FrameDecoder().feed(with_check(bytes(data)))
 
 
-@pytest.mark.parametrize("bit", range(HEADER_BYTES * 8))
-def test_each_flipped_bit_of_a_header_is_noticed(bit: int) -> None:
-    data = bytearray(encode_frame(UNIT))
-    data[bit // 8] ^= 1 << bit % 8
+def test_each_flipped_bit_of_a_header_is_noticed() -> None:
+    for bit in range(HEADER_BYTES * 8):
+        data = bytearray(encode_frame(UNIT))
+        data[bit // 8] ^= 1 << bit % 8
 
-    with pytest.raises((BadFrameError, ChecksumError)):
-        FrameDecoder().feed(bytes(data))
+        with pytest.raises((BadFrameError, ChecksumError)):
+            FrameDecoder().feed(bytes(data))
 
 
 def test_a_flipped_bit_of_a_payload_is_noticed() -> None:

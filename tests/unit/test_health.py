@@ -1,32 +1,6 @@
 """A module that is not well says why."""
 
-from typing import Any
-
-from streams.health import module_health
-
-Json = dict[str, Any]
-
-LINK: Json = {"peer": "us", "state": "up", "error": "", "rewinds": 0, "units": 500}
-WELL: Json = {
-    "is_ready": True,
-    "links_out": [LINK],
-    "fallbacks": {"us": {"state": "ready", "error": ""}},
-    "ownership": {"holds": [0], "troubles": {}},
-    "contradictions": {},
-    "copies": [{"from": "us", "topic": "orders", "state": "up", "reason": ""}],
-    "groups": [{"group": "regional-0", "leader": "eu-1", "trouble": ""}],
-    "placement_troubles": {},
-}
-
-
-def health(enabled: dict[str, bool] | None = None, **changed: Any) -> dict[str, tuple[str, str]]:
-    """Return the modules that are not well."""
-    found = module_health(WELL | changed, enabled or {})
-    return {
-        module: (one["health"], one["cause"])
-        for module, one in found.items()
-        if one["cause"] or one["health"] != "ok"
-    }
+from tests.harness.statuses import LINK, health
 
 
 def test_all_is_well() -> None:

@@ -1,55 +1,22 @@
 """Task graphs of every format, and errors that name the task."""
 
-import io
 import json
 from typing import Any
 
-import fastavro
 import pytest
 
 from schemas import registry
 from schemas.errors import TaskGraphError
 from streams.placement.graph import DataFile, Region, Task, TaskGraph
 from streams.placement.readers import read_graph
+from tests.harness.task_graphs import RECORD, container, workflow
 
-RECORD: dict[str, Any] = {
-    "name": "shop",
-    "tasks": [
-        {"name": "db", "state_bytes": 9, "region": "eu-west"},
-        {"name": "web", "work_s": 2.5},
-    ],
-    "files": [{"name": "rows", "size_bytes": 70, "writer": "db", "readers": ["web"]}],
-    "regions": [{"name": "eu-west", "capacity": 4}, {"name": "us-east"}],
-}
 GRAPH = TaskGraph(
     [Task("db", state_bytes=9, region="eu-west"), Task("web", 2.5)],
     [DataFile("rows", 70, 0, (1,))],
     "shop",
     [Region("eu-west", 4), Region("us-east")],
 )
-
-
-def workflow(**changes: Any) -> bytes:
-    """A fork of two tasks: `a` writes what `b` and `c` read; `c` waits for `b`, too."""
-    tasks = [
-        {"id": "a", "parents": [], "inputFiles": ["in"], "outputFiles": ["out"]},
-        {"id": "b", "parents": ["a"], "inputFiles": ["out"], "outputFiles": []},
-        {"id": "c", "parents": ["a", "b"], "inputFiles": ["out", "in"]},
-    ]
-    files = [{"id": "in", "sizeInBytes": 5}, {"id": "out", "sizeInBytes": 7}]
-    specification = {"tasks": tasks, "files": files} | changes
-    execution = {"tasks": [{"id": "b", "runtimeInSeconds": 3.5}]}
-    document = {
-        "name": "fork",
-        "workflow": {"specification": specification, "execution": execution},
-    }
-    return json.dumps(document).encode()
-
-
-def container(record: dict[str, Any]) -> bytes:
-    out = io.BytesIO()
-    fastavro.writer(out, registry.schema("TaskGraph"), [record])
-    return out.getvalue()
 
 
 @pytest.mark.parametrize(

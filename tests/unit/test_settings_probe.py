@@ -6,9 +6,9 @@ from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.node.settings_probe import SettingsProbe
 from streams import topics
 from streams.settings_topic import save_setting
+from tests.harness.statuses import health
 from tests.harness.virtual_time import run
 from tests.harness.waiting import pause_s
-from tests.unit.test_health import health
 
 
 def test_damaged_settings_degrade_health_until_they_are_readable_again():

@@ -13,8 +13,7 @@ from streams.web.console.merging import join_nodes, join_regions
 from streams.web.console.recorder import Recorder
 from streams.web.mirror_metrics import mirror_metrics
 from tests.harness.console import status
-from tests.system.programs.test_cli_local import STATUS
-from tests.unit.test_health import health
+from tests.harness.statuses import STATUS, health
 
 UP = {
     "from": "west",

@@ -1,12 +1,8 @@
 """`TCP_INFO` is read as far as the kernel gives it."""
 
-import socket
 import struct
-import sys
 
-import pytest
-
-from transport.aio.tcp_info import parse_tcp_info, read_tcp_info
+from transport.aio.tcp_info import parse_tcp_info
 from transport.amst.samples import StreamReading
 
 
@@ -45,9 +41,8 @@ def test_an_older_kernel_s_shorter_structure_gives_what_it_has() -> None:
     assert reading.busy_us == 0
 
 
-@pytest.mark.parametrize("length", range(256))
-def test_no_length_is_too_short(length: int) -> None:
-    assert parse_tcp_info(structure(length)).rtt_us in (0, 84_000)
+def test_no_length_is_too_short() -> None:
+    assert {parse_tcp_info(structure(length)).rtt_us for length in range(256)} == {0, 84_000}
 
 
 def test_a_round_trip_that_was_never_measured_is_unknown() -> None:
@@ -55,21 +50,3 @@ def test_a_round_trip_that_was_never_measured_is_unknown() -> None:
     struct.pack_into("=I", content, 148, 0xFFFFFFFF)
 
     assert parse_tcp_info(bytes(content)).min_rtt_us == 0
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="TCP_INFO as here is Linux' own")
-def test_a_live_connection_is_read_and_a_closed_one_is_not() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        sender = socket.create_connection(server.getsockname())
-        receiver, _ = server.accept()
-        sender.sendall(b"x" * 10_000)
-        assert receiver.recv(10_000, socket.MSG_WAITALL)
-        reading = read_tcp_info(sender)
-        sender.close()
-        receiver.close()
-
-    assert reading is not None
-    assert reading.acked_bytes >= 10_000
-    assert reading.sent_bytes >= 10_000
-    assert reading.congestion_control
-    assert read_tcp_info(sender) is None

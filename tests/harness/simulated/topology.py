@@ -297,6 +297,15 @@ class Federation:
         return seconds
 
 
+async def converged(edges):
+    federation = Federation(edges)
+    federation.start()
+    await federation.write_everywhere()
+    await federation.converge()
+    await federation.sleep(1)
+    return federation
+
+
 def simulate(scenario):
     """Run a coroutine that builds a `Federation`; an exception that a node only logs fails it."""
     crashes = []

@@ -10,7 +10,7 @@ from dwcp.node.memory import memory_json
 from schemas.errors import MalformedEventError
 from schemas.registry import decode_event, event_header
 from tests.harness.repository import ROOT
-from tests.unit.test_health import health
+from tests.harness.statuses import health
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="RLIMIT_DATA covers mmap only on Linux"),

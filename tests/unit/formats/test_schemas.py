@@ -17,7 +17,7 @@ import pytest
 from fastavro import schemaless_writer
 from fastavro.schema import load_schema, parse_schema, to_parsing_canonical_form
 from fastavro.validation import validate
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from schemas import registry
@@ -115,25 +115,21 @@ def assert_agreement(name: str, record: Record) -> None:
         assert contains(record, decoded)
 
 
-@settings(deadline=None, max_examples=50)
 @given(record=CHANGE)
 def test_a_state_change_is_the_same_to_both(record: Record) -> None:
     assert_agreement("StateChange", record)
 
 
-@settings(deadline=None, max_examples=50)
 @given(record=BATCH)
 def test_a_state_batch_is_the_same_to_both(record: Record) -> None:
     assert_agreement("StateBatch", record)
 
 
-@settings(deadline=None, max_examples=50)
 @given(record=LETTER)
 def test_a_dead_letter_is_the_same_to_both(record: Record) -> None:
     assert_agreement("DeadLetter", record)
 
 
-@settings(deadline=None, max_examples=50)
 @given(deltas=st.lists(delta(CHOSEN_ALIKE | LONG), max_size=6))
 def test_the_oracle_reads_every_value_of_a_delta(deltas: list[Record]) -> None:
     record = CHANGE_PATCH | {"deltas": deltas, "seen": []}
@@ -529,7 +525,6 @@ def test_an_unknown_fingerprint_is_named() -> None:
         decode_event(b"\xc3\x01" + bytes(range(1, 9)) + b"x")
 
 
-@settings(deadline=None, max_examples=50)
 @given(data=st.binary(max_size=200))
 def test_no_bytes_behind_a_known_header_raise_anything_else(data: bytes) -> None:
     for name in ("StateChange", "StateBatch", "DeadLetter"):

@@ -50,6 +50,7 @@ def test_a_run_gets_the_secrets_that_the_import_leaves_out(imported, monkeypatch
     for name in result.json["variables"]:
         monkeypatch.setenv(name, "")  # so that it is removed afterwards
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr("dwcp.mirrormaker.processes.free_port", lambda port=1: port)
     translation = translate(result.path, ["DR_site"], {"primary": "us-east"})
 
     with node_configs(translation, {"web": {"reads_max": 5}}, None) as configs:

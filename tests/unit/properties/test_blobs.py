@@ -1,6 +1,7 @@
 """Whatever two copies of an object look like, the peer gets the new one or a named error."""
 
 import contextlib
+import functools
 import random
 
 import pytest
@@ -31,7 +32,9 @@ class Blob(bytes):
 contents = st.one_of(
     st.binary(max_size=300),
     st.builds(
-        lambda seed, size, letters: Blob(random.Random(seed).choices(range(letters), k=size)),
+        lambda seed, size, letters: Blob(
+            random.Random(seed).randbytes(size).translate(bytes(n % letters for n in range(256)))
+        ),
         st.integers(0, 99),
         st.sampled_from([1, 4_095, 4_096, 4_097, 40_000, 200_000]),
         st.sampled_from([1, 4, 256]),
@@ -71,7 +74,7 @@ def test_every_encoding_takes_any_two_contents(old: bytes, new: bytes, encoding:
             assert len(decode_as(encoding, body, lie, old)) <= lie
 
 
-@settings(max_examples=300)
+@settings(max_examples=3 * settings.default.max_examples)
 @given(edited(), st.data())
 def test_a_damaged_unit_never_gives_a_wrong_object(
     pair: tuple[bytes, bytes], data: st.DataObject
@@ -107,11 +110,15 @@ def test_a_unit_against_another_copy_is_refused(pair: tuple[bytes, bytes], other
     assert other == old or unit[0] == Encoding.RAW
 
 
+@functools.cache
+def bomb() -> bytes:
+    return encode_as(Encoding.PREFIX, bytes(1 << 26), b"")
+
+
 @given(st.binary(max_size=200), st.sampled_from([Encoding.PREFIX, Encoding.PAGES]))
 def test_a_bomb_is_stopped(body: bytes, encoding: Encoding) -> None:
-    bomb = encode_as(Encoding.PREFIX, bytes(1 << 26), b"") + body
     with pytest.raises(BadUnitError):
-        decode_as(encoding, bomb, 1_000, b"")
+        decode_as(encoding, bomb() + body, 1_000, b"")
 
 
 @pytest.mark.parametrize("size", [0, 1, 1 << 20, 9 << 20, 32 << 20])

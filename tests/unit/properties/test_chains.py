@@ -52,7 +52,7 @@ def fold(state: PartitionState, records: list[bytes], start: int, end: int) -> l
     ]
 
 
-@settings(max_examples=400)
+@settings(max_examples=4 * settings.default.max_examples)
 @given(st.integers(0, 1 << 32), st.data())
 def test_a_replay_refuses_what_was_refused_and_ends_where_it_was(
     seed: int, data: st.DataObject

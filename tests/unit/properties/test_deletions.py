@@ -10,8 +10,8 @@ from schemas.clocks import pack_stamp
 from streams.state.outcomes import Position
 from streams.state.partition import BUCKET_COUNT, PartitionState
 from tests.harness.events import APPENDED_MS, batch, delete, patch, put
+from tests.harness.folding import orders
 from tests.harness.strategies import REGIONS
-from tests.unit.properties.test_state import orders
 
 Record = tuple[int, StateChange]  # append time
 

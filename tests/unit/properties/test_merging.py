@@ -9,7 +9,7 @@ from streams.state.entity_records import vector_of
 from streams.state.merging import merge_bucket
 from streams.state.partition import BUCKET_COUNT, PartitionState
 from streams.state.snapshot import encode_bucket
-from tests.unit.properties.test_state import Log, deliver, logs, orders, seen
+from tests.harness.folding import Log, deliver, logs, orders, seen
 
 
 def prefixes(written: dict[str, Log], order: Random) -> dict[str, Log]:

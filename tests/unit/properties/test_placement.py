@@ -1,7 +1,7 @@
 """Placement: each task once, pins and limits kept, the same answer twice, the bytes as counted."""
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from schemas.errors import TaskGraphError
@@ -32,7 +32,6 @@ def graphs(draw: st.DrawFn) -> TaskGraph:
     return TaskGraph(tasks, draw(st.lists(file, max_size=40)))
 
 
-@settings(deadline=None, max_examples=60)
 @given(graph=graphs(), rate=st.sampled_from([1e3, 1e6]))
 @example(graph=TaskGraph([Task("tiny", 1e-307)], []), rate=1e3)
 def test_pins_and_limits_are_kept_and_the_answer_is_the_same_twice(
@@ -50,7 +49,6 @@ def test_pins_and_limits_are_kept_and_the_answer_is_the_same_twice(
     assert plan(graph, REGIONS, links) == found
 
 
-@settings(deadline=None, max_examples=60)
 @given(graph=graphs())
 def test_a_file_crosses_once_for_each_further_region(graph: TaskGraph) -> None:
     assignment = round_robin(graph, REGIONS)

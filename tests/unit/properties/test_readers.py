@@ -8,7 +8,7 @@ import random
 from collections import Counter
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from dwcp.config.region import load_config
@@ -17,10 +17,9 @@ from dwcp.inputs.properties import read_properties
 from dwcp.inputs.task_graphs import load_graph
 from dwcp.inputs.traces import read_traces
 from schemas.errors import DwcpError
-from tests.unit.test_placement_readers import RECORD, container, workflow
+from tests.harness.task_graphs import RECORD, container, workflow
 
 ROUNDS = 300
-SEEDED = settings(derandomize=True, database=None, deadline=None, max_examples=50)
 NAMES = st.text('aZ9é東 ,;|"[/:', max_size=6).map("n{}x".format)
 CONFIG = """region: eu
 peers: {us: 'h:1'}
@@ -95,7 +94,6 @@ def test_encoding_line_ends_and_compression_do_not_matter(path, kind):
         assert read(path) == clean, seed
 
 
-@SEEDED
 @given(st.dictionaries(NAMES, st.lists(st.integers(0, 10**7), min_size=1)), st.integers())
 def test_an_exported_trace_keeps_its_samples(path, rates, seed):
     links = {name: [(at, rate / 100) for at, rate in enumerate(rates[name])] for name in rates}
@@ -106,7 +104,6 @@ def test_an_exported_trace_keeps_its_samples(path, rates, seed):
     assert read_traces(path) == links
 
 
-@SEEDED
 @given(st.dictionaries(st.tuples(NAMES, NAMES), st.integers(0, 10**12), min_size=1), st.integers())
 def test_an_exported_edge_list_keeps_its_edges(path, sizes, seed):
     rows = [(*pair, float(size)) for pair, size in sizes.items()]

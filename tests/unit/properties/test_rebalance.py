@@ -27,7 +27,7 @@ def slowed(graph: TaskGraph, factors: list[float]) -> TaskGraph:
     return replace(graph, tasks=[*tasks, *graph.tasks[len(tasks) :]])
 
 
-@settings(deadline=None, max_examples=15)
+@settings(max_examples=settings.default.max_examples // 3)
 @given(
     factors=st.lists(st.floats(0.1, 10), min_size=60, max_size=60),
     state_bytes=st.sampled_from([0, 10**6, 10**9, 10**12]),

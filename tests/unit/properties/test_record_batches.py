@@ -4,14 +4,13 @@ import random
 import struct
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from connectors import record_batch as batches
 from connectors.log import LogRecord
 from schemas.errors import LogError
 
-SEEDED = settings(derandomize=True, database=None, deadline=None, max_examples=100)
 CODECS = range(5)
 PAYLOADS = st.none() | st.binary(max_size=8).map(lambda data: data * 20)
 HEADERS = st.lists(st.tuples(st.text(max_size=3), PAYLOADS), max_size=2).map(tuple)
@@ -36,7 +35,6 @@ def records_of(parsed):
     return [record for batch in parsed for record in batches.read_records(batch)]
 
 
-@SEEDED
 @given(fetches(), st.data())
 def test_a_fetch_cut_anywhere_gives_its_whole_batches_from_the_wanted_offset(written, data):
     *whole, (last, last_records) = written
@@ -50,7 +48,6 @@ def test_a_fetch_cut_anywhere_gives_its_whole_batches_from_the_wanted_offset(wri
     assert records_of(scan.batches) == [record for record in records if record.offset >= wanted]
 
 
-@SEEDED
 @given(fetches(), st.data())
 def test_a_flipped_bit_stops_the_scan_before_its_batch(written, data):
     index = data.draw(st.integers(0, len(written) - 1))
@@ -64,7 +61,6 @@ def test_a_flipped_bit_stops_the_scan_before_its_batch(written, data):
     assert records_of(scan.batches) == [record for _, held in written[:index] for record in held]
 
 
-@SEEDED
 @given(fetches(), st.integers(1, 400))
 def test_recompressing_splitting_and_readdressing_keep_the_records(written, bytes_max):
     batch, records = written[0]

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 from schemas.changes import StateChange, check_change
 from schemas.ids import Version
 from streams.state.entity import Entity
-from streams.state.outcomes import Position
 from streams.state.partition import PartitionState
 from streams.state.snapshot import (
     MANIFEST_KEY,
@@ -18,19 +17,9 @@ from streams.state.snapshot import (
     encode_manifest,
     take_dirty,
 )
-from tests.harness.events import APPENDED_MS, batch
+from tests.harness.events import APPENDED_MS
+from tests.harness.folding import Log, deliver, logs, orders, registers, seen
 from tests.harness.strategies import REGIONS, changes
-
-Log = list[list[StateChange]]  # records of one origin
-logs = st.fixed_dictionaries(
-    {
-        r: st.lists(
-            st.lists(changes(r) | changes(r, are_merging=True), min_size=1, max_size=2), max_size=4
-        )
-        for r in REGIONS
-    }
-)
-orders = st.randoms(use_true_random=False)
 
 
 @st.composite
@@ -43,30 +32,11 @@ def writes(draw: st.DrawFn) -> list[tuple[Version, StateChange]]:
     ]
 
 
-def registers(entity: Entity) -> object:
-    fields = {key: (f.version, f.is_removed, repr(f.show())) for key, f in entity.fields.items()}
-    return entity.version, entity.document, fields, entity.newest, entity.entity_type
-
-
 def applied(done: list[tuple[Version, StateChange]]) -> tuple[Entity, int]:
     entity, total = Entity("e", 0), 0
     for version, change in done:
         total += entity.apply(change, version) or 0
     return entity, total
-
-
-def deliver(state: PartitionState, written: dict[str, Log], order: Random) -> None:
-    """Fold all origins' records, each origin in order, mixed and some twice."""
-    at = dict.fromkeys(written, 0)
-    while left := [region for region in written if at[region] < len(written[region])]:
-        region = order.choice(left)
-        offset = order.randint(0, at[region])
-        state.apply(batch(*written[region][offset]), Position(region, offset, APPENDED_MS))
-        at[region] += offset == at[region]
-
-
-def seen(state: PartitionState) -> object:
-    return {name: (registers(e), e.materialise()) for name, e in state.entities.items()}
 
 
 @given(writes(), orders)

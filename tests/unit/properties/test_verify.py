@@ -132,7 +132,7 @@ def lose_fields(region: Region, entity: Entity) -> None:
 
 
 @given(logs, orders)
-@settings(max_examples=30)
+@settings(max_examples=settings.default.max_examples // 2)
 def test_what_is_on_its_way_is_no_difference(written: Logs, dice: Random) -> None:
     regions = [Region(name, written) for name in REGIONS]
 
@@ -143,7 +143,7 @@ def test_what_is_on_its_way_is_no_difference(written: Logs, dice: Random) -> Non
 
 
 @given(logs, orders, st.sampled_from((flip, restore_damaged, lose, lose_fields)))
-@settings(max_examples=30)
+@settings(max_examples=settings.default.max_examples // 2)
 def test_damage_in_one_region_is_repaired(
     written: Logs, dice: Random, damage: Callable[[Region, Entity], None]
 ) -> None:

@@ -11,7 +11,7 @@ from benchmarks.hde.bench import changes_of
 from benchmarks.hde.streams import Plan, open_stream
 from schemas.errors import ConfigError
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 DATA = Path(os.environ.get("DWCP_DATA", ROOT / "../shared/data"))
 SYNTHETIC = ["synthetic-vm", "synthetic-node", "synthetic-pod"]
 REAL = [

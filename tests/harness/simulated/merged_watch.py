@@ -1,0 +1,36 @@
+"""Reads `/watch?from=` of a simulated region, without HTTP."""
+
+import contextlib
+import json
+
+from connectors.memory import MemoryLog
+from streams.web.server.forwarding import Forwarder, Neighbours
+from streams.web.state.resuming import ResumableWatches
+
+
+async def lines_of(region, start, prefix=""):
+    node = region.node
+    watches = ResumableWatches(
+        MemoryLog(region.cluster), node.replica, Forwarder(Neighbours()), node.merged.to_json
+    )
+    watch = await watches.open(start, prefix)
+    async with contextlib.aclosing(watch.chunks()) as chunks:
+        async for chunk in chunks:
+            for line in chunk.splitlines():
+                yield json.loads(line)
+
+
+async def until_caught_up(lines):
+    read = [await anext(lines)]
+    while not read[-1].get("caught_up"):
+        read.append(await anext(lines))
+    return read
+
+
+async def watched(region, start, prefix=""):
+    async with contextlib.aclosing(lines_of(region, start, prefix)) as lines:
+        return await until_caught_up(lines)
+
+
+def changes(lines):
+    return [(line["entity"], line["version"], line["document"]) for line in lines if "type" in line]
