@@ -45,25 +45,33 @@ demo: $(VENV)/.runtime ## Three regions on this machine: replicate state, mirror
 warm-up: $(VENV)/.dev ## Fetch Kafka and archive its classes once, so that brokers start faster.
 	@$(BIN)/python -m connectors.embedded.warm_up
 
-test: warm-up ## Everything but the slow tests, on real Kafka too.
+test: warm-up ## Unit, simulation and repository tests, and a short pass on real Kafka.
 	$(BIN)/python -m pytest $(PARALLEL) $(ARGS)
 
-test-slow: warm-up ## Kills of nodes and brokers under load, upgrades, the quick start from a wheel; minutes.
-	$(BIN)/python -m pytest $(PARALLEL) -m slow $(ARGS)
+# These wait much of their time, so they get a worker more.
+test-slow: JOBS = 3
+test-slow: warm-up ## The system tests: real brokers, sockets and processes.
+	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness --ignore tests/system/smoke $(ARGS)
+
+test-soak: warm-up ## Long kill runs, more seeds, and property tests with new examples; not in CI.
+	$(BIN)/python -m pytest $(PARALLEL) tests/soak tests/unit --hypothesis-profile soak --timeout 900 $(ARGS)
+
+flakes: warm-up ## Repeat tests under CPU load, and keep a failure's logs: ARGS="--runs 5 tests/system/link".
+	@$(BIN)/python -m tests.soak.flakes $(ARGS)
 
 test-go: warm-up ## The Go client and its Raft example against real regions; part of test-slow.
-	$(BIN)/python -m pytest -m slow tests/system/state/test_service_calls.py -k test_go $(ARGS)
+	$(BIN)/python -m pytest tests/system/state/test_service_calls.py -k test_go $(ARGS)
 
 test-install: $(VENV)/.dev ## The quick start and guides from a wheel, an sdist, a git URL and a clone.
-	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest -m slow tests/system/programs/test_first_hour.py $(ARGS)
+	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest tests/system/programs/test_first_hour.py $(ARGS)
 
 test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=3.6.2.
 	$(BIN)/python -m connectors.embedded.pin $(VENV)/kafka-$(KAFKA).jars \
 		org.apache.kafka:kafka_2.13:$(KAFKA) org.apache.logging.log4j:log4j-slf4j-impl:2.24.3
-	KAFKA_JARS=$(VENV)/kafka-$(KAFKA).jars $(BIN)/python -m pytest tests/contracts tests/broker $(ARGS)
+	KAFKA_JARS=$(VENV)/kafka-$(KAFKA).jars $(BIN)/python -m pytest tests/system/contracts tests/system/kafka tests/system/smoke $(ARGS)
 
 test-containers: $(VENV)/.dev ## Kafka and nodes in containers, if an engine is available.
-	$(BIN)/python -m pytest -m containers -rs $(ARGS)
+	$(BIN)/python -m pytest tests/system/containers -m containers -rs $(ARGS)
 
 docker-images: $(VENV)/.dev ## Build the images dwcp-node and dwcp-kafka; ARGS=kafka for one.
 	@$(BIN)/python -m tests.harness.containers.images $(ARGS)

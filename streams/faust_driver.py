@@ -4,7 +4,7 @@ Faust reads uncommitted records unless it runs its own transactions. A record of
 is aborted later would advance our vector: the origin would never be asked for it again.
 
 The private attributes below are those of aiokafka 0.14 and faust-streaming 0.15.3. Both are pinned,
-and `test_node.py`, `test_faust_driver.py` and `test_fences.py` in `tests/broker` notice when they
+and `test_node.py`, `test_faust_driver.py` and `test_fences.py` in `tests/system` notice when they
 stop working.
 """
 

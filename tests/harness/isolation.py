@@ -3,21 +3,21 @@
 import asyncio
 import gc
 import inspect
+import os
 import socket
 import subprocess
 import time
-from pathlib import Path
 
 import pytest
 
 from tests.harness.virtual_time import WALL_S, VirtualTimeLoop
 
-_TESTS = Path(__file__).parents[1]
 _VIRTUAL = ("unit", "simulation")
 
 
 def _suite(item):
-    return item.path.relative_to(_TESTS).parts[0] if item.path.is_relative_to(_TESTS) else ""
+    """Return the folder below `tests` that a test is in."""
+    return item.nodeid.removeprefix("tests/").partition("/")[0]
 
 
 def pytest_asyncio_loop_factories(item):
@@ -42,6 +42,9 @@ def _isolated(request):
                 patch.setattr(socket.socket, method, _refuse)
         if suite in _VIRTUAL:
             patch.setattr(subprocess.Popen, "__init__", _refuse)
+            patch.setenv(
+                "SSL_CERT_FILE", os.devnull
+            )  # the machine's authorities take 0.1 s to load
         if inspect.iscoroutinefunction(request.function):
             loop = request.getfixturevalue("_own_loop")
             if suite in _VIRTUAL:

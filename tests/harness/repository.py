@@ -44,6 +44,12 @@ def tree_of(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
 
 
+@functools.cache
+def nodes_of(path: Path) -> tuple[ast.AST, ...]:
+    """Return the calls and exception handlers of a module."""
+    return tuple(n for n in ast.walk(tree_of(path)) if isinstance(n, ast.Call | ast.ExceptHandler))
+
+
 def text_of(path: Path) -> str:
     """Return a file's text, empty for one that is none."""
     try:

@@ -1,11 +1,14 @@
 """The five generic package names are ours."""
 
+import functools
 import importlib.util
 from importlib.metadata import packages_distributions
 
 import pytest
 
 from tests.harness.repository import PACKAGES, ROOT
+
+distributions = functools.cache(packages_distributions)
 
 
 @pytest.mark.parametrize("package", PACKAGES)
@@ -16,7 +19,7 @@ def test_a_package_comes_from_this_repository_and_nobody_else_claims_its_name(
 
     assert spec is not None
     assert spec.origin == str(ROOT / package / "__init__.py")
-    assert set(packages_distributions().get(package, ())) <= {"dwcp"}
+    assert set(distributions().get(package, ())) <= {"dwcp"}
 
 
 @pytest.mark.parametrize("package", PACKAGES)

@@ -6,7 +6,6 @@ An exemption is a line in a table here, with its reason beside it.
 import ast
 import os
 import re
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -15,6 +14,7 @@ from tests.harness.repository import (
     PACKAGES,
     committed_files,
     name_of,
+    nodes_of,
     python_files,
     text_of,
     tree_of,
@@ -24,19 +24,13 @@ SOURCES: Final = python_files(*PACKAGES)
 EVERYWHERE: Final = python_files(*PACKAGES, "tests", "benchmarks", "examples")
 TESTS: Final = python_files("tests")
 
-SLEEPERS: Final = {
-    "tests/harness/oracles/mirror.py": "polls real clusters once a second",
-    "tests/harness/waiting.py": "the one place that waits, up to a deadline",
-    "tests/system/kafka/test_kafka_consumers.py": "a reader that is slow",
-    "tests/harness/simulated/federation.py": "in virtual time",
-    "tests/harness/simulated/mirror.py": "in virtual time",
-    "tests/simulation/test_mirror_loops.py": "in virtual time",
-    "tests/harness/network.py": "in virtual time",
-    "tests/harness/simulated/region.py": "in virtual time",
-    "tests/simulation/test_mirror_trouble.py": "in virtual time",
-    "tests/simulation/test_group_moves.py": "in virtual time",
-    "tests/harness/simulated/topology.py": "in virtual time",
-}
+# Where time is virtual, and the one module that waits in real time.
+SLEEPERS: Final = (
+    "tests/simulation/",
+    "tests/harness/simulated/",
+    "tests/harness/network.py",
+    "tests/harness/waiting.py",
+)
 # Hosts that may be named in a URL: everybody's, or nobody's.
 HOSTS: Final = {
     "127.0.0.1": "this machine",
@@ -47,12 +41,6 @@ HOSTS: Final = {
     "10.0.0.2": "an example",
     "www.w3.org": "the name space of SVG",
 }
-
-
-def functions(path: Path) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in ast.walk(tree_of(path)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node
 
 
 def test_every_module_says_what_it_is() -> None:
@@ -74,11 +62,15 @@ def is_empty(step: ast.stmt) -> bool:
     return is_constant or isinstance(step, ast.Pass | ast.Continue)
 
 
+def called(call: ast.Call) -> str:
+    return getattr(call.func, "attr", None) or getattr(call.func, "id", "")
+
+
 def swallows(node: ast.AST) -> bool:
     """Tell whether a broad `except` does nothing, or a `suppress` suppresses everything."""
     if isinstance(node, ast.ExceptHandler) and is_broad(node.type):
         return node.type is None or all(map(is_empty, node.body))
-    if isinstance(node, ast.Call) and ast.unparse(node.func).endswith("suppress"):
+    if isinstance(node, ast.Call) and called(node) == "suppress":
         return any(map(is_broad, node.args))
     return False
 
@@ -87,7 +79,7 @@ def test_no_error_is_swallowed() -> None:
     found = [
         f"{name_of(path)}:{getattr(node, 'lineno', 0)}"
         for path in EVERYWHERE
-        for node in ast.walk(tree_of(path))
+        for node in nodes_of(path)
         if swallows(node)
     ]
 
@@ -98,15 +90,22 @@ def is_sleep(node: ast.AST) -> bool:
     """Tell whether a call lets time pass; `asyncio.sleep(0)` only lets others run."""
     return (
         isinstance(node, ast.Call)
+        and called(node) == "sleep"
         and ast.unparse(node.func) in ("time.sleep", "asyncio.sleep", "sleep")
         and [ast.unparse(argument) for argument in node.args] != ["0"]
     )
 
 
 def test_no_test_sleeps() -> None:
-    found = {name_of(path) for path in TESTS if any(map(is_sleep, ast.walk(tree_of(path))))}
+    sleeping = [name_of(path) for path in TESTS if any(map(is_sleep, nodes_of(path)))]
 
-    assert found == SLEEPERS.keys(), "wait for what you mean: tests.harness.waiting.until"
+    assert not [name for name in sleeping if not name.startswith(SLEEPERS)], "use `until`"
+
+
+def test_no_test_module_is_imported() -> None:
+    imports = re.compile(r"^ *(from|import) tests\.[\w.]*( import |\.)test_", re.MULTILINE)
+
+    assert not [name_of(path) for path in EVERYWHERE if imports.search(text_of(path))]
 
 
 def test_nothing_of_the_machine_it_was_written_on_is_in_a_file() -> None:

@@ -1,7 +1,6 @@
 """Subjects stay encrypted in `dwcp.merged`, and an erasure covers it."""
 
 import json
-from unittest import mock
 
 import pytest
 
@@ -37,8 +36,6 @@ CLOSE_S = 60
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
     monkeypatch.setattr(merged_publisher, "CLOSE_S", CLOSE_S)
-    with mock.patch("streams.state.io.restore.gc"):
-        yield
 
 
 async def search(region, others=(), residency=None):

@@ -43,11 +43,10 @@ PARTITION = partition_of("a", len(PARTITIONS))
 
 @pytest.fixture
 def simulate():
-    """Run a scenario in virtual time; a restore's garbage collection would take most of it."""
+    """Run a scenario in virtual time."""
     with (
         asyncio.Runner(loop_factory=VirtualTimeLoop) as runner,
         virtual_process(runner.get_loop()),
-        mock.patch("streams.state.io.restore.gc"),
         mock.patch("time.thread_time", return_value=0.0),
     ):
         yield runner.run

@@ -1,6 +1,6 @@
 """Leases, sessions and snapshots of a group's state; its linearizability is the simulation's."""
 
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from streams.consensus import machine as limits
@@ -25,7 +25,6 @@ def entry(index: int, elapsed_ms: int, *commands: Command) -> Entry:
     return Entry(1, index, "node", "", elapsed_ms, commands)
 
 
-@settings(deadline=None)
 @given(written=ENTRIES, cut=st.integers(0, 12))
 def test_a_snapshot_and_the_rest_of_the_log_give_the_same_as_the_whole_log(
     written: list[tuple[int, list[Command]]], cut: int

@@ -15,9 +15,9 @@ from schemas.field_writes import add_to_field
 from streams.state.outcomes import Position
 from streams.state.partition import PartitionState
 from tests.harness.events import APPENDED_MS, event, patch
+from tests.harness.folding import orders
 from tests.harness.strategies import REGIONS
 
-orders = st.randoms(use_true_random=False)
 regions = st.sampled_from(REGIONS)
 
 

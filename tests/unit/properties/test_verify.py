@@ -16,6 +16,7 @@ from streams.state.partition import PartitionState
 from streams.state.store import StateStore
 from streams.verify.comparing import Comparing, Verdict
 from tests.harness.events import APPENDED_MS, batch
+from tests.harness.folding import orders
 from tests.harness.strategies import REGIONS, changes
 
 Logs = dict[str, list[list[StateChange]]]
@@ -28,7 +29,6 @@ logs = st.fixed_dictionaries(
         for region in REGIONS
     }
 )
-orders = st.integers(0, 1 << 32).map(Random)
 
 
 class Region:
