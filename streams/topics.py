@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import Final
 
 from connectors.encryption import KEYS_TOPIC
@@ -114,8 +115,13 @@ def merged_spec(settings: TopicSettings) -> TopicSpec:
 
 def is_own(topic: str) -> bool:
     """Tell whether DWCP makes a topic of this name."""
+    return topic.startswith(SERVICE_LOGS) or topic in _own_names()
+
+
+@cache
+def _own_names() -> frozenset[str]:
     specs = (*topic_specs(TopicSettings()), *log_specs(1, 1), merged_spec(TopicSettings()))
-    return topic.startswith(SERVICE_LOGS) or any(spec.name == topic for spec in specs)
+    return frozenset(spec.name for spec in specs)
 
 
 def _durable(replication_factor: int) -> dict[str, str]:
