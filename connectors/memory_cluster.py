@@ -199,7 +199,7 @@ class MemoryCluster:
 
     def topic_id(self, topic: str) -> str:
         """Return what tells a topic from others of its name."""
-        self.offsets(topic)
+        self._partitions(topic)
         return f"{self._ids[topic]:032x}"
 
     def topics(self) -> list[str]:
@@ -295,8 +295,9 @@ class MemoryCluster:
                 f"{topic}/{partition}: [{from_offset}, {to_offset}) is not within "
                 f"[{part.start}, {part.end})"
             )
-        records = [r for r in part.records if from_offset <= r.offset < to_offset]
-        return RecordRange(partition, from_offset, to_offset, records)
+        first = bisect_left(part.records, from_offset, key=_OFFSET)
+        last = bisect_left(part.records, to_offset, first, key=_OFFSET)
+        return RecordRange(partition, from_offset, to_offset, part.records[first:last])
 
     def truncate(self, topic: str, partition: int, before_offset: int) -> None:
         """Drop what retention would drop."""
@@ -306,13 +307,16 @@ class MemoryCluster:
 
     def offsets(self, topic: str) -> list[tuple[int, int]]:
         """Return (start, end) of each partition."""
-        if topic not in self._topics:
-            raise LogUnavailableError(f"there is no topic {topic}")
-        return [(part.start, part.end) for part in self._topics[topic]]
+        return [(part.start, part.end) for part in self._partitions(topic)]
 
     def has(self, topic: str, partition: int) -> bool:
         """Tell whether a partition is there."""
         return 0 <= partition < len(self._topics.get(topic, ()))
+
+    def _partitions(self, topic: str) -> list[_Partition]:
+        if topic not in self._topics:
+            raise LogUnavailableError(f"there is no topic {topic}")
+        return self._topics[topic]
 
     def _partition(self, topic: str, partition: int) -> _Partition:
         if not self.has(topic, partition):
