@@ -16,12 +16,9 @@ from streams.mirror.io import stored_homes
 from streams.mirror.io.timing import now_s
 from streams.mirror.movement import QUIET_S
 from streams.settings_topic import save_setting
-from tests.harness.simulated.mirror_pair import COPY, SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
+from tests.harness.simulated.mirrormaker import CHECKPOINTS, checkpoints
 from tests.harness.waiting import pause_s
-from tests.simulation.test_group_kinds import stored_homes as lasting_homes
-from tests.simulation.test_mirror_direct import reading
-from tests.simulation.test_mirrormaker_topics import CHECKPOINTS, checkpoints
 
 SECOND = ("t", 1)
 CHANGELOG = "app-counts-changelog"
@@ -110,7 +107,6 @@ async def lose_east(regions, route):
 
 @any_route
 @pytest.mark.parametrize("region", ["east", "west"])
-@with_regions
 async def test_offsets_that_move_count_as_a_consumer(regions, route, region):
     async with standby(regions, route):
         async with assigned_reader(getattr(regions, region), SECOND):
@@ -123,7 +119,6 @@ async def test_offsets_that_move_count_as_a_consumer(regions, route, region):
 
 
 @any_route
-@with_regions
 async def test_members_that_have_left_are_not_waited_for(regions, route):
     async with standby(regions, route):
         regions.east.groups_with_members.add("app")
@@ -136,7 +131,6 @@ async def test_members_that_have_left_are_not_waited_for(regions, route):
 
 
 @pytest.mark.parametrize("region", ["east", "west"])
-@with_regions
 async def test_a_transaction_that_has_ended_is_not_a_member_that_has_left(regions, region):
     cluster = getattr(regions, region)
     async with standby(regions):
@@ -146,7 +140,6 @@ async def test_a_transaction_that_has_ended_is_not_a_member_that_has_left(region
         assert (await rows(regions))["app"]["moving_in"] == [region]
 
 
-@with_regions
 async def test_a_process_that_has_just_started_watches_first(regions):
     async with standby(regions), assigned_reader(regions.east, SOURCE):
         await regions.restart()
@@ -156,7 +149,6 @@ async def test_a_process_that_has_just_started_watches_first(regions):
 
 
 @any_route
-@with_regions
 async def test_a_move_waits_for_every_internal_topic(regions, route):
     joins = (
         "app-join-subscription-response-topic",
@@ -165,8 +157,8 @@ async def test_a_move_waits_for_every_internal_topic(regions, route):
     names = (CHANGELOG, REPARTITION, *joins)
     create(regions, *names)
     async with standby(regions, route):
+        await asyncio.gather(*(command(regions, "pause", topic) for topic in names))
         for topic in names:
-            await command(regions, "pause", topic)
             regions.produce(regions.east, "-", (topic, 0))
         assert (await move(regions, dry_run=True))["exact"]
         for number, topic in enumerate(names):
@@ -175,8 +167,7 @@ async def test_a_move_waits_for_every_internal_topic(regions, route):
         for topic, problem in zip(sorted(names), problems, strict=True):
             assert f"{topic} has not arrived" in problem
             assert "paused" in problem
-        for topic in names:
-            await command(regions, "resume", topic)
+        await asyncio.gather(*(command(regions, "resume", topic) for topic in names))
         regions.east.open_transactions[CHANGELOG, 0] = 2
         regions.produce(regions.east, "three", (CHANGELOG, 0))
         assert "a transaction is open" in await refusal(regions)
@@ -194,7 +185,6 @@ async def test_a_move_waits_for_every_internal_topic(regions, route):
         ({"topic": CHANGELOG}, f"is called east.{CHANGELOG} in west"),
     ],
 )
-@with_regions
 async def test_a_changelog_that_cannot_arrive_shows_before_the_move(regions, route, rule, text):
     create(regions, CHANGELOG)
     async with standby(regions, route, rules=[{"topic": "t"}, rule]):
@@ -204,7 +194,6 @@ async def test_a_changelog_that_cannot_arrive_shows_before_the_move(regions, rou
 
 
 @pytest.mark.parametrize("fault", ["stopped", "(--at)"])
-@with_regions
 async def test_a_changelog_without_lag_may_hold_another_state(regions, fault):
     create(regions, CHANGELOG)
     await pause_s(1)
@@ -218,7 +207,6 @@ async def test_a_changelog_without_lag_may_hold_another_state(regions, fault):
         assert fault in await refusal(regions)
 
 
-@with_regions
 async def test_a_topic_belongs_to_the_longest_id_that_may_be_an_application(regions):
     create(regions, "app-2-counts-changelog", "app-audit-log-changelog", "app-db-changelog")
     east = regions.east
@@ -233,7 +221,6 @@ async def test_a_topic_belongs_to_the_longest_id_that_may_be_an_application(regi
 
 
 @pytest.mark.parametrize("is_promoted", [False, True])
-@with_regions
 async def test_a_failback_needs_the_state_that_was_written_meanwhile(regions, is_promoted):
     create(regions, CHANGELOG)
     async with standby(regions, rules=[{"topic": "t"}, {"topic": CHANGELOG, "same_name": True}]):
@@ -254,7 +241,6 @@ async def test_a_failback_needs_the_state_that_was_written_meanwhile(regions, is
 
 @pytest.mark.parametrize("unread", ["", "y z"])
 @pytest.mark.parametrize("is_passed_over", [False, True])
-@with_regions
 async def test_a_purged_repartition_topic_moves_exactly(
     regions, unread, is_passed_over, monkeypatch
 ):
@@ -279,7 +265,6 @@ async def test_a_purged_repartition_topic_moves_exactly(
         assert regions.read(regions.west, tp, regions.west.group_offsets["app"][tp]) == unread
 
 
-@with_regions
 async def test_an_older_home_cannot_vouch_for_the_state(regions, monkeypatch):
     to_json = HomeGroup.to_json
     newer = ("has_joined", "internal_topics")
@@ -293,7 +278,6 @@ async def test_an_older_home_cannot_vouch_for_the_state(regions, monkeypatch):
         assert "upgrade east" in report["warnings"][0]
 
 
-@with_regions
 async def test_a_silent_home_has_an_age_and_its_changelogs_are_named(regions):
     create(regions, CHANGELOG)
     async with standby(regions):
@@ -308,7 +292,6 @@ async def test_a_silent_home_has_an_age_and_its_changelogs_are_named(regions):
 
 @pytest.mark.parametrize("route", ["link", "two nodes"])
 @pytest.mark.parametrize("naming", ["prefix", "same", "promoted"])
-@with_regions
 async def test_after_a_restart_the_target_shows_the_offsets_that_it_has(regions, route, naming):
     create(regions, CHANGELOG)
     regions.west.create(TopicSpec("own", 1))
@@ -334,7 +317,6 @@ async def test_after_a_restart_the_target_shows_the_offsets_that_it_has(regions,
         assert CHANGELOG in report["problems"][1]
 
 
-@with_regions
 async def test_a_directly_read_source_may_be_gone_at_the_start(regions, monkeypatch):
     async with standby(regions, "direct"):
         pass
@@ -357,7 +339,6 @@ async def test_a_directly_read_source_may_be_gone_at_the_start(regions, monkeypa
 
 
 @pytest.mark.parametrize("route", ["link", "two nodes"])
-@with_regions
 async def test_a_forced_failover_commits_the_checkpoints(regions, route):
     regions.east.group_metadata["app", SOURCE] = "text"
     async with standby(regions, route, rules=[{"topic": "t"}], sync_group_offsets=False):
@@ -374,7 +355,6 @@ async def test_a_forced_failover_commits_the_checkpoints(regions, route):
     ("fault", "text"),
     [("recreated", "is not used"), ("truncated", "ends before it"), ("denied", CHECKPOINTS)],
 )
-@with_regions
 async def test_checkpoints_that_cannot_be_trusted_are_not_committed(regions, fault, text):
     async with standby(regions, rules=[{"topic": "t"}], sync_group_offsets=False):
         await regions.stop()
@@ -392,7 +372,6 @@ async def test_checkpoints_that_cannot_be_trusted_are_not_committed(regions, fau
 
 @any_route
 @pytest.mark.parametrize("has_members", [False, True])
-@with_regions
 async def test_a_group_that_has_read_everything_has_no_lag_here(regions, route, has_members):
     async def lag():
         await pause_s(20)
@@ -413,7 +392,6 @@ async def test_a_group_that_has_read_everything_has_no_lag_here(regions, route, 
         assert await lag() == 1
 
 
-@with_regions
 async def test_no_lag_is_left_after_a_failback_to_a_transactional_topic(regions):
     async with standby(regions, rules=[{"topic": "t"}]):
         regions.produce(regions.east, "d -")
@@ -431,7 +409,6 @@ async def test_no_lag_is_left_after_a_failback_to_a_transactional_topic(regions)
         assert regions.read(regions.west, COPY, regions.west.group_offsets["app"][COPY]) == "f"
 
 
-@with_regions
 async def test_metadata_reaches_an_offset_that_has_passed_a_marker(regions):
     async with standby(regions, rules=[{"topic": "t"}]):
         regions.east.group_offsets["app"][SOURCE] = 3
@@ -443,7 +420,6 @@ async def test_metadata_reaches_an_offset_that_has_passed_a_marker(regions):
 
 
 @pytest.mark.parametrize("is_running", [False, True])
-@with_regions
 async def test_an_older_home_that_was_written_last_is_repaired(regions, is_running):
     newer, older = Home("g", "", 3), Home("g", "east", 2, "west")
     await (pause_s(5) if is_running else regions.stop())
@@ -452,13 +428,12 @@ async def test_an_older_home_that_was_written_last_is_repaired(regions, is_runni
     if not is_running:
         regions.start("west")
     await pause_s(5)
-    assert await lasting_homes(regions.west) == [newer]
+    assert await regions.west.stored_homes() == [newer]
     ends = regions.west.offsets("dwcp.settings")
     await pause_s(30)
     assert regions.west.offsets("dwcp.settings") == ends
 
 
-@with_regions
 async def test_a_position_before_a_reversal_translates_after_a_purge(regions):
     tp = (REPARTITION, 1)
     create(regions, REPARTITION)

@@ -14,12 +14,9 @@ from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.ownership.io.membership import Membership
 from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica, writer_name
-from tests.harness.simulated.mirror import SLOTS, _records
-from tests.harness.simulated.mirror_regions import with_regions
-from tests.harness.virtual_time import run
+from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_regions import ALL_SLOTS
 from tests.harness.waiting import pause_s
-
-ALL = frozenset(range(SLOTS))
 
 
 class Coordinator:
@@ -34,11 +31,11 @@ class Coordinator:
             raise LogUnavailableError("the coordinator is away")
 
     def assignment(self, share):
-        return Assignment(ALL, share, CAPABILITIES, confirm=self.confirm)
+        return Assignment(ALL_SLOTS, share, CAPABILITIES, confirm=self.confirm)
 
 
 def claim_count(regions):
-    return sum(r.key == claim_key("east") for r in _records(regions.west, topics.MIRROR, 0))
+    return sum(r.key == claim_key("east") for r in regions.west.records(topics.MIRROR))
 
 
 async def trickle(regions, numbers):
@@ -47,7 +44,6 @@ async def trickle(regions, numbers):
         await pause_s(0.5)
 
 
-@with_regions
 async def test_an_expelled_node_leaves_the_work_to_its_successor(regions):
     expelled, coordinator = regions.target, Coordinator(is_reachable=False)
     expelled.assign(coordinator.assignment(Share(0, 1, "before")))
@@ -68,7 +64,6 @@ async def test_an_expelled_node_leaves_the_work_to_its_successor(regions):
 
 
 @pytest.mark.parametrize("by", ["claim", "transactional id"])
-@with_regions
 async def test_a_member_resumes_within_two_seconds(regions, by):
     coordinator = Coordinator(is_reachable=True)
     regions.target.assign(coordinator.assignment(Share(0, 1, "1")))
@@ -86,7 +81,6 @@ async def test_a_member_resumes_within_two_seconds(regions, by):
     assert coordinator.heartbeats
 
 
-@with_regions
 async def test_a_fence_holds_up_every_slot_and_other_failures_none(regions):
     coordinator, slots = Coordinator(is_reachable=False), Slots(MemoryLog(regions.west), "x", SLOTS)
     slots.assign(coordinator.assignment(None))
@@ -102,7 +96,7 @@ async def test_a_fence_holds_up_every_slot_and_other_failures_none(regions):
     with pytest.raises(WriterFencedError):
         await slot.commit(())
     epochs = dict(regions.west._epochs)
-    for source, number in itertools.product(("east", "south"), ALL):
+    for source, number in itertools.product(("east", "south"), ALL_SLOTS):
         with pytest.raises(WriterFencedError, match="consumer group"):
             await slots.get(source, number).open()
     assert regions.west._epochs == epochs
@@ -111,22 +105,18 @@ async def test_a_fence_holds_up_every_slot_and_other_failures_none(regions):
     await slots.get("east", 0).open()
 
 
-def test_a_heartbeat_from_before_a_fence_does_not_count():
-    async def fence_twice():
-        membership.note_failure(WriterFencedError("first"))
-        waiting = asyncio.ensure_future(membership.require())
-        await pause_s(0.005)
-        membership.note_failure(WriterFencedError("second"))
-        await waiting
-        await membership.require()
-
+async def test_a_heartbeat_from_before_a_fence_does_not_count():
     coordinator = Coordinator(is_reachable=True)
     membership = Membership(coordinator.confirm)
-    run(fence_twice())
+    membership.note_failure(WriterFencedError("first"))
+    waiting = asyncio.ensure_future(membership.require())
+    await pause_s(0.005)
+    membership.note_failure(WriterFencedError("second"))
+    await waiting
+    await membership.require()
     assert coordinator.heartbeats == 2
 
 
-@with_regions
 async def test_a_state_partition_is_taken_back_only_by_a_member(regions):
     replica, failures = Replica("west", SLOTS, MemoryLog(regions.west)), []
     ownership = PartitionOwnership(replica, lambda: None, failures.append)

@@ -5,7 +5,8 @@ import pytest
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
 from streams import topics
-from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
+from tests.harness.simulated.mirror_files import IDENTITY, SETTLED_S, shown
+from tests.harness.simulated.mirror_regions import Cluster
 from tests.harness.waiting import pause_s
 
 
@@ -21,7 +22,6 @@ def hidden_marks(monkeypatch):
 
 
 @pytest.mark.parametrize("before", ["", "a"])
-@with_processes
 async def test_a_topic_is_not_mirrored_into_itself(processes, before):
     cluster = Cluster("orders")
     cluster.write("orders", before)
@@ -38,7 +38,6 @@ async def test_a_topic_is_not_mirrored_into_itself(processes, before):
 
 @pytest.mark.parametrize("are_marks_hidden", [False, True])
 @pytest.mark.parametrize("alias", ["a", "A"])
-@with_processes
 async def test_a_prefix_works_within_one_cluster(processes, request, alias, are_marks_hidden):
     if are_marks_hidden:
         request.getfixturevalue("hidden_marks")
@@ -53,7 +52,6 @@ async def test_a_prefix_works_within_one_cluster(processes, request, alias, are_
     assert [(row["topic"], row["is_copy"]) for row in mirror.left_out()] == [(copy, True)]
 
 
-@with_processes
 async def test_two_prefixes_within_one_cluster_do_not_copy_each_other(processes):
     cluster = Cluster("orders")
     for alias in "xy":
@@ -64,7 +62,6 @@ async def test_two_prefixes_within_one_cluster_do_not_copy_each_other(processes)
 
 
 @pytest.mark.parametrize("equal", ["cluster id", "topic id"])
-@with_processes
 async def test_one_equal_id_is_no_loop(processes, equal):
     a, b = Cluster("orders"), Cluster("orders")
     if equal == "cluster id":
@@ -78,7 +75,6 @@ async def test_one_equal_id_is_no_loop(processes, equal):
 
 
 @pytest.mark.parametrize("size", [2, 3])
-@with_processes
 async def test_prefixes_end_after_one_round_whatever_the_aliases(processes, size):
     ring = [Cluster("t"), *(Cluster() for _ in range(size - 1))]
     for number, source in enumerate(ring):
@@ -89,7 +85,6 @@ async def test_prefixes_end_after_one_round_whatever_the_aliases(processes, size
 
 
 @pytest.mark.usefixtures("hidden_marks")
-@with_processes
 async def test_without_marks_prefixes_end_by_their_names(processes):
     a, b = Cluster("t"), Cluster()
     mirror = processes.start(a, b, aliases=("s0", "d0"))
@@ -102,7 +97,6 @@ async def test_without_marks_prefixes_end_by_their_names(processes):
 
 @pytest.mark.parametrize("marks", ["read", "read after a race", "hidden"])
 @pytest.mark.parametrize("size", [2, 3])
-@with_processes
 async def test_a_ring_of_empty_topics_with_one_name_is_opened(processes, request, size, marks):
     if marks == "hidden":
         request.getfixturevalue("hidden_marks")
@@ -114,7 +108,8 @@ async def test_a_ring_of_empty_topics_with_one_name_is_opened(processes, request
     await pause_s(60)
     ring[0].write("t", "x")
 
-    rows = [(await processes.rows(mirror))["t"] for mirror in mirrors]
+    await pause_s(SETTLED_S)
+    rows = [shown(mirror)["t"] for mirror in mirrors]
 
     assert ring[0].values("t") == "x"
     assert {cluster.values("t") for cluster in ring} <= {"x", ""}
@@ -123,7 +118,6 @@ async def test_a_ring_of_empty_topics_with_one_name_is_opened(processes, request
     assert stopped["cause"] == ("UnknownPosition" if marks == "hidden" else "Refused")
 
 
-@with_processes
 async def test_a_chain_of_files_carries_the_first_one_s_mirror_topics(processes):
     a, b, c = Cluster("t"), Cluster(), Cluster()
     a.write("t", "x")
@@ -133,7 +127,6 @@ async def test_a_chain_of_files_carries_the_first_one_s_mirror_topics(processes)
     assert c.values("B.A.t") == "x"
 
 
-@with_processes
 async def test_a_selected_topic_is_copied_or_named_whatever_it_is_called(processes):
     a, b = Cluster("b.orders"), Cluster()
     mirror = processes.start(a, b, IDENTITY)
@@ -146,7 +139,6 @@ async def test_a_selected_topic_is_copied_or_named_whatever_it_is_called(process
 
 
 @pytest.mark.parametrize("is_lowest", [False, True])
-@with_processes
 async def test_a_ring_that_one_flow_cannot_see_is_opened_by_the_other(
     processes, monkeypatch, is_lowest
 ):

@@ -9,10 +9,10 @@ from connectors.log import NewRecord, TopicAcl, TopicSpec
 from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError
 from streams import topics
+from streams.mirror.io import provisioner
 from streams.mirror.rules import Rule
-from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
-from tests.harness.simulated.mirror_pair import COPY, with_pair
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_files import IDENTITY
+from tests.harness.simulated.mirror_regions import COPY, Cluster
 from tests.harness.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}
@@ -36,7 +36,6 @@ def left_by_mirrormaker(a, b, settings):
 
 @pytest.mark.parametrize("lines", ["", "use.defaults.from = source"])
 @pytest.mark.parametrize("where", ["topic", "broker"])
-@with_processes
 async def test_a_takeover_lowers_nothing_that_nobody_set_on_the_source(processes, lines, where):
     a, b = Cluster("orders"), Cluster()
     a.default_settings["retention.bytes"] = "1000"
@@ -51,7 +50,6 @@ async def test_a_takeover_lowers_nothing_that_nobody_set_on_the_source(processes
     assert b.inspect("A.orders").effective_settings.items() >= (roomy | own).items()
 
 
-@with_processes
 async def test_a_retention_of_the_source_topic_is_followed_and_audited(processes):
     a, b = Cluster("orders"), Cluster()
     b.default_settings["retention.ms"] = "-1"
@@ -69,7 +67,6 @@ async def test_a_retention_of_the_source_topic_is_followed_and_audited(processes
 
 @pytest.mark.parametrize("held", ["records", "expired records", "an aborted record"])
 @pytest.mark.parametrize(("lines", "name"), [(IDENTITY, "users"), ("", "A.users")])
-@with_processes
 async def test_a_topic_of_the_target_is_not_touched(processes, lines, name, held):
     a, b = Cluster("users", partitions=3), Cluster()
     a.write("users", "theirs")
@@ -86,7 +83,6 @@ async def test_a_topic_of_the_target_is_not_touched(processes, lines, name, held
     assert await b.audited() == []
 
 
-@with_pair
 async def test_a_policy_that_could_remove_records_is_left_to_the_operator(pair):
     await pair.mirror("a")
     pair.west.set_settings("east.t", COMPACT | {"retention.ms": "1"})
@@ -104,7 +100,6 @@ async def test_a_policy_that_could_remove_records_is_left_to_the_operator(pair):
 
 
 @pytest.mark.parametrize("is_refused", [False, True])
-@with_pair
 async def test_a_followed_policy_waits_for_its_retention(pair, is_refused):
     pair.east.set_settings("t", COMPACT)
     await pair.mirror("a", follow_settings=True)
@@ -117,7 +112,6 @@ async def test_a_followed_policy_waits_for_its_retention(pair, is_refused):
     assert (state, policy) == (("stopped", "compact") if is_refused else ("up", "delete"))
 
 
-@with_pair
 async def test_an_old_source_cannot_say_what_is_a_default_so_nothing_is_lowered(pair):
     await pair.stop(pair.source, pair.target)
     pair.link(pair.source, pair.target, capabilities=frozenset({"mirror-evidence"}))
@@ -131,7 +125,6 @@ async def test_an_old_source_cannot_say_what_is_a_default_so_nothing_is_lowered(
     assert (settings["retention.ms"], settings["segment.ms"]) == (str(7 * DAY_MS), "5")
 
 
-@with_processes
 async def test_a_file_gets_only_literal_acls_and_revokes_none(processes):
     a, b = Cluster("orders"), Cluster()
     a.acls |= {
@@ -149,7 +142,6 @@ async def test_a_file_gets_only_literal_acls_and_revokes_none(processes):
     assert (await processes.states(mirror), b.acls) == ({"orders": "up"}, expected)
 
 
-@with_processes
 async def test_nothing_changes_that_cannot_be_audited(processes):
     a, b = Cluster("orders"), Cluster()
     b.delete(topics.AUDIT)
@@ -163,7 +155,6 @@ async def test_nothing_changes_that_cannot_be_audited(processes):
     assert await processes.states(mirror) == {"orders": "up"}
 
 
-@with_pair
 async def test_a_refused_change_is_audited_once(pair):
     await pair.mirror("a", follow_settings=True)
     pair.west.refused_settings.add("segment.ms")
@@ -175,7 +166,6 @@ async def test_a_refused_change_is_audited_once(pair):
     assert await Cluster.audited(pair.west, "mirror change failed") == [change]
 
 
-@with_pair
 async def test_a_capped_message_size_is_raised_to_the_source_s_and_then_left(pair, monkeypatch):
     alter, requests = MemoryLog.alter_topic_settings, []
 
@@ -186,13 +176,14 @@ async def test_a_capped_message_size_is_raised_to_the_source_s_and_then_left(pai
         return await alter(log, topic, changes)
 
     monkeypatch.setattr(MemoryLog, "alter_topic_settings", capped)
+    monkeypatch.setattr(provisioner, "RETRY_HARMLESS_S", 30)
     pair.east.set_settings("t", {"max.message.bytes": "15000000"})
     pair.west.create(TopicSpec("east.t", 1, 1, {"max.message.bytes": "2000000"}))
     await pair.mirror("a", follow_settings=True)
     assert pair.west.size_limit("east.t") == 15_000_000
 
     pair.west.set_settings("east.t", {"max.message.bytes": "20000000"})
-    await pause_s(7_200)
+    await pause_s(2 * provisioner.RETRY_HARMLESS_S)
     assert (len(requests), pair.west.size_limit("east.t")) == (2, 20_000_000)
     assert pair.row()["warnings"] == []
 
@@ -205,7 +196,6 @@ async def test_a_capped_message_size_is_raised_to_the_source_s_and_then_left(pai
         [{"topic": "t", "as": "p.u"}, {"topic": "u*", "as": "p.*"}],
     ],
 )
-@with_regions
 async def test_two_rules_never_fill_one_topic(regions, rules):
     regions.east.create(TopicSpec("u", 1))
     for topic in "tu":
@@ -218,7 +208,6 @@ async def test_two_rules_never_fill_one_topic(regions, rules):
     assert "is the mirror topic of t from east" in regions.row("u")["reason"]
 
 
-@with_processes
 async def test_two_sources_never_fill_one_topic(processes):
     a, c, b = Cluster("orders"), Cluster("orders"), Cluster()
     mirrors = [processes.start(a, b, IDENTITY), processes.start(c, b, IDENTITY, ("C", "B"))]
@@ -231,7 +220,6 @@ async def test_two_sources_never_fill_one_topic(processes):
     assert (sorted(states), b.values("orders")) == (["stopped", "up"], "ac"[states.index("up")])
 
 
-@with_pair
 async def test_a_topic_stays_ours_by_its_positions_when_it_has_no_mark(pair):
     await pair.mirror("a")
     await pair.stop(pair.target)
@@ -245,7 +233,6 @@ async def test_a_topic_stays_ours_by_its_positions_when_it_has_no_mark(pair):
     assert (pair.copied(COPY), pair.copied(("east.t", 1))) == ("a", "b")
 
 
-@with_pair
 async def test_unreadable_marks_hold_up_only_new_topics(pair, monkeypatch):
     await pair.mirror("a", "*")
     append = MemoryLog.append
@@ -268,7 +255,6 @@ async def test_unreadable_marks_hold_up_only_new_topics(pair, monkeypatch):
     assert "east.new" not in pair.west.topics()
 
 
-@with_processes
 async def test_an_operator_can_give_a_topic_to_another_alias(processes):
     a, b = Cluster("t"), Cluster()
     a.write("t", "x")
@@ -289,7 +275,6 @@ async def test_an_operator_can_give_a_topic_to_another_alias(processes):
     )
 
 
-@with_processes
 async def test_equal_records_alone_do_not_make_a_same_named_topic_ours(processes):
     a, b = Cluster("t"), Cluster("t", "mm2-offsets.A.internal")
     for cluster in (a, b):

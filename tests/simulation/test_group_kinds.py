@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from connectors.log import TopicSpec
-from connectors.memory import MemoryCluster, MemoryGroups, MemoryLog
+from connectors.memory import MemoryGroups, MemoryLog
 from streams.mirror.group_positions import HomeGroup
 from streams.mirror.groups import Home
 from streams.mirror.io.direct import DirectSource
@@ -14,29 +14,11 @@ from streams.mirror.io.group_sync import HOMES
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.readiness import readiness, region_view
 from streams.mirror.rules import Rule
-from streams.settings_topic import load_settings, save_setting
+from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_pair import COPY, SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_groups import either_route, syncing
+from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
 from tests.harness.waiting import pause_s
-from tests.simulation.test_mirror_direct import reading
-
-either_route = pytest.mark.parametrize("is_direct", [False, True], ids=["linked", "direct"])
-
-
-@contextlib.asynccontextmanager
-async def syncing(regions, *, is_direct, groups="*", **options):
-    """Mirror `t`, of which the group `billing` has read one record."""
-    regions.east.group_offsets["billing"] = {SOURCE: 1}
-    async with contextlib.AsyncExitStack() as stack:
-        if is_direct:
-            await regions.stop(regions.source)
-            await stack.enter_async_context(reading(regions.target, "east", regions.east, groups))
-        else:
-            for node in (regions.source, regions.target):
-                node.homes.learn(Home(groups, "east"))
-        await regions.mirror("a b", **options)
-        yield
 
 
 async def rows(regions, node=None):
@@ -57,15 +39,7 @@ async def in_status(regions, node=None):
     return {row["group"]: row["state"] for row in status["groups_not_synced"]}
 
 
-async def stored_homes(cluster):
-    """Return what would be left of them after compaction."""
-    homes = {}
-    await load_settings(MemoryLog(cluster), HOMES, homes.__setitem__)
-    return [Home(**fields) for fields in homes.values()]
-
-
 @either_route
-@with_regions
 async def test_groups_with_nothing_to_sync_are_named_and_harmless(regions, is_direct):
     regions.east.create(TopicSpec("u", 1))
     regions.east.group_protocols |= {"new": "consumer", "workers": "connect"}
@@ -99,7 +73,6 @@ async def test_groups_with_nothing_to_sync_are_named_and_harmless(regions, is_di
 
 
 @either_route
-@with_regions
 async def test_a_share_group_on_a_mirrored_topic_is_at_risk(regions, is_direct):
     regions.east.share_topics["queue"] = ("t",)
     async with syncing(regions, is_direct=is_direct):
@@ -113,7 +86,6 @@ async def test_a_share_group_on_a_mirrored_topic_is_at_risk(regions, is_direct):
 
 
 @either_route
-@with_regions
 async def test_a_named_group_that_kafka_hides_is_not_taken_for_missing(
     regions, is_direct, monkeypatch
 ):
@@ -121,7 +93,7 @@ async def test_a_named_group_that_kafka_hides_is_not_taken_for_missing(
     monkeypatch.setattr(MemoryGroups, "denied", lambda *args: questions.append(1) or denied(*args))
     regions.east.group_offsets["secret"] = {SOURCE: 1}
     regions.east.hidden_groups.add("secret")
-    for node in (regions.source, regions.target):
+    for node in (regions.target,) if is_direct else (regions.source, regions.target):
         for name in ("secret --regex", "missing"):
             node.homes.learn(Home(name, "east"))
     async with syncing(regions, is_direct=is_direct, groups="billing"):
@@ -131,7 +103,6 @@ async def test_a_named_group_that_kafka_hides_is_not_taken_for_missing(
         assert (await judged(regions, is_direct=is_direct))["verdict"] == "at risk"
 
 
-@with_regions
 async def test_a_group_without_offsets_is_unknown_if_its_home_does_not_tell_its_type(
     regions, monkeypatch
 ):
@@ -143,7 +114,6 @@ async def test_a_group_without_offsets_is_unknown_if_its_home_does_not_tell_its_
         assert states == {"billing": "synced", "queue": "unknown"}
 
 
-@with_regions
 async def test_an_older_peer_is_not_told_of_our_own_group(regions):
     regions.east.groups_with_members.add("dwcp-east")
     async with syncing(regions, is_direct=False):
@@ -152,7 +122,6 @@ async def test_an_older_peer_is_not_told_of_our_own_group(regions):
         assert [*reply["groups"]] == ["billing"]
 
 
-@with_regions
 async def test_a_group_that_reads_only_our_own_topics_copy_is_named(regions):
     await regions.stop(regions.source, regions.target)
     async with (
@@ -166,13 +135,12 @@ async def test_a_group_that_reads_only_our_own_topics_copy_is_named(regions):
         assert await in_status(regions, regions.source) == {"reader": "left out"}
 
 
-@with_regions
 async def test_a_move_names_the_plain_pattern_and_the_acls_to_grant(regions):
     options = {"groups": "^billing --regex", "same_name": True, "follow_acls": True}
     async with syncing(regions, is_direct=True, **options):
         report = await regions.ask(regions.target, "/mirror/failover", {"group": "billing"})
         assert (report["name"], report["exact"], report["moved"]) == ("billing", True, True)
-        assert [home.group for home in await stored_homes(regions.west)] == ["^billing --regex"]
+        assert [home.group for home in await regions.west.stored_homes()] == ["^billing --regex"]
         assert "ACLs" in report["warnings"][0]
         order = {"from": "east", "topic": "t"}
         assert (
@@ -180,23 +148,22 @@ async def test_a_move_names_the_plain_pattern_and_the_acls_to_grant(regions):
         )
 
 
-@with_regions
 async def test_an_older_home_never_replaces_a_stored_one(regions):
     removed = Home("g", "", 2)
     await regions.stop()
     await save_setting(MemoryLog(regions.west), HOMES + "g", removed.to_json())
     starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))
     await starting.move(Home("g", "east", 1, "west"))
-    assert await stored_homes(regions.west) == [removed]
+    assert await regions.west.stored_homes() == [removed]
 
     unheard = Home("g", "west", 4, "east")  # another process has just stored it
     await save_setting(MemoryLog(regions.west), HOMES + "g", unheard.to_json())
     await starting.move(Home("g", "east", 3))
-    assert await stored_homes(regions.west) == [unheard]
+    assert await regions.west.stored_homes() == [unheard]
 
     starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))
     await regions.ask(starting, "/mirror/groups", {"group": "g", "home": "west"})
-    assert [home.moves for home in await stored_homes(regions.west)] == [5]
+    assert [home.moves for home in await regions.west.stored_homes()] == [5]
 
 
 @contextlib.asynccontextmanager
@@ -224,11 +191,9 @@ async def process(target, source, cluster):
         ("/mirror/failover", {"group": "g"}),
     ],
 )
-@with_regions
 async def test_commands_for_one_source_leave_the_other_file_alone(regions, path, fields):
     await regions.stop()
-    north = MemoryCluster(lambda: 0)
-    north.create(TopicSpec("t", 1))
+    north = Cluster("t")
     for cluster in (regions.east, north):
         regions.produce(cluster, "a b")
         cluster.group_offsets["g"] = {SOURCE: 1}
@@ -247,10 +212,9 @@ async def test_commands_for_one_source_leave_the_other_file_alone(regions, path,
         await regions.ask(second, "/mirror/failover", {"group": fields["group"], "force": True})
         await pause_s(15)
         assert first.homes.all() == first_homes
-        assert len(await stored_homes(regions.west)) == 2
+        assert len(await regions.west.stored_homes()) == 2
 
 
-@with_regions
 async def test_bytes_and_latency_are_measured_for_each_topic(regions, monkeypatch):
     monkeypatch.setattr("streams.mirror.io.writer.wall_ms", lambda: 10_000)
     regions.produce(regions.east, "a b", time_ms=7_000)

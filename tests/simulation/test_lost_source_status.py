@@ -15,11 +15,8 @@ from streams.mirror.io.direct import DirectSource
 from streams.mirror.io.timing import wall_ms
 from streams.mirror.readiness import readiness, region_view
 from streams.mirror.rules import Rule
-from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.web.mirror_metrics import mirror_metrics
-from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_pair import COPY
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_regions import COPY, share
 from tests.harness.waiting import pause_s
 
 OUTAGE_S = 600
@@ -42,14 +39,6 @@ async def mirror_all(regions, pattern="*", **options):
     regions.east.create(TopicSpec("u", 3))
     regions.write("x y", ("u", 1))
     await regions.mirror("a b c", pattern, **options)
-
-
-def share(*nodes, generation="2"):
-    for number, node in enumerate(nodes):
-        held = frozenset(range(number, SLOTS, len(nodes)))
-        node.assign(
-            Assignment(held, Share(number, len(nodes), generation), capabilities=CAPABILITIES)
-        )
 
 
 async def restart_alone(regions, nodes=1):
@@ -76,7 +65,6 @@ def offsets(rows):
     ("options", "target"),
     [({}, "east.t"), ({"same_name": True}, "t"), ({"rename": "old-*"}, "old-t")],
 )
-@with_regions
 async def test_each_topic_has_its_offsets_and_their_age(regions, nodes, options, target):
     regions.west.create(TopicSpec("own", 1))
     await mirror_all(regions, **options)
@@ -98,7 +86,6 @@ async def test_each_topic_has_its_offsets_and_their_age(regions, nodes, options,
     assert offsets(await status(regions)) == OFFSETS
 
 
-@with_regions
 async def test_a_directly_read_source_that_is_lost(regions, capsys):
     await mirror_all(regions)
     await restart_alone(regions)
@@ -116,7 +103,6 @@ async def test_a_directly_read_source_that_is_lost(regions, capsys):
     assert "dwcp_mirror_lag_records" not in series
 
 
-@with_regions
 async def test_only_one_of_two_nodes_restarts(regions):
     regions.add_node()
     await mirror_all(regions)
@@ -129,7 +115,6 @@ async def test_only_one_of_two_nodes_restarts(regions):
     assert (offsets(rows), {row["state"] for row in rows.values()}) == (OFFSETS, {"down"})
 
 
-@with_regions
 async def test_it_writes_nothing_and_gives_way_to_the_source(regions):
     await mirror_all(regions)
     await regions.stop()
@@ -143,7 +128,6 @@ async def test_it_writes_nothing_and_gives_way_to_the_source(regions):
     assert (row["state"], row["stored_age_s"]) == ("up", None)
 
 
-@with_regions
 async def test_commands_show_in_the_rows_and_claim_no_more_than_they_do(regions):
     await mirror_all(regions)
     regions.produce(regions.west, "foreign", COPY)
@@ -163,7 +147,6 @@ async def test_commands_show_in_the_rows_and_claim_no_more_than_they_do(regions)
     assert (await command("/mirror/remove", "*"))[1] == {"t": "down"}
 
 
-@with_regions
 async def test_a_promoted_topic_hides_no_other(regions):
     await mirror_all(regions, same_name=True)
     rule = replace(Rule("east", "t", same_name=True), paused=True, promoted=True)
@@ -179,7 +162,6 @@ async def test_a_promoted_topic_hides_no_other(regions):
 
 
 @pytest.mark.parametrize("is_recreated", [False, True])
-@with_regions
 async def test_a_mirror_topic_that_lost_records_has_no_offset(regions, is_recreated):
     await mirror_all(regions)
     await regions.stop()

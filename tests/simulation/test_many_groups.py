@@ -8,19 +8,15 @@ import pytest
 from click.testing import CliRunner
 
 from connectors.log import TopicSpec
-from connectors.memory import MemoryCluster
 from dwcp.cli import main, mirror_groups
 from schemas.errors import InvalidChangeError, NodeError
 from streams import topics
 from streams.mirror.groups import Home
 from streams.mirror.io import group_sync
 from streams.mirror.rules import Rule
-from tests.harness.simulated.mirror import _records
-from tests.harness.simulated.mirror_pair import COPY, SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_groups import either_route, syncing
+from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
 from tests.harness.waiting import pause_s
-from tests.simulation.test_group_kinds import either_route, syncing
-from tests.simulation.test_mirror_direct import reading
 
 OPTIONS = {"dry_run": False, "force": False, "wait_s": 0, "source": None, "as_json": True}
 
@@ -60,7 +56,6 @@ def homes(node, *groups):
 
 @either_route
 @pytest.mark.parametrize("rule", ["*", ".* --regex"])
-@with_regions
 async def test_a_glob_moves_what_can_move_and_goes_on_later(regions, move, is_direct, rule):
     commit(regions.east, "ware-1", "ware-2", "ware-3")
     regions.east.groups_with_members.add("ware-2")
@@ -84,7 +79,6 @@ async def test_a_glob_moves_what_can_move_and_goes_on_later(regions, move, is_di
             await move(regions, "wear*")
 
 
-@with_regions
 async def test_all_moves_the_rules_last_and_comes_back(regions, move):
     regions.add_node()
     regions.east.create(TopicSpec("u", 2))
@@ -114,7 +108,6 @@ async def test_all_moves_the_rules_last_and_comes_back(regions, move):
 
 
 @either_route
-@with_regions
 async def test_a_name_wins_over_a_rule_and_a_rule_over_a_glob(regions, move, is_direct):
     commit(regions.east, "a?c", "abc", "a*", "a[1]*")
     async with syncing(regions, is_direct=is_direct, groups="a*"):
@@ -126,7 +119,6 @@ async def test_a_name_wins_over_a_rule_and_a_rule_over_a_glob(regions, move, is_
             await move(regions, "a?c")
 
 
-@with_regions
 async def test_a_rule_as_typed_moves_as_a_whole(regions, move):
     commit(regions.east, "other")
     async with syncing(regions, is_direct=True, groups=".* --regex"):
@@ -136,7 +128,6 @@ async def test_a_rule_as_typed_moves_as_a_whole(regions, move):
         assert homes(regions.target, "later") == "west"
 
 
-@with_regions
 async def test_a_lost_home_needs_force(regions, move):
     commit(regions.east, *(f"g{number}" for number in range(120)))
     async with syncing(regions, is_direct=False):
@@ -149,10 +140,8 @@ async def test_a_lost_home_needs_force(regions, move):
 
 
 @pytest.mark.parametrize(("source", "other"), [("east", "north"), ("north", "east")])
-@with_regions
 async def test_from_leaves_the_other_source_alone(regions, move, source, other):
-    north = MemoryCluster(lambda: 0)
-    north.create(TopicSpec("t", 1))
+    north = Cluster("t")
     regions.produce(north, "a b")
     commit(north, "north-1")
     regions.target.federation = lambda: {"north": None}
@@ -168,7 +157,6 @@ async def test_from_leaves_the_other_source_alone(regions, move, source, other):
             assert [(rule["from"], rule["moved"]) for rule in result["rules"]] == [(region, True)]
 
 
-@with_regions
 async def test_groups_that_a_batch_had_no_time_for_are_compared_alone(regions, move, monkeypatch):
     commit(regions.east, "b2")
     check_move, calls = group_sync.check_move, []
@@ -183,7 +171,6 @@ async def test_groups_that_a_batch_had_no_time_for_are_compared_alone(regions, m
         assert (await move(regions, "b*"))["exact"] == ["b2", "billing"]
 
 
-@with_regions
 async def test_many_groups_share_rounds_and_leave_small_records(regions, move, monkeypatch):
     commit(regions.east, *(f"g{number}" for number in range(119)))
     async with syncing(regions, is_direct=True):
@@ -193,10 +180,9 @@ async def test_many_groups_share_rounds_and_leave_small_records(regions, move, m
         assert len((await move(regions))["exact"]) == 120
         assert max(reads.call_count, asks.call_count) < 30
         assert regions.west.group_offsets["g118"] == {COPY: 1}
-        assert max(len(r.value) for r in _records(regions.west, topics.SETTINGS, 0)) < 1_000
+        assert max(len(r.value) for r in regions.west.records(topics.SETTINGS)) < 1_000
 
 
-@with_regions
 async def test_the_summary_prints_names_as_text(regions, move):
     commit(regions.east, "b\n[red]\x1b")
     regions.east.groups_with_members.add("b\n[red]\x1b")
@@ -217,7 +203,6 @@ async def test_the_summary_prints_names_as_text(regions, move):
         {"all": True, "group": "a"},
     ],
 )
-@with_regions
 async def test_bad_selections_are_refused(regions, fields):
     with pytest.raises(InvalidChangeError):
         await regions.ask(regions.target, "/mirror/failover", fields)

@@ -2,7 +2,6 @@
 
 import pytest
 
-from connectors.log import NewRecord, TopicSpec
 from dwcp.config.region import RegionConfig
 from dwcp.node.mirror import make_mirror
 from schemas.errors import InvalidChangeError
@@ -10,22 +9,10 @@ from streams.mirror.chains import merged_refusal
 from streams.mirror.rules import Rule, make_rule
 from streams.residency import Residency
 from streams.topics import MERGED
-from tests.harness.simulated.topology import Federation, simulated
-from tests.simulation.test_mirror_chains import LINE, row, values
+from tests.harness.simulated.mirror_routes import LINE, mirroring, row, values
+from tests.harness.simulated.topology import simulated
 
 COPY = f"a.{MERGED}"
-
-
-async def mirroring(rules, **residencies):
-    federation = Federation(LINE[:2], partition_count=1)
-    for name, region in federation.regions.items():
-        region.rules = rules.get(name, [])
-        region.configure(residency=residencies.get(name, Residency()))
-    federation.start()
-    federation["a"].cluster.create(TopicSpec(MERGED, 1))
-    await federation["a"].node.log.append(MERGED, 0, [NewRecord(b"patients/1", b"Ann")])
-    await federation.sleep(18)
-    return federation
 
 
 def patients_in(*regions):
@@ -35,15 +22,17 @@ def patients_in(*regions):
 @simulated
 async def test_it_is_mirrored_by_name_through_a_tunnel_and_in_a_chain():
     rules = {"b": [Rule("a", MERGED)], "c": [Rule("a", MERGED), Rule("b", COPY)]}
-    line = await mirroring(rules, a=patients_in("b", "c"))
+    line = await mirroring(LINE[:2], rules, a=patients_in("b", "c"))
 
-    assert values(line["b"], COPY) == values(line["c"], COPY) == [b"Ann"]
-    assert values(line["c"], f"b.{COPY}") == [b"Ann"]
+    assert values(line["b"], COPY) == values(line["c"], COPY) == [b"first"]
+    assert values(line["c"], f"b.{COPY}") == [b"first"]
 
 
 @simulated
 async def test_no_pattern_covers_it_or_its_copies():
-    line = await mirroring({"b": [Rule("a", MERGED)], "c": [Rule("a", "*"), Rule("b", "*")]})
+    line = await mirroring(
+        LINE[:2], {"b": [Rule("a", MERGED)], "c": [Rule("a", "*"), Rule("b", "*")]}
+    )
 
     assert not [topic for topic in line["c"].cluster.topics() if topic.endswith(f".{MERGED}")]
 
@@ -59,7 +48,7 @@ async def test_no_pattern_covers_it_or_its_copies():
 @simulated
 async def test_no_route_takes_it_to_an_excluded_region(residencies, reason):
     rules = {"b": [Rule("a", MERGED)], "c": [Rule("a", MERGED), Rule("b", COPY)]}
-    line = await mirroring(rules, **residencies)
+    line = await mirroring(LINE[:2], rules, **residencies)
 
     assert values(line["c"], COPY) == values(line["c"], f"b.{COPY}") == []
     assert reason in row(line["c"], MERGED)["reason"]
@@ -68,7 +57,7 @@ async def test_no_route_takes_it_to_an_excluded_region(residencies, reason):
 
 @simulated
 async def test_it_passes_no_excluded_region():
-    line = await mirroring({"c": [Rule("a", MERGED)]}, a=patients_in("c"))
+    line = await mirroring(LINE[:2], {"c": [Rule("a", MERGED)]}, a=patients_in("c"))
 
     assert values(line["c"], COPY) == []
     assert "the route passes b" in row(line["c"], MERGED)["reason"]

@@ -4,39 +4,15 @@ import random
 
 import pytest
 
-from connectors.log import NewRecord, TopicSpec
+from connectors.log import NewRecord
 from streams import topics
 from streams.mirror.rules import Rule
 from streams.residency import Residency
-from tests.harness.simulated.topology import Federation, simulated
+from tests.harness.simulated.mirror_routes import LINE, mirroring, row, values
+from tests.harness.simulated.topology import simulated
 
-LINE = ["ab", "bc", "cd"]
 RING = [*LINE, "da"]
 CHAIN = {"b": [Rule("a", "orders")], "c": [Rule("b", "a.orders")], "d": [Rule("c", "b.a.orders")]}
-
-
-async def mirroring(edges, rules, residency=None):
-    """Start regions; a has one record in `orders` and one in its consensus log."""
-    federation = Federation(edges, partition_count=1)
-    for name, region in federation.regions.items():
-        region.rules = rules.get(name, [])
-    federation["a"].configure(residency=residency or Residency())
-    federation.start()
-    for topic in ("orders", topics.LOG):
-        federation["a"].cluster.create(TopicSpec(topic, 1))
-        await federation["a"].node.log.append(topic, 0, [NewRecord(None, b"first")])
-    await federation.sleep(18)  # each hop looks for new topics every five seconds
-    return federation
-
-
-def values(region, topic):
-    return [r.value for r in region.records(topic)] if topic in region.cluster.topics() else []
-
-
-def row(region, topic):
-    return next(
-        r for r in region.node.mirror.to_json() if (r["to"], r["topic"]) == (region.name, topic)
-    )
 
 
 @simulated
@@ -60,7 +36,7 @@ async def test_patterns_form_no_chain():
 
 @simulated
 async def test_the_first_source_s_residency_ends_a_chain():
-    line = await mirroring(LINE, CHAIN, Residency({"orders": ("b", "c")}))
+    line = await mirroring(LINE, CHAIN, a=Residency({"orders": ("b", "c")}))
 
     assert values(line["c"], "b.a.orders") == [b"first"]
     assert values(line["d"], "c.b.a.orders") == []
@@ -88,7 +64,7 @@ async def test_a_consensus_log_changes_route_without_loss_or_repeats():
 @simulated
 async def test_a_consensus_log_needs_every_region_on_its_way_to_be_allowed(allowed):
     residency = Residency(key_spaces={"patients": (allowed,)})
-    line = await mirroring(LINE[:2], {"c": [Rule("a", topics.LOG)]}, residency)
+    line = await mirroring(LINE[:2], {"c": [Rule("a", topics.LOG)]}, a=residency)
 
     assert values(line["c"], "a.dwcp.log") == []
     assert "residency.key_spaces" in row(line["c"], topics.LOG)["reason"]

@@ -6,14 +6,13 @@ from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from streams.mirror.io.timing import wall_ms
 from streams.mirror.rules import Rule
-from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@with_pair
 async def test_a_truncated_source_stops_although_it_has_grown_back(pair, restarts):
     await pair.mirror("a b c")
     if restarts:
@@ -30,7 +29,6 @@ async def test_a_truncated_source_stops_although_it_has_grown_back(pair, restart
 
 
 @pytest.mark.parametrize("then", ["idle", "written", "restarted", "overwritten"])
-@with_pair
 async def test_a_truncated_target_stops_and_is_refilled_from_the_first_lost_record(pair, then):
     await pair.mirror("a b c")
     if then == "restarted":
@@ -48,7 +46,6 @@ async def test_a_truncated_target_stops_and_is_refilled_from_the_first_lost_reco
     assert await pair.verdict() == ("up", "")
 
 
-@with_pair
 async def test_nothing_of_a_quickly_recreated_source_is_copied_before_the_stop(pair):
     await pair.mirror("a b")
     pair.east.recreate("t")
@@ -60,7 +57,6 @@ async def test_nothing_of_a_quickly_recreated_source_is_copied_before_the_stop(p
 
 @pytest.mark.parametrize("later", ["", "c"])
 @pytest.mark.parametrize("fault", ["recreate", "delete"])
-@with_pair
 async def test_a_lost_mirror_topic_is_filled_again(pair, fault, later):
     await pair.mirror("a b")
     getattr(pair.west, fault)("east.t")
@@ -71,7 +67,6 @@ async def test_a_lost_mirror_topic_is_filled_again(pair, fault, later):
 
 @pytest.mark.parametrize("before", ["", "a b"])
 @pytest.mark.parametrize("cause", ["RecordRefused", "CorruptBatch"])
-@with_pair
 async def test_all_before_a_bad_record_is_copied_and_next_passes_only_it(pair, cause, before):
     pair.write(before)
     offset = pair.east.append(*SOURCE, NewRecord(None, b"bad"))
@@ -87,7 +82,6 @@ async def test_all_before_a_bad_record_is_copied_and_next_passes_only_it(pair, c
     assert await pair.verdict() == ("up", "")
 
 
-@with_pair
 async def test_a_backlog_drains_through_transactions_that_take_only_part_of_it(pair):
     pair.west.batches_per_transaction = 3
     for number in range(50):
@@ -113,7 +107,6 @@ async def test_a_backlog_drains_through_transactions_that_take_only_part_of_it(p
     ],
 )
 @pytest.mark.parametrize("where", ["topic", "broker"])
-@with_pair
 async def test_a_target_that_would_drop_or_change_records_is_corrected(
     pair, where, source, name, wrong, right
 ):
@@ -127,7 +120,6 @@ async def test_a_target_that_would_drop_or_change_records_is_corrected(
     assert (row["state"], row["warnings"], pair.copied()) == ("up", [], "a")
 
 
-@with_pair
 async def test_a_correction_that_may_be_too_late_is_named_until_it_is_cleared(pair):
     await pair.mirror("a")
     await pair.stop(pair.target)
@@ -143,7 +135,6 @@ async def test_a_correction_that_may_be_too_late_is_named_until_it_is_cleared(pa
 
 
 @pytest.mark.parametrize("meanwhile", ["pause", "no leader"])
-@with_pair
 async def test_a_correction_is_named_whatever_happens_while_it_is_made(pair, meanwhile):
     async def alter(topic, settings):
         if meanwhile == "pause":
@@ -160,7 +151,6 @@ async def test_a_correction_is_named_whatever_happens_while_it_is_made(pair, mea
     assert (await pair.mirror("b"))["reason"].startswith("SettingCorrected")
 
 
-@with_pair
 async def test_a_target_that_cannot_be_corrected_is_stopped_until_it_is_altered(pair):
     await pair.mirror("a")
     pair.west.set_settings("east.t", COMPACT)
@@ -173,7 +163,6 @@ async def test_a_target_that_cannot_be_corrected_is_stopped_until_it_is_altered(
     assert pair.row()["reason"].startswith("SettingCorrected")
 
 
-@with_pair
 async def test_keep_retention_leaves_a_shorter_retention_and_names_it(pair):
     pair.west.create(TopicSpec("east.t", 1, 1, {"retention.ms": "1000"}))
     row = await pair.mirror("a", keep_retention=True)
@@ -181,7 +170,6 @@ async def test_keep_retention_leaves_a_shorter_retention_and_names_it(pair):
     assert row["reason"].startswith("ShorterRetention")
 
 
-@with_pair
 async def test_a_refused_setting_costs_only_that_setting(pair):
     pair.east.set_settings("t", {"vendor.option": "1", "segment.ms": "7"})
     pair.west.refused_settings |= {"vendor.option", "unclean.leader.election.enable"}
@@ -190,7 +178,6 @@ async def test_a_refused_setting_costs_only_that_setting(pair):
     assert (pair.west.describe("east.t").settings["segment.ms"], pair.copied()) == ("7", "a")
 
 
-@with_pair
 async def test_more_partitions_and_missing_tiered_storage_are_named(pair):
     pair.east.set_settings("t", {"remote.storage.enable": "true"})
     pair.west.create(TopicSpec("east.t", 6))
@@ -199,7 +186,6 @@ async def test_more_partitions_and_missing_tiered_storage_are_named(pair):
 
 
 @pytest.mark.parametrize("denied", ["secret", "east.secret"])
-@with_pair
 async def test_a_missing_right_costs_only_that_topic(pair, denied):
     pair.east.create(TopicSpec("secret", 2))
     cluster = pair.east if denied == "secret" else pair.west
@@ -213,7 +199,6 @@ async def test_a_missing_right_costs_only_that_topic(pair, denied):
 
 @pytest.mark.parametrize("later", ["", "b"])
 @pytest.mark.parametrize("is_aborted", [False, True])
-@with_pair
 async def test_committed_records_of_another_producer_are_named(pair, is_aborted, later):
     await pair.mirror("a")
     pair.west.append(*COPY, NewRecord(None, b"stands for our commit marker"), is_aborted=True)
@@ -226,7 +211,6 @@ async def test_committed_records_of_another_producer_are_named(pair, is_aborted,
 
 @pytest.mark.parametrize(("outage_s", "warning"), [(30, ""), (200, "DeletesMayBeMissing")])
 @pytest.mark.parametrize("outage", ["pause", "restart"])
-@with_pair
 async def test_an_outage_longer_than_tombstones_last_is_named(pair, outage, outage_s, warning):
     pair.east.set_settings("t", COMPACT | {"delete.retention.ms": "120000"})
     await pair.mirror("a")
@@ -241,7 +225,6 @@ async def test_an_outage_longer_than_tombstones_last_is_named(pair, outage, outa
     assert (await pair.settled())["warnings"] == []
 
 
-@with_pair
 async def test_a_decision_that_is_read_again_is_not_carried_out_again(pair):
     await pair.mirror("a", resume_at="latest", resumed_ms=5)
     pair.write("b c")
@@ -250,13 +233,11 @@ async def test_a_decision_that_is_read_again_is_not_carried_out_again(pair):
     assert (await pair.mirror("", resume_at="latest", resumed_ms=5))["state"] == "stopped"
 
 
-@with_pair
 async def test_a_paused_rule_creates_no_topic(pair):
     assert (await pair.mirror("a", paused=True))["state"] == "paused"
     assert "east.t" not in pair.west.topics()
 
 
-@with_pair
 async def test_requests_to_kafka_do_not_grow_with_the_number_of_topics(pair, monkeypatch):
     calls = []
 
@@ -281,7 +262,6 @@ async def test_requests_to_kafka_do_not_grow_with_the_number_of_topics(pair, mon
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@with_pair
 async def test_a_position_that_kafka_rolled_back_repeats_nothing_in_silence(pair, restarts):
     await pair.mirror("a")
     _, end = pair.west.offsets("dwcp.mirror")[0]
@@ -300,7 +280,6 @@ async def test_a_position_that_kafka_rolled_back_repeats_nothing_in_silence(pair
 
 
 @pytest.mark.parametrize("settings", [{}, COMPACT])
-@with_pair
 async def test_an_existing_target_waits_until_every_partition_says_that_it_is_empty(pair, settings):
     pair.east.grow("t", 2)
     pair.west.create(TopicSpec("east.t", 2, 1, settings))
@@ -316,7 +295,6 @@ async def test_an_existing_target_waits_until_every_partition_says_that_it_is_em
     ("retention_ms", "age_ms", "warning"),
     [("-1", 10**9, "TargetTrimmed"), ("3600000", 0, "TargetTrimmed"), ("3600000", 10**9, "")],
 )
-@with_pair
 async def test_a_trimmed_target_is_named_while_the_source_has_the_records(
     pair, retention_ms, age_ms, warning
 ):
@@ -333,7 +311,6 @@ async def test_a_trimmed_target_is_named_while_the_source_has_the_records(
     assert (await pair.settled())["warnings"] == []
 
 
-@with_pair
 async def test_a_topic_that_kafka_hides_after_its_rights_are_revoked_keeps_its_row(
     pair, monkeypatch
 ):

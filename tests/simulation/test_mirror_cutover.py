@@ -11,63 +11,29 @@ from click.testing import CliRunner
 
 from connectors.log import TopicSpec
 from dwcp.cli import mirror_cutover, mirror_verify
-from dwcp.client.http import NodeAccess
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups import Home
-from tests.harness.simulated.mirror_pair import SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_commands import (
+    HOMEWARD,
+    OUTWARD,
+    back_online,
+    mirrored,
+    outage,
+    promote,
+    reverse,
+    row_in,
+    verdict,
+    verify,
+)
+from tests.harness.simulated.mirror_regions import SOURCE, reading
+from tests.harness.simulated.mirrormaker import left_by_mirrormaker
 from tests.harness.waiting import pause_s
-from tests.simulation.test_mirror_direct import reading
-from tests.simulation.test_mirror_start import left_by_mirrormaker
-
-OUTWARD = {"from": "east", "topic": "t"}
-HOMEWARD = {"from": "west", "topic": "t"}
-
-
-async def mirrored(regions, words="a - b c", **fields):
-    regions.produce(regions.east, words)
-    await regions.ask(regions.target, "/mirror", OUTWARD | {"same_name": True} | fields)
-    await pause_s(15)
-
-
-async def promote(regions, query="", **fields):
-    return await regions.ask(regions.target, f"/mirror/promote{query}", OUTWARD | fields)
-
-
-async def reverse(regions, query="", **fields):
-    report = await regions.ask(regions.source, f"/mirror/reverse{query}", HOMEWARD | fields)
-    await pause_s(15)
-    return report
-
-
-async def outage(regions, stranded="", written="x y"):
-    """East is cut off with records that west lacks, and producers continue in west."""
-    await regions.stop(regions.source, regions.target)
-    regions.produce(regions.east, stranded)
-    assert (await promote(regions, force=True))["promoted"]
-    regions.produce(regions.west, written)
-
-
-async def back_online(regions):
-    await regions.restart()
-    await pause_s(15)
-
-
-def row_in(node, topic="t"):
-    rows = (row for row in node.to_json() if (row["side"], row["topic"]) == ("target", topic))
-    return next(rows, None)
-
-
-def verdict(node):
-    row = row_in(node)
-    return row["state"], *(text.partition(":")[0] for text in row["warnings"])
 
 
 async def verified(regions, node):
     """Run `dwcp mirror verify` against a node; returns its result and its text."""
     source = "west" if node is regions.source else "east"
-    with patch.object(mirror_verify, "get_json", lambda at, path, _: regions.ask(at, path)):
-        result = await mirror_verify._verify("t", source, (None, node), NodeAccess())
+    result = await verify(regions, source=source)
     return result, "\n".join(mirror_verify._lines(result))
 
 
@@ -77,7 +43,6 @@ async def differences(regions, node):
 
 
 @pytest.mark.parametrize("pattern", ["t", "*"])
-@with_regions
 async def test_a_topic_moves_there_and_back_twice_without_a_repeat(regions, pattern):
     await mirrored(regions, topic=pattern)
     here, there = (regions.target, regions.west), (regions.source, regions.east)
@@ -113,7 +78,6 @@ async def test_a_topic_moves_there_and_back_twice_without_a_repeat(regions, patt
         ("mirror topic truncated just now", "t/0"),
     ],
 )
-@with_regions
 async def test_promotion_is_refused_while_records_may_be_missing(regions, trouble, text):
     await mirrored(regions)
     loop = asyncio.get_running_loop()
@@ -144,7 +108,6 @@ async def test_promotion_is_refused_while_records_may_be_missing(regions, troubl
     assert not regions.target.rule("east", "t").promoted
 
 
-@with_regions
 async def test_a_pattern_is_not_promoted_while_one_of_its_topics_has_no_mirror_topic(regions):
     await mirrored(regions, topic="*")
     regions.west.denied_topics.add("u")
@@ -155,7 +118,6 @@ async def test_a_pattern_is_not_promoted_while_one_of_its_topics_has_no_mirror_t
     assert (report["promoted"], "u/0" in str(report["problems"])) == (False, True)
 
 
-@with_regions
 async def test_a_promoted_topic_counts_late_writes_and_is_never_resumed_by_accident(regions):
     await mirrored(regions, topic="*")
     assert not (await promote(regions, "?dry_run=true"))["promoted"]
@@ -176,7 +138,6 @@ async def test_a_promoted_topic_counts_late_writes_and_is_never_resumed_by_accid
     assert regions.read(regions.west) == "a b c late0 late1"
 
 
-@with_regions
 async def test_wrong_orders_say_what_to_do(regions):
     await regions.mirror("a")
     with pytest.raises(InvalidChangeError, match="--same-name"):
@@ -192,7 +153,6 @@ async def test_wrong_orders_say_what_to_do(regions):
         assert caught.value.field in fields
 
 
-@with_regions
 async def test_records_that_never_left_are_listed_until_they_are_accepted(regions):
     await mirrored(regions)
     await outage(regions, "s0 - s1")
@@ -222,7 +182,6 @@ async def test_records_that_never_left_are_listed_until_they_are_accepted(region
 
 
 @pytest.mark.parametrize(("reset_to", "unread"), [(None, "s0 s1 x y"), (6, "y")])
-@with_regions
 async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, reset_to, unread):
     regions.east.group_offsets["g"] = {SOURCE: 4}
     await regions.source.move(Home("g", "east", 1))
@@ -249,7 +208,6 @@ async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, r
         (0, "s0", "s0 a b c x y"),
     ],
 )
-@with_regions
 async def test_records_that_the_home_has_lost_come_back(regions, kept, stranded, expected):
     await mirrored(regions)
     await outage(regions)
@@ -262,7 +220,6 @@ async def test_records_that_the_home_has_lost_come_back(regions, kept, stranded,
 
 
 @pytest.mark.parametrize("fate", ["delete", "recreate", "expire", "expire both"])
-@with_regions
 async def test_a_home_topic_that_is_gone_or_empty(regions, fate):
     await mirrored(regions)
     await outage(regions)
@@ -277,7 +234,6 @@ async def test_a_home_topic_that_is_gone_or_empty(regions, fate):
     assert verdict(regions.source) == ("up", *["TargetTrimmed"] * (fate == "expire"))
 
 
-@with_regions
 async def test_a_home_topic_with_other_records_is_refused_until_it_is_deleted(regions):
     await mirrored(regions)
     await outage(regions)
@@ -292,7 +248,6 @@ async def test_a_home_topic_with_other_records_is_refused_until_it_is_deleted(re
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-@with_regions
 async def test_records_between_mirrored_ones_need_force(regions, is_killed):
     await mirrored(regions)
     regions.produce(regions.west, "early")
@@ -312,7 +267,6 @@ async def test_records_between_mirrored_ones_need_force(regions, is_killed):
     assert verdict(regions.source) == ("up", "RecordsSkipped")
 
 
-@with_regions
 async def test_records_that_the_promoted_topic_had_before_mirroring_need_force(regions):
     regions.west.create(TopicSpec("t", 1))
     regions.produce(regions.west, "own")
@@ -323,7 +277,6 @@ async def test_records_that_the_promoted_topic_had_before_mirroring_need_force(r
     assert "between offsets 0 and" in (await reverse(regions))["problems"][0]
 
 
-@with_regions
 async def test_a_removed_rule_works_like_a_promotion(regions):
     await mirrored(regions)
     await regions.ask(regions.target, "/mirror/remove", OUTWARD)
@@ -336,7 +289,6 @@ async def test_a_removed_rule_works_like_a_promotion(regions):
     assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
 
 
-@with_regions
 async def test_the_new_rule_keeps_options_and_covers_new_and_empty_partitions(regions):
     regions.east.grow("t", 2)
     await mirrored(regions, priority="state", limit_mib_s=5, keep_retention=True)
@@ -352,7 +304,6 @@ async def test_the_new_rule_keeps_options_and_covers_new_and_empty_partitions(re
     assert verdict(regions.source) == ("up",)
 
 
-@with_regions
 async def test_an_open_transaction_or_a_write_after_the_plan_stops_the_way_home(regions):
     await mirrored(regions)
     await outage(regions, "s0")
@@ -375,7 +326,6 @@ async def test_an_open_transaction_or_a_write_after_the_plan_stops_the_way_home(
     assert regions.read(regions.east) == "a b c s0 s1 x y"
 
 
-@with_regions
 async def test_reversing_again_does_not_list_records_that_came_home(regions):
     await mirrored(regions)
     await outage(regions, "s0")
@@ -387,7 +337,6 @@ async def test_reversing_again_does_not_list_records_that_came_home(regions):
     assert regions.read(regions.east) == "a b c s0 x y z"
 
 
-@with_regions
 async def test_a_rule_that_has_taken_over_some_partitions_is_reversed_all_the_same(regions):
     regions.east.create(TopicSpec("mm2-offsets.west.internal", 1))  # MirrorMaker leaves one
     regions.east.grow("t", 2)
@@ -405,7 +354,6 @@ async def test_a_rule_that_has_taken_over_some_partitions_is_reversed_all_the_sa
     assert verdict(regions.source) == ("up", "UnreplicatedRecords")
 
 
-@with_regions
 async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regions):
     await mirrored(regions)
     await outage(regions)
@@ -417,7 +365,6 @@ async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regi
 
 @pytest.mark.parametrize("policy", ["delete", "compact"])
 @pytest.mark.parametrize(("kept", "written"), [(1, "x y z w"), (0, "")])
-@with_regions
 async def test_a_promoted_topic_that_lost_its_end_skips_no_new_record(
     regions, policy, kept, written
 ):
@@ -433,7 +380,6 @@ async def test_a_promoted_topic_that_lost_its_end_skips_no_new_record(
     assert regions.read(regions.east).split() == f"a b c {written} later".split()
 
 
-@with_regions
 async def test_an_idle_topic_that_has_moved_before_still_names_what_never_left(regions):
     await mirrored(regions)
     for _ in range(2):
@@ -453,7 +399,6 @@ async def test_an_idle_topic_that_has_moved_before_still_names_what_never_left(r
     assert (verdict(regions.source), await differences(regions, regions.source)) == (("up",), [])
 
 
-@with_regions
 async def test_a_home_that_lost_its_end_among_equal_records_is_not_guessed_at(regions):
     regions.produce(regions.east, "a a a", time_ms=1)
     await mirrored(regions, "")
@@ -464,7 +409,6 @@ async def test_a_home_that_lost_its_end_among_equal_records_is_not_guessed_at(re
         await reverse(regions)
 
 
-@with_regions
 async def test_a_home_that_lost_its_end_and_has_expired_the_rest_is_refused(regions):
     await mirrored(regions)
     await outage(regions)
@@ -475,7 +419,6 @@ async def test_a_home_that_lost_its_end_and_has_expired_the_rest_is_refused(regi
         await reverse(regions)
 
 
-@with_regions
 async def test_a_record_that_the_mirror_left_out_is_not_replaced_by_a_repeat(regions):
     regions.east.corrupt(*SOURCE, 2)
     await mirrored(regions, "a b bad")
@@ -489,7 +432,6 @@ async def test_a_record_that_the_mirror_left_out_is_not_replaced_by_a_repeat(reg
 
 
 @pytest.mark.parametrize("start", ["at", "takeover"])
-@with_regions
 async def test_a_topic_that_was_not_mirrored_from_its_start_comes_home(regions, start):
     if start == "at":
         regions.produce(regions.east, "a b", time_ms=1)
@@ -504,7 +446,6 @@ async def test_a_topic_that_was_not_mirrored_from_its_start_comes_home(regions, 
     assert regions.read(regions.east) == "a b x"
 
 
-@with_regions
 async def test_mirrormakers_repeats_at_the_end_do_not_come_home(regions):
     left_by_mirrormaker(regions, "a b c", "a b c b", 1, tp=SOURCE)
     await mirrored(regions, "")
@@ -516,7 +457,6 @@ async def test_mirrormakers_repeats_at_the_end_do_not_come_home(regions):
 
 
 @pytest.mark.parametrize("written", ["", "x"])
-@with_regions
 async def test_the_next_reversal_does_not_forget_records_that_never_left(regions, written):
     await mirrored(regions)
     await outage(regions, "s0", written=written)
@@ -532,7 +472,6 @@ async def test_the_next_reversal_does_not_forget_records_that_never_left(regions
         assert (report["problems"], regions.read(regions.west)) == ([], "a b c s0 new")
 
 
-@with_regions
 async def test_promotion_and_the_way_home_without_a_node_at_the_source(regions):
     await regions.stop(regions.source)
     async with reading(regions.target, "east", regions.east):
@@ -547,7 +486,6 @@ async def test_promotion_and_the_way_home_without_a_node_at_the_source(regions):
     assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
 
 
-@with_regions
 async def test_two_nodes_promote_and_answer_for_each_others_partitions(regions):
     regions.east.grow("t", 2)
     regions.add_node()

@@ -1,34 +1,15 @@
 """Sources that have no node. In virtual time."""
 
-import asyncio
-import contextlib
-
 import pytest
 
 from connectors.log import NewRecord, TopicAcl, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.access_errors import KafkaAccessError
-from streams.mirror.groups import Home
-from streams.mirror.io.direct import DirectSource
 from streams.mirror.rules import Rule
-from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
 from tests.harness.waiting import pause_s
 
 
-@contextlib.asynccontextmanager
-async def reading(mirror, source, cluster, groups="*"):
-    mirror.homes.learn(Home(groups, source))
-    prefix = f"{mirror.inspector.region}."
-    task = asyncio.create_task(DirectSource(mirror, source, MemoryLog(cluster), prefix).run())
-    try:
-        yield
-    finally:
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
-
-
-@with_pair
 async def test_a_node_added_at_the_source_takes_over_and_hands_back(pair):
     await pair.stop(pair.source)
     async with reading(pair.target, "east", pair.east):
@@ -37,13 +18,12 @@ async def test_a_node_added_at_the_source_takes_over_and_hands_back(pair):
         pair.link(pair.source, pair.target)
         pair.write("c")
         assert await pair.verdict() == ("up", "")
-        assert [u.node.is_direct for u in pair.target._task("east").router.upstreams] == [False]
+        assert [u.node.is_direct for u in pair.task().router.upstreams] == [False]
         await pair.stop(pair.source)
         pair.write("d")
         assert ((await pair.settled())["state"], pair.copied()) == ("up", "a b c d")
 
 
-@with_pair
 async def test_flows_both_ways_neither_loop_nor_undo_an_offset_reset(pair):
     await pair.stop(pair.source, pair.target)
     async with reading(pair.target, "east", pair.east), reading(pair.source, "west", pair.west):
@@ -58,7 +38,6 @@ async def test_flows_both_ways_neither_loop_nor_undo_an_offset_reset(pair):
         assert "west.east.t" not in await MemoryLog(pair.east).list_topics()
 
 
-@with_pair
 async def test_a_same_named_copy_is_not_copied_back(pair):
     await pair.stop(pair.source, pair.target)
     async with reading(pair.target, "east", pair.east), reading(pair.source, "west", pair.west):
@@ -70,7 +49,6 @@ async def test_a_same_named_copy_is_not_copied_back(pair):
         assert "copy" in pair.row(node=pair.source)["reason"]
 
 
-@with_pair
 async def test_a_group_of_the_same_name_is_carried_from_each_source(pair):
     await pair.stop(pair.source)
     north = MemoryCluster(lambda: 0)
@@ -86,7 +64,6 @@ async def test_a_group_of_the_same_name_is_carried_from_each_source(pair):
 
 
 @pytest.mark.parametrize("denied", ["topic_acls", "change_topic_acls"])
-@with_pair
 async def test_optional_acls_warn_until_they_can_be_copied(pair, denied, monkeypatch):
     async def deny(*_):
         raise KafkaAccessError("not allowed")

@@ -13,7 +13,7 @@ from streams.mirror.io.fallback import copy_from_kafka, publish_switch
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.rules import Rule
 from streams.mirror.status import joined_rows
-from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 EIGHT = [("t", number) for number in range(8)]
@@ -29,7 +29,6 @@ def region_row(*nodes):
     return row
 
 
-@with_pair
 async def test_a_new_copy_is_starting_with_unknown_lag_until_it_was_compared(pair):
     pair.write("a")
     await pause_s(1)
@@ -42,7 +41,6 @@ async def test_a_new_copy_is_starting_with_unknown_lag_until_it_was_compared(pai
     assert [*dict.fromkeys(seen)] == [("starting", None, None), ("up", 0, 0)]
 
 
-@with_pair
 async def test_an_open_transaction_at_the_source_counts_as_lag_and_is_named(pair):
     await pair.mirror("a")
     pair.east.open_transactions[SOURCE] = 1
@@ -53,7 +51,6 @@ async def test_an_open_transaction_at_the_source_counts_as_lag_and_is_named(pair
     assert (await pair.verdict(), pair.copied()) == (("up", ""), "a b c")
 
 
-@with_pair
 async def test_an_open_transaction_that_hides_the_copy_is_named(pair):
     await pair.mirror("a")
     pair.west.open_transactions[COPY] = 1
@@ -62,7 +59,6 @@ async def test_an_open_transaction_that_hides_the_copy_is_named(pair):
 
 
 @pytest.mark.parametrize(("place", "lag"), [(SOURCE, None), (COPY, 0)])
-@with_pair
 async def test_an_idle_partition_without_a_leader_is_waiting(pair, place, lag):
     await pair.mirror("a")
     cluster = pair.east if place == SOURCE else pair.west
@@ -83,7 +79,6 @@ async def test_an_idle_partition_without_a_leader_is_waiting(pair, place, lag):
     ],
     ids=["fetch", "link", "commit", "check"],
 )
-@with_pair
 async def test_a_stall_without_any_error_is_waiting(pair, stall, cause, monkeypatch):
     await pair.mirror("a")
     monkeypatch.setattr(*stall)
@@ -91,7 +86,6 @@ async def test_a_stall_without_any_error_is_waiting(pair, stall, cause, monkeypa
     assert await pair.verdict() == ("waiting", cause)
 
 
-@with_pair
 async def test_without_a_link_only_the_source_knows_the_lag(pair):
     await pair.mirror("a")
     await pair.stop(pair.source, pair.target)
@@ -102,7 +96,6 @@ async def test_without_a_link_only_the_source_knows_the_lag(pair):
 
 
 @pytest.mark.parametrize("is_linked", [True, False])
-@with_pair
 async def test_a_removed_rule_leaves_no_row_at_either_end(pair, is_linked):
     await pair.mirror("a")
     if not is_linked:
@@ -127,7 +120,6 @@ async def test_a_removed_rule_leaves_no_row_at_either_end(pair, is_linked):
         ("*.t", "like mirror topics: west.t"),
     ],
 )
-@with_pair
 async def test_a_rule_that_matches_nothing_says_so(pair, pattern, text):
     pair.east.create(TopicSpec("west.t", 1))
     await pair.mirror("", pattern)
@@ -136,7 +128,6 @@ async def test_a_rule_that_matches_nothing_says_so(pair, pattern, text):
     assert text in row["reason"]
 
 
-@with_pair
 async def test_a_topic_with_two_underscores_is_copied_only_by_name(pair):
     pair.east.create(TopicSpec("__x", 1))
     await pair.mirror("", "*")
@@ -145,7 +136,6 @@ async def test_a_topic_with_two_underscores_is_copied_only_by_name(pair):
     assert pair.row("__x")["state"] == "up"
 
 
-@with_pair
 async def test_source_nodes_share_the_work_and_stand_in_for_each_other(pair):
     pair.east.grow("t", 8)
     stateless = pair.start("east")
@@ -162,7 +152,6 @@ async def test_source_nodes_share_the_work_and_stand_in_for_each_other(pair):
     assert [pair.copied(("east.t", number)) for _, number in EIGHT] == ["a"] * 8
 
 
-@with_pair
 async def test_a_previous_release_serves_all_slots_but_gives_evidence_only_for_its_own(pair):
     pair.east.grow("t", 2)
     await pair.stop(pair.source, pair.target)
@@ -176,7 +165,6 @@ async def test_a_previous_release_serves_all_slots_but_gives_evidence_only_for_i
     assert pair.copied() == "a"
 
 
-@with_pair
 async def test_a_node_reports_only_its_partitions_and_unowned_ones_are_down(pair):
     pair.east.grow("t", 4)
     await pair.mirror("a")
@@ -192,7 +180,6 @@ async def test_a_node_reports_only_its_partitions_and_unowned_ones_are_down(pair
         assert row["cause"] == "NoNode"
 
 
-@with_pair
 async def test_link_and_fallback_may_overlap(pair):
     await pair.mirror("a")
     fallback = asyncio.ensure_future(pair.target.take_from_kafka("east", MemoryLog(pair.east)))
@@ -206,7 +193,6 @@ async def test_link_and_fallback_may_overlap(pair):
     await asyncio.wait([fallback])
 
 
-@with_pair
 async def test_the_fallback_heeds_the_switch_that_the_source_publishes(pair):
     await pair.stop(pair.source)
     east, switch = MemoryLog(pair.east), [False]

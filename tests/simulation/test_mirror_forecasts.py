@@ -4,20 +4,17 @@ from functools import partial
 
 import pytest
 
-from dwcp.config.mirror import MirrorConfig
 from streams.links.control import MIRROR, LinkControl
-from tests.harness.simulated.mirror_pair import with_pair
 
 
 @pytest.mark.parametrize(
     ("encoding", "small", "burst"),
     [("auto", "raw", "window"), ("raw", "raw", "raw"), ("window", "window", "window")],
 )
-@with_pair
 async def test_configured_encoding_reaches_the_units(pair, encoding, small, burst):
-    source, control, ship = pair.source, LinkControl(), pair.source.ship
-    source._settings = MirrorConfig(encoding=encoding).settings("east", ["west"], source.slot_count)
-    source.ship = partial(ship, control=control)
+    control = LinkControl()
+    await pair.restart(east={"encoding": encoding})
+    pair.source.ship = partial(pair.source.ship, control=control)
 
     for word, expected in (("a" * 9_000, small), ("b" * 600_000, burst)):
         await pair.mirror(word)
@@ -28,10 +25,9 @@ async def test_configured_encoding_reaches_the_units(pair, encoding, small, burs
         assert (controller.output_bytes_s > len(word) / 4) == (expected == "raw")
 
 
-@with_pair
 async def test_source_checks_retention_while_the_link_is_down(pair):
     assert (await pair.mirror("a"))["catch_up"] == "caught up"
-    await pair.source._log.alter_topic_settings("t", {"retention.bytes": "1000"})
+    await pair.source.log.alter_topic_settings("t", {"retention.bytes": "1000"})
 
     await pair.stop(pair.source, pair.target)
     pair.write("b" * 2_000)

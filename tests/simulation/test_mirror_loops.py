@@ -1,87 +1,61 @@
 """Copies are not copied again, and a region's own topics are, whatever patterns match them."""
 
-import asyncio
-
 from connectors.encryption import KEYS_TOPIC
-from connectors.log import NewRecord, TopicSpec
-from connectors.memory import MemoryCluster, MemoryLog
-from streams import topics
-from streams.mirror.io.mirror import Mirror, MirrorSettings
+from connectors.log import TopicSpec
 from streams.mirror.rules import Rule
-from tests.harness.simulated.mirror import SLOTS, Schedule, World, _link, _values
-from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
 
-REGIONS = ("eu", "us", "ap")
-
-
-class Region:
-    """One region with topics of its own, of one partition each."""
-
-    def __init__(self, name: str, *own: str) -> None:
-        self.name = name
-        self.cluster = MemoryCluster(lambda: 0)
-        for spec in topics.topic_specs(topics.TopicSettings(SLOTS)):
-            self.cluster.create(spec)
-        for topic in own:
-            self.cluster.create(TopicSpec(topic, 1))
-
-    def write(self, topic: str) -> None:
-        self.cluster.append(topic, 0, NewRecord(b"k", self.name.encode(), (), 0))
-        self.cluster.appended.set()
-
-    def node(self, *rules: Rule) -> Mirror:
-        """Start a node, which knows what Kafka has."""
-        peers = tuple(name for name in REGIONS if name != self.name)
-        settings = MirrorSettings(self.name, peers, SLOTS, always=(KEYS_TOPIC,))
-        return Mirror(settings, MemoryLog(self.cluster), rules)
-
-    def copies(self) -> set[str]:
-        return {name for name in self.cluster.topics() if name.startswith(REGIONS)}
+REGIONS = ("east", "west", "north")
 
 
-async def link(*pairs: tuple[Mirror, Mirror]) -> None:
-    """Connect sources with targets for a minute."""
-    world = World(Schedule(0, failures=0, records=0))
-    everything = frozenset(range(SLOTS))
-    async with asyncio.TaskGroup() as tasks:
-        running = [tasks.create_task(target.run()) for _, target in pairs]
-        await _link(world, 60, [(*pair, everything) for pair in pairs], is_calm=True)
-        for task in running:
-            task.cancel()
+def node(mirrors, region, *rules):
+    return mirrors.node(region, rules, always=(KEYS_TOPIC,))
 
 
-def test_a_pattern_that_keeps_names_does_not_hold_back_a_region_s_own_topics() -> None:
-    async def test() -> None:
-        eu, us, ap = Region("eu", "orders"), Region("us", "audit"), Region("ap")
-        for region, topic in ((eu, "orders"), (us, "audit"), (us, KEYS_TOPIC)):
-            region.write(topic)
-        takes_all = Rule("eu", "*", same_name=True)
-        target = ap.node(Rule("us", "*"))
-        await link((eu.node(), middle := us.node(takes_all)), (middle, target))
-
-        assert _values(us.cluster, "orders", 0) == [b"eu"]
-        assert ap.copies() == {"us.audit", f"us.{KEYS_TOPIC}"}
-        assert _values(ap.cluster, f"us.{KEYS_TOPIC}", 0) == [b"us"]
-        await link((us.node(takes_all), target))  # after a restart, while `eu` is away
-        assert ap.copies() == {"us.audit", f"us.{KEYS_TOPIC}"}
-
-    run(test())
+def link(mirrors, *pairs):
+    for source, target in pairs:
+        mirrors.run(target.run(), target)
+        mirrors.link(source, target)
 
 
-def test_a_ring_of_regions_that_keep_names_is_no_loop() -> None:
-    async def test() -> None:
-        regions = [Region(name, "orders") for name in REGIONS]
-        nodes = [
-            region.node(Rule(REGIONS[number - 1], "*", same_name=True))
-            for number, region in enumerate(regions)
-        ]
-        linked = asyncio.ensure_future(link(*zip(nodes, nodes[1:] + nodes[:1], strict=True)))
-        for _ in range(20):
-            await asyncio.sleep(1)
-            regions[0].write("orders")
-        await linked
-        found = [_values(region.cluster, "orders", 0) for region in regions]
-        assert found[0] == [b"eu"] * 20
-        assert all(len(values) <= 20 for values in found)
+async def test_a_pattern_that_keeps_names_does_not_hold_back_a_region_s_own_topics(mirrors):
+    def copies():
+        return {name for name in north.topics() if name.startswith(REGIONS)}
 
-    run(test())
+    east, west, north = mirrors.east, mirrors.west, mirrors.add_region("north")
+    east.create(TopicSpec("orders", 1))
+    west.create(TopicSpec("audit", 1))
+    east.write("orders", "east")
+    for topic in ("audit", KEYS_TOPIC):
+        west.write(topic, "west")
+    takes_all = Rule("east", "*", same_name=True)
+    middle, target = node(mirrors, "west", takes_all), node(mirrors, "north", Rule("west", "*"))
+    link(mirrors, (node(mirrors, "east"), middle), (middle, target))
+    await pause_s(60)
+
+    assert west.values("orders") == "east"
+    assert copies() == {"west.audit", f"west.{KEYS_TOPIC}"}
+    assert north.values(f"west.{KEYS_TOPIC}") == "west"
+
+    await mirrors.stop()
+    link(mirrors, (node(mirrors, "west", takes_all), target))  # restarted, while east is away
+    await pause_s(60)
+    assert copies() == {"west.audit", f"west.{KEYS_TOPIC}"}
+
+
+async def test_a_ring_of_regions_that_keep_names_is_no_loop(mirrors):
+    mirrors.add_region("north")
+    for cluster in mirrors.kafka.values():
+        cluster.create(TopicSpec("orders", 1))
+    nodes = [
+        node(mirrors, region, Rule(REGIONS[number - 1], "*", same_name=True))
+        for number, region in enumerate(REGIONS)
+    ]
+    link(mirrors, *zip(nodes, nodes[1:] + nodes[:1], strict=True))
+    for _ in range(20):
+        await pause_s(1)
+        mirrors.east.write("orders", "east")
+    await pause_s(40)
+
+    assert mirrors.east.values("orders").split() == ["east"] * 20
+    assert all(len(cluster.records("orders")) <= 20 for cluster in mirrors.kafka.values())

@@ -11,7 +11,7 @@ from streams.mirror.commands import plan_resume
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.io.timing import wall_ms
 from streams.mirror.rules import Rule
-from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
+from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}
@@ -27,7 +27,6 @@ def warnings_of(row):
 
 
 @pytest.mark.parametrize("outage", ["pause", "link", "refusal"])
-@with_pair
 async def test_a_harmful_setting_that_comes_and_goes_during_an_outage_is_named(pair, outage):
     await pair.mirror("a b")
     if outage == "link":
@@ -49,7 +48,6 @@ async def test_a_harmful_setting_that_comes_and_goes_during_an_outage_is_named(p
 
 
 @pytest.mark.parametrize("way_out", ["delete", "pause"])
-@with_pair
 async def test_a_topic_that_leaves_the_list_of_a_pattern_keeps_a_row(pair, way_out):
     pair.east.create(TopicSpec("other", 1))
     pair.west.create(TopicSpec("east.never-mirrored", 1))
@@ -69,7 +67,6 @@ async def test_a_topic_that_leaves_the_list_of_a_pattern_keeps_a_row(pair, way_o
 
 
 @pytest.mark.parametrize("before", ["", "a"])
-@with_pair
 async def test_a_position_that_was_lost_across_a_restart_stops_the_partition(pair, before):
     await pair.mirror(before)
     _, end = pair.west.offsets("dwcp.mirror")[0]
@@ -85,7 +82,6 @@ async def test_a_position_that_was_lost_across_a_restart_stops_the_partition(pai
     assert pair.copied() == f"{before} b c d".strip()
 
 
-@with_pair
 async def test_records_of_another_producer_are_not_taken_for_a_lost_position(pair):
     await pair.mirror("a")
     await pair.stop(pair.target)
@@ -97,7 +93,6 @@ async def test_records_of_another_producer_are_not_taken_for_a_lost_position(pai
 
 
 @pytest.mark.parametrize("is_cut_first", [True, False])
-@with_pair
 async def test_skipping_a_record_does_not_accept_a_truncated_target(pair, is_cut_first):
     await pair.mirror("a b")
     pair.east.corrupt(*SOURCE, pair.east.append(*SOURCE, NewRecord(b"k", b"bad")))
@@ -112,7 +107,6 @@ async def test_skipping_a_record_does_not_accept_a_truncated_target(pair, is_cut
     assert pair.copied() == "a b"
 
 
-@with_pair
 async def test_retrying_a_record_keeps_the_warnings_of_other_topics(pair):
     pair.east.create(TopicSpec("other", 1, 1, COMPACT))
     pair.east.append("other", 0, NewRecord(None, b"bad"))
@@ -126,7 +120,6 @@ async def test_retrying_a_record_keeps_the_warnings_of_other_topics(pair):
     assert warnings_of(await pair.settled()) == ["SettingCorrected"]
 
 
-@with_pair
 async def test_a_trimmed_target_with_a_size_limit_is_named_while_the_source_is_whole(pair):
     pair.east.set_settings("t", {"retention.ms": "-1", "retention.bytes": "1000000"})
     await pair.mirror("a b c")
@@ -136,14 +129,12 @@ async def test_a_trimmed_target_with_a_size_limit_is_named_while_the_source_is_w
     assert warnings_of(await pair.settled()) == []
 
 
-@with_pair
 async def test_a_topic_that_is_mirrored_without_a_rule_cannot_be_removed(pair):
     node = Mirror(MirrorSettings("west", ("east",), 1, always=("dwcp.log",)), MemoryLog(pair.west))
     with pytest.raises(InvalidChangeError, match="no rule"):
         await node.change("east", "dwcp.log", None)
 
 
-@with_pair
 async def test_a_topic_that_patterns_skip_does_not_count_as_their_match(pair):
     pair.east.create(TopicSpec("__x", 1))
     await pair.mirror("", "__x")
@@ -151,7 +142,6 @@ async def test_a_topic_that_patterns_skip_does_not_count_as_their_match(pair):
     assert pair.row("*x")["cause"] == "NoMatchingTopic"
 
 
-@with_pair
 async def test_a_restart_does_not_act_on_rules_that_were_replaced(pair, monkeypatch):
     whole_tail = MemoryLog.tail
 
@@ -185,7 +175,6 @@ async def stop_at_a_refused_record(pair):
 
 
 @pytest.mark.parametrize("at", ["next", "latest"])
-@with_pair
 async def test_skipped_records_are_named_until_an_operator_accepts_that(pair, at):
     await stop_at_a_refused_record(pair)
     await pair.resume(at)
@@ -197,7 +186,6 @@ async def test_skipped_records_are_named_until_an_operator_accepts_that(pair, at
     assert warnings_of(await pair.settled()) == []
 
 
-@with_pair
 async def test_the_advice_for_a_stop_does_not_decide_for_a_whole_pattern(pair):
     await stop_at_a_refused_record(pair)
     await pair.target.change("east", "t*", Rule("east", "t*"))

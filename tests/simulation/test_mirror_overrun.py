@@ -15,12 +15,10 @@ from streams.mirror.groups import Home
 from streams.mirror.io import upstream
 from streams.mirror.problems import Cause, Problem
 from streams.mirror.readiness import Verdict, topic_verdict
-from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
-from tests.harness.simulated.mirror_pair import SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_commands import promote, reverse, row_in, translated, verify
+from tests.harness.simulated.mirror_files import IDENTITY
+from tests.harness.simulated.mirror_regions import SOURCE, Cluster, reading
 from tests.harness.waiting import pause_s
-from tests.simulation.test_mirror_cutover import row_in
-from tests.simulation.test_mirror_direct import reading
 
 PURGED = ("my-app-by-key-repartition", 0)
 CLEARS = "; `dwcp mirror resume` clears this warning"
@@ -59,6 +57,9 @@ def lost(count, gaps, name="t"):
     return f"RecordsSkipped: {text}{CLEARS}"
 
 
+WARNING = lost("2 offsets in 1 overrun", "1 to 2")
+
+
 @contextlib.asynccontextmanager
 async def route(regions, kind):
     if kind == "direct":
@@ -76,7 +77,6 @@ async def route(regions, kind):
 
 
 @pytest.mark.parametrize("kind", ["link", "first release", "fallback", "direct"])
-@with_regions
 async def test_a_rule_continues_on_every_route(regions, kind):
     await mirrored(regions, on_overrun="continue")
     await regions.stop(regions.source, regions.target)
@@ -88,7 +88,6 @@ async def test_a_rule_continues_on_every_route(regions, kind):
         assert topic_verdict(row_in(regions.target)) is Verdict.AT_RISK
 
 
-@with_regions
 async def test_the_warning_adds_up_survives_restarts_and_is_cleared(regions):
     await mirrored(regions, on_overrun="continue")
     await overrun(regions, "b c", 3)  # no record follows
@@ -107,7 +106,6 @@ async def test_the_warning_adds_up_survives_restarts_and_is_cleared(regions):
     assert outcome(regions) == ("up", "a e g", lost("1 offset in 1 overrun", "5 to 5"))
 
 
-@with_regions
 async def test_the_option_is_named_and_releases_a_stopped_partition(regions):
     await mirrored(regions)
     await overrun(regions, "b c d", 3)
@@ -118,7 +116,6 @@ async def test_the_option_is_named_and_releases_a_stopped_partition(regions):
 
 
 @pytest.mark.parametrize("is_stopped", [False, True])
-@with_regions
 async def test_a_recreated_source_still_stops(regions, is_stopped):
     await mirrored(regions, on_overrun="stop" if is_stopped else "continue")
     if is_stopped:
@@ -131,7 +128,6 @@ async def test_a_recreated_source_still_stops(regions, is_stopped):
     assert outcome(regions) == ("TopicRecreated", "a")
 
 
-@with_regions
 async def test_a_source_that_is_recreated_right_after_an_overrun_moves_no_position(regions):
     await mirrored(regions, on_overrun="continue")
     with patch.object(upstream, "_log_passed", lambda *_: regions.east.recreate("t")):
@@ -140,17 +136,15 @@ async def test_a_source_that_is_recreated_right_after_an_overrun_moves_no_positi
     assert row_in(regions.target)["partitions"]["0"]["offset"] == 1
 
 
-@with_regions
 async def test_the_warning_hides_no_other_about_skipped_records(regions):
     await mirrored(regions, on_overrun="continue")
     await overrun(regions, "b c d", 3)
-    regions.target._task("east").partitions[SOURCE].warn(Problem(Cause.RECORDS_SKIPPED, "other"))
+    regions.task().partitions[SOURCE].warn(Problem(Cause.RECORDS_SKIPPED, "other"))
     await overrun(regions, "e", 5)
     warning = lost("3 offsets in 2 overruns", "1 to 2, 4 to 4")
     assert outcome(regions)[2:] == ("RecordsSkipped: other", warning)
 
 
-@with_regions
 async def test_a_truncated_source_still_stops(regions):
     regions.produce(regions.east, "x y")
     await mirrored(regions, on_overrun="continue")
@@ -160,7 +154,6 @@ async def test_a_truncated_source_still_stops(regions):
     assert outcome(regions) == ("LogTruncated", "x y a")
 
 
-@with_regions
 async def test_records_beyond_the_stored_position_are_not_copied_again(regions):
     await mirrored(regions, on_overrun="continue")
     await regions.stop(regions.source, regions.target)
@@ -171,7 +164,6 @@ async def test_records_beyond_the_stored_position_are_not_copied_again(regions):
 
 
 @pytest.mark.parametrize("words", ["b", "b - -"])
-@with_regions
 async def test_deleting_what_was_copied_or_aborted_stops_nothing(regions, words):
     await mirrored(regions)
     regions.produce(regions.east, words)
@@ -184,14 +176,12 @@ async def test_deleting_what_was_copied_or_aborted_stops_nothing(regions, words)
     ("fields", "text"),
     [({"on_overrun": "skip"}, "stop or continue"), ({"topic": "dwcp.log"}, "needs all")],
 )
-@with_regions
 async def test_a_wrong_option_is_refused(regions, fields, text):
     rule = {"from": "east", "topic": "t", "on_overrun": "continue"} | fields
     with pytest.raises(InvalidChangeError, match=text):
         await regions.ask(regions.target, "/mirror", rule)
 
 
-@with_processes
 async def test_mirrormakers_file_has_a_key_for_it(processes):
     a, b = Cluster("t"), Cluster()
     a.write("t", "a")
@@ -206,7 +196,6 @@ async def test_mirrormakers_file_has_a_key_for_it(processes):
 
 @pytest.mark.parametrize("kind", ["link", "fallback", "direct"])
 @pytest.mark.parametrize("on_overrun", ["stop", "continue"])
-@with_regions
 async def test_what_streams_has_processed_and_purged_is_passed(regions, kind, on_overrun):
     await mirrored(regions, PURGED, on_overrun=on_overrun)
     await regions.stop(regions.source, regions.target)
@@ -223,7 +212,6 @@ async def test_what_streams_has_processed_and_purged_is_passed(regions, kind, on
 @pytest.mark.parametrize(
     "groups", [{}, {"my-app": 2}, {"other": 3}, {"my": 3, "my-app": 2}, {"my-app-by-key": 3}]
 )
-@with_regions
 async def test_a_purge_that_no_commit_confirms_is_an_overrun(regions, groups):
     await mirrored(regions, PURGED)
     regions.east.group_offsets |= {name: {PURGED: offset} for name, offset in groups.items()}
@@ -231,7 +219,6 @@ async def test_a_purge_that_no_commit_confirms_is_an_overrun(regions, groups):
     assert outcome(regions, PURGED) == ("RetentionOverrun", "a")
 
 
-@with_regions
 async def test_a_commit_excuses_no_other_topic(regions):
     tp = ("my-app-counts-changelog", 0)
     await mirrored(regions, tp)
@@ -249,7 +236,6 @@ async def test_a_commit_excuses_no_other_topic(regions):
         ("my", KafkaAccessError, "up", ("up", "a d")),
     ],
 )
-@with_regions
 async def test_a_group_that_cannot_be_read(regions, group, error, meanwhile, at_last):
     await mirrored(regions, PURGED)
     regions.east.group_offsets["my-app"] = {PURGED: 3}
@@ -267,7 +253,6 @@ async def test_a_group_that_cannot_be_read(regions, group, error, meanwhile, at_
     assert outcome(regions, PURGED) == at_last
 
 
-@with_regions
 async def test_a_commit_in_flight_is_waited_for(regions):
     await mirrored(regions, PURGED)
     regions.east.group_offsets["my-app"] = {PURGED: 1}
@@ -279,7 +264,6 @@ async def test_a_commit_in_flight_is_waited_for(regions):
     assert outcome(regions, PURGED) == ("up", "a d")
 
 
-@with_regions
 async def test_a_topic_that_was_purged_before_it_was_mirrored(regions):
     regions.east.create(TopicSpec(PURGED[0], 1))
     regions.produce(regions.east, "a b", PURGED)
@@ -289,7 +273,6 @@ async def test_a_topic_that_was_purged_before_it_was_mirrored(regions):
 
 
 @pytest.mark.parametrize("unread", ["", "d"])
-@with_regions
 async def test_an_application_moves_there_and_back_while_it_purges(regions, unread):
     east, west = regions.east, regions.west
     await regions.source.move(Home("my-app", "east", 1))
@@ -316,7 +299,6 @@ async def test_an_application_moves_there_and_back_while_it_purges(regions, unre
 
 
 @pytest.mark.parametrize(("committed", "warnings"), [(2, []), (1, ["TargetTrimmed"])])
-@with_regions
 async def test_an_application_may_purge_its_mirror_topic(regions, committed, warnings):
     await mirrored(regions, PURGED)
     regions.produce(regions.east, "b c", PURGED)
@@ -325,3 +307,56 @@ async def test_an_application_may_purge_its_mirror_topic(regions, committed, war
     regions.west.truncate(*PURGED, 2)
     await pause_s(15)
     assert [text.partition(":")[0] for text in outcome(regions, PURGED)[2:]] == warnings
+
+
+async def test_verify_fails_until_the_loss_is_accepted(regions):
+    await mirrored(regions, on_overrun="continue")
+    await overrun(regions, "b c d", 3)
+    result = await verify(regions, "t")
+    assert (result["ok"], result["known_differences"]) == (False, [WARNING])
+    await regions.ask(regions.target, "/mirror/resume", {"from": "east", "topic": "t"})
+    await pause_s(5)
+    assert (await verify(regions, "t"))["ok"]
+
+
+@pytest.mark.parametrize("words", ["b c", "b c d"])
+async def test_verify_accepts_a_purge_by_streams(regions, words):
+    await mirrored(regions, PURGED)
+    regions.east.group_offsets["my-app"] = {PURGED: 3}
+    await overrun(regions, words, 3, PURGED)
+    assert (await verify(regions, PURGED[0]))["ok"]
+
+
+@pytest.mark.parametrize("is_linked", [True, False])
+async def test_only_an_offset_past_the_gap_translates_exactly(regions, is_linked):
+    await mirrored(regions, on_overrun="continue")
+    await overrun(regions, "b c d", 3)
+    regions.produce(regions.east, "- e")
+    await pause_s(5)
+    if not is_linked:
+        await regions.stop(regions.source)
+        await pause_s(15)
+    reasons = [(await translated(regions, offset))["reason"] for offset in range(4)]
+    assert reasons == [WARNING, WARNING, WARNING, ""]
+
+
+@pytest.mark.parametrize(("offset", "is_exact"), [(1, False), (2, False), (3, True)])
+async def test_only_a_group_past_the_gap_moves_exactly(regions, offset, is_exact):
+    await regions.source.move(Home("g", "east", 1))
+    await mirrored(regions, on_overrun="continue")
+    regions.east.group_offsets["g"] = {SOURCE: offset}
+    await overrun(regions, "b c d", 3)
+    report = await regions.ask(regions.target, "/mirror/failover", {"group": "g"})
+    assert (report["moved"], report["exact"]) == (True, is_exact)
+    assert regions.read(regions.west, SOURCE, regions.west.group_offsets["g"][SOURCE]) == "d"
+
+
+async def test_a_reversed_rule_keeps_the_option(regions):
+    await mirrored(regions, on_overrun="continue")
+    await promote(regions)
+    regions.produce(regions.west, "x y")
+    regions.west.truncate(*SOURCE, regions.west.bounds(SOURCE).high_watermark - 1)
+    await reverse(regions)
+    assert regions.read(regions.east) == "a y"
+    (row,) = (row for row in regions.source.to_json() if row["side"] == "target")
+    assert row["warnings"] == [WARNING]  # x, and the last commit marker of the mirror

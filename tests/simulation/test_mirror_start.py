@@ -1,11 +1,10 @@
 """Where a partition begins: at a time, or where MirrorMaker 2 stopped. In virtual time."""
 
 import asyncio
-import json
 
 import pytest
 
-from connectors.log import NewRecord, TopicSpec
+from connectors.log import TopicSpec
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups import Home
 from streams.mirror.io import takeover
@@ -15,13 +14,11 @@ from streams.mirror.mirrormaker_records import (
     GroupCheckpoint,
     checkpoint_record,
 )
-from tests.harness.simulated.mirror_pair import COPY, SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_regions import COPY, SOURCE
+from tests.harness.simulated.mirrormaker import CHECKPOINTS, OFFSETS, left_by_mirrormaker, unread
 from tests.harness.waiting import pause_s
-from tests.simulation.test_mirrormaker_topics import CHECKPOINTS, unread
 
 RULE = {"from": "east", "topic": "t"}
-OFFSETS = "mm2-offsets.east.internal"
 
 
 async def add(regions, **fields):
@@ -33,18 +30,6 @@ async def add(regions, **fields):
 async def resume(regions, **fields):
     await regions.ask(regions.target, "/mirror/resume", RULE | fields)
     await pause_s(30)
-
-
-def left_by_mirrormaker(regions, source, copied, stored, *, offsets_topic=OFFSETS, tp=COPY):
-    """`stored` is the next source offset, as MirrorMaker last saved it."""
-    regions.produce(regions.east, source, ("t", tp[1]), time_ms=1)
-    for topic, count in ((tp[0], len(regions.east.offsets("t"))), (offsets_topic, 1)):
-        regions.west.create(TopicSpec(topic, count))
-    regions.produce(regions.west, copied, tp, time_ms=1)
-    if stored is not None:
-        key = ["MirrorSourceConnector", {"cluster": "east", "topic": "t", "partition": tp[1]}]
-        parts = (json.dumps(part).encode() for part in (key, {"offset": stored - 1}))
-        regions.west.append(offsets_topic, 0, NewRecord(*parts))
 
 
 def state(regions):
@@ -62,7 +47,6 @@ def state(regions):
         ("earliest", "a b c old new"),
     ],
 )
-@with_regions
 async def test_at_begins_with_the_first_record_that_is_not_older(regions, at, expected):
     for word, time_ms in (("a", 1_000), ("b", 2_000), ("c", 3_000), ("old", 1)):
         regions.produce(regions.east, word, time_ms=10**12 + time_ms)
@@ -74,7 +58,6 @@ async def test_at_begins_with_the_first_record_that_is_not_older(regions, at, ex
 
 
 @pytest.mark.parametrize("is_in_file", [False, True])
-@with_regions
 async def test_latest_is_the_time_of_the_rule_also_for_later_topics(regions, is_in_file):
     regions.produce(regions.east, "before")
     await pause_s(1)
@@ -95,7 +78,6 @@ async def test_latest_is_the_time_of_the_rule_also_for_later_topics(regions, is_
     assert [regions.read(regions.west, tp) for tp in copies] == ["after"] * 3
 
 
-@with_regions
 async def test_latest_counts_from_the_command_even_if_the_link_is_down(regions):
     regions.produce(regions.east, "before")
     await regions.stop(regions.source, regions.target)
@@ -107,7 +89,6 @@ async def test_latest_counts_from_the_command_even_if_the_link_is_down(regions):
     assert regions.read(regions.west, COPY) == "after"
 
 
-@with_regions
 async def test_latest_is_not_misled_by_a_timestamp_from_the_future(regions):
     regions.produce(regions.east, "future", time_ms=wall_ms() + 10**9)
     regions.produce(regions.east, "before")
@@ -116,7 +97,6 @@ async def test_latest_is_not_misled_by_a_timestamp_from_the_future(regions):
     assert (regions.read(regions.west, COPY), state(regions)) == ("", ("up", ""))
 
 
-@with_regions
 async def test_at_moves_no_partition_that_has_a_position_and_refuses_the_future(regions):
     await regions.mirror("a")
     await regions.ask(regions.target, "/mirror/pause", RULE)
@@ -131,7 +111,6 @@ async def test_at_moves_no_partition_that_has_a_position_and_refuses_the_future(
 
 
 @pytest.mark.parametrize(("offset", "is_moved"), [(1, False), (2, True)])
-@with_regions
 async def test_a_group_before_the_first_mirrored_record_needs_force(regions, offset, is_moved):
     regions.produce(regions.east, "a b - ", time_ms=1)
     regions.east.group_offsets["g"] = {SOURCE: offset}
@@ -145,7 +124,6 @@ async def test_a_group_before_the_first_mirrored_record_needs_force(regions, off
     ("copied", "stored"),
     [("a b c", 4), ("a b c", 1), ("a b c", None), ("a b c b", 1), ("a b b c", 3), ("", None)],
 )
-@with_regions
 async def test_a_takeover_neither_loses_nor_repeats(regions, copied, stored):
     left_by_mirrormaker(regions, "a - b c d", copied, stored)
     await add(regions)
@@ -161,7 +139,6 @@ async def test_a_takeover_neither_loses_nor_repeats(regions, copied, stored):
         (OFFSETS, {"topic": ".*", "regex": True, "as": "EAST_*"}, "EAST_t"),
     ],
 )
-@with_regions
 async def test_a_takeover_with_other_names_and_an_idle_partition(
     regions, offsets_topic, fields, name
 ):
@@ -174,7 +151,6 @@ async def test_a_takeover_with_other_names_and_an_idle_partition(
     assert regions.read(regions.west, (name, 1)) == ("" if "at" in fields else "first")
 
 
-@with_regions
 async def test_a_takeover_waits_for_mirrormaker_and_warns_if_it_comes_back(regions):
     left_by_mirrormaker(regions, "a", "a", 1)
     adding = asyncio.create_task(add(regions))
@@ -209,7 +185,6 @@ async def test_a_takeover_waits_for_mirrormaker_and_warns_if_it_comes_back(regio
         ("a b", "a b c d", 4, "beyond the source's end", None),
     ],
 )
-@with_regions
 async def test_an_ambiguous_takeover_stops_with_its_cause(
     regions, *, source, copied, stored, cause, added
 ):
@@ -229,7 +204,6 @@ async def test_an_ambiguous_takeover_stops_with_its_cause(
 @pytest.mark.parametrize(
     ("source", "copied", "has_gap"), [("a b c d", "a c", True), ("x a x b d", "x b", False)]
 )
-@with_regions
 async def test_a_gap_before_mirrormakers_offset_is_a_warning(regions, source, copied, has_gap):
     left_by_mirrormaker(regions, source, copied, len(source.split()) - 1)
     await add(regions)
@@ -237,7 +211,6 @@ async def test_a_gap_before_mirrormakers_offset_is_a_warning(regions, source, co
     assert ("such as that at offset 1" in str(regions.row()["warnings"])) == has_gap
 
 
-@with_regions
 async def test_counting_does_not_translate_what_another_replicator_wrote(regions):
     left_by_mirrormaker(regions, "a - b c", "a b c c", None, offsets_topic="elsewhere")
     await add(regions)
@@ -249,7 +222,6 @@ async def test_counting_does_not_translate_what_another_replicator_wrote(regions
 
 
 @pytest.mark.parametrize("stored", [3, 1])
-@with_regions
 async def test_a_takeover_says_so_if_the_source_has_expired_unmirrored_records(regions, stored):
     left_by_mirrormaker(regions, "a b c d e", "a b c", stored)
     regions.east.truncate(*SOURCE, 4)
@@ -257,7 +229,6 @@ async def test_a_takeover_says_so_if_the_source_has_expired_unmirrored_records(r
     assert state(regions)[0] == "stopped"
 
 
-@with_regions
 async def test_a_takeover_of_an_expired_mirror_partition_uses_the_stored_offset(regions):
     left_by_mirrormaker(regions, "a b c", "a b", 2)
     regions.west.truncate(*COPY, 2)
@@ -265,7 +236,6 @@ async def test_a_takeover_of_an_expired_mirror_partition_uses_the_stored_offset(
     assert regions.read(regions.west, COPY) == "c"
 
 
-@with_regions
 async def test_a_takeover_waits_for_a_transaction_that_mirrormaker_has_read(regions):
     left_by_mirrormaker(regions, "a b c", "a b", 1)
     regions.east.open_transactions[SOURCE] = 1
@@ -277,7 +247,6 @@ async def test_a_takeover_waits_for_a_transaction_that_mirrormaker_has_read(regi
 
 
 @pytest.mark.parametrize(("source", "copied"), [("- b a", "a b a"), ("a b a", "- b a")])
-@with_regions
 async def test_a_takeover_of_a_topic_that_is_compacted_on_one_side(regions, source, copied):
     regions.east.set_settings("t", {"cleanup.policy": "compact"})
     left_by_mirrormaker(regions, "", "", 1)
@@ -291,7 +260,6 @@ async def test_a_takeover_of_a_topic_that_is_compacted_on_one_side(regions, sour
     assert (state(regions), regions.row()["warnings"]) == (("up", ""), [])
 
 
-@with_regions
 async def test_a_longer_tail_is_compared_if_mirrormaker_died_while_repeating(regions, monkeypatch):
     monkeypatch.setattr(takeover, "TAILS", (10, 100))
     words = [f"r{number}" for number in range(40)]
@@ -301,7 +269,6 @@ async def test_a_longer_tail_is_compared_if_mirrormaker_died_while_repeating(reg
     assert regions.read(regions.west, COPY) == f"{copied} r39"
 
 
-@with_regions
 async def test_pause_and_resume_search_again(regions):
     left_by_mirrormaker(regions, "a b c", "a", 2)
     await add(regions)
@@ -313,7 +280,6 @@ async def test_pause_and_resume_search_again(regions):
 
 
 @pytest.mark.parametrize("is_old_source", [False, True])
-@with_regions
 async def test_without_a_takeover_the_operator_resumes_at_latest(regions, is_old_source):
     topic = OFFSETS if is_old_source else "elsewhere"
     left_by_mirrormaker(regions, "a b", "a b", 2, offsets_topic=topic)
@@ -329,7 +295,6 @@ async def test_without_a_takeover_the_operator_resumes_at_latest(regions, is_old
 
 
 @pytest.mark.parametrize("is_ambiguous", [False, True])
-@with_regions
 async def test_groups_keep_their_place_across_a_takeover(regions, is_ambiguous):
     copied = "a b c d" + " aborted" * is_ambiguous
     left_by_mirrormaker(regions, "a - b c d - e", copied, 5)

@@ -17,11 +17,7 @@ from streams.mirror.rules import Rule
 from streams.mirror.status import joined_rows
 from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.settings_topic import load_settings, save_setting
-from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
-from tests.harness.simulated.mirror_pair import COPY, SOURCE, with_pair
-from tests.harness.simulated.mirror_regions import with_regions
-from tests.harness.waiting import pause_s
-from tests.simulation.test_mirror_cutover import (
+from tests.harness.simulated.mirror_commands import (
     HOMEWARD,
     OUTWARD,
     back_online,
@@ -31,6 +27,9 @@ from tests.simulation.test_mirror_cutover import (
     reverse,
     verdict,
 )
+from tests.harness.simulated.mirror_files import IDENTITY
+from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster
+from tests.harness.waiting import pause_s
 
 SECOND = ("t", 1)
 
@@ -50,7 +49,6 @@ def slow_transactions(seconds):
     ("delay_s", "is_silent", "expected"),
     [(6, False, "old NEW"), (6, True, "NEW"), (25, False, "NEW")],
 )
-@with_regions
 async def test_no_record_lands_after_a_command_that_stops_a_topic(
     regions, action, delay_s, is_silent, expected
 ):
@@ -72,7 +70,6 @@ async def test_no_record_lands_after_a_command_that_stops_a_topic(
 @pytest.mark.parametrize(
     ("route", "fields"), [("/mirror", {"paused": True}), ("/mirror/remove", {"override": True})]
 )
-@with_regions
 async def test_no_record_lands_after_a_rule_is_replaced_by_one_that_stops_it(
     regions, route, fields
 ):
@@ -86,7 +83,6 @@ async def test_no_record_lands_after_a_rule_is_replaced_by_one_that_stops_it(
     assert regions.read(regions.west) == "a b c old NEW"
 
 
-@with_regions
 async def test_a_fenced_node_that_has_not_read_the_promotion_copies_nothing(regions):
     regions.east.grow("t", 2)
     regions.add_node()
@@ -107,7 +103,6 @@ async def test_a_fenced_node_that_has_not_read_the_promotion_copies_nothing(regi
     assert regions.read(regions.west, SECOND) == ""
 
 
-@with_regions
 async def test_a_node_that_its_group_has_expelled_fences_the_nodes_it_does_not_know(regions):
     async def expelled():
         raise LogUnavailableError("UNKNOWN_MEMBER_ID")
@@ -128,7 +123,6 @@ async def test_a_node_that_its_group_has_expelled_fences_the_nodes_it_does_not_k
     assert regions.read(regions.west) == "a b c NEW"
 
 
-@with_regions
 async def test_other_topics_go_on_after_a_fence(regions):
     regions.east.grow("t", 2)
     regions.add_node()
@@ -145,7 +139,6 @@ async def test_other_topics_go_on_after_a_fence(regions):
     assert [regions.read(regions.west, ("t", n)) for n in range(2)] == ["a b c", ""]
 
 
-@with_regions
 async def test_a_promotion_that_cannot_fence_fails_and_is_completed_by_repeating_it(regions):
     await mirrored(regions)
     await regions.stop(regions.source)
@@ -158,7 +151,6 @@ async def test_a_promotion_that_cannot_fence_fails_and_is_completed_by_repeating
     assert (await promote(regions, force=True))["promoted"]
 
 
-@with_regions
 async def test_a_promotion_after_a_restart_without_the_source_names_offset_and_age(regions):
     await mirrored(regions, topic="*")
     await regions.stop()
@@ -170,7 +162,6 @@ async def test_a_promotion_after_a_restart_without_the_source_names_offset_and_a
     assert re.search(r"stored .*0:10:\d\d ago", report["problems"][0])
 
 
-@with_pair
 async def test_a_guard_against_repeats_that_cannot_read_is_tried_again(pair):
     await pair.mirror("a")
     stored = pair.west.offsets(topics.MIRROR)[0][1]
@@ -190,7 +181,6 @@ async def test_a_guard_against_repeats_that_cannot_read_is_tried_again(pair):
     assert (failures, row["cause"], pair.copied(COPY)) == ([], "UnknownPosition", "a b c")
 
 
-@with_pair
 async def test_a_rule_is_stored_whole_or_not_at_all(pair):
     rule, append, appends = Rule("east", "t.*", regex=True), MemoryLog.append, []
 
@@ -220,7 +210,6 @@ async def with_a_truncated_home(regions):
     await reverse(regions)
 
 
-@with_regions
 async def test_an_old_position_beyond_the_new_start_is_not_taken_for_progress(regions):
     await with_a_truncated_home(regions)
     assert (await move_back(regions))["warnings"] == []
@@ -229,7 +218,6 @@ async def test_an_old_position_beyond_the_new_start_is_not_taken_for_progress(re
     assert (regions.read(regions.west), verdict(regions.target)) == ("a b c x y", ("up",))
 
 
-@with_regions
 async def test_reversing_again_after_a_truncation_repeats_nothing(regions):
     await with_a_truncated_home(regions)
     await regions.ask(regions.source, "/mirror/remove", HOMEWARD)
@@ -237,7 +225,6 @@ async def test_reversing_again_after_a_truncation_repeats_nothing(regions):
     assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
 
 
-@with_regions
 async def test_an_old_position_whose_records_were_lost_does_not_stop_a_reversal(regions):
     await mirrored(regions)
     await promote(regions)
@@ -250,7 +237,6 @@ async def test_an_old_position_whose_records_were_lost_does_not_stop_a_reversal(
     assert (regions.read(regions.west), verdict(regions.target)) == ("a b c y", ("up",))
 
 
-@with_regions
 async def test_a_topic_that_is_promoted_before_its_reversal_has_begun_lists_the_rest(regions):
     await mirrored(regions)
     await promote(regions)
@@ -258,7 +244,7 @@ async def test_a_topic_that_is_promoted_before_its_reversal_has_begun_lists_the_
     await reverse(regions)
     await regions.ask(regions.source, "/mirror/promote", HOMEWARD)
     regions.produce(regions.east, "stranded")
-    with slow_transactions(1_000):
+    with slow_transactions(120):  # longer than both commands wait
         await regions.ask(regions.target, "/mirror/reverse", OUTWARD)
         await promote(regions, force=True)
     regions.produce(regions.west, "y")
@@ -268,7 +254,6 @@ async def test_a_topic_that_is_promoted_before_its_reversal_has_begun_lists_the_
     assert regions.read(regions.east) == "a b c x stranded y"
 
 
-@with_regions
 async def test_a_reversal_that_release_0_2_0_has_stored_is_not_begun_twice(regions):
     await mirrored(regions)
     await outage(regions)
@@ -305,7 +290,6 @@ async def lost(processes, fate, *, is_stopped=True):
 
 
 @pytest.mark.parametrize("fate", ["delete", "recreate", "recreate noticed"])
-@with_processes
 async def test_the_opposite_file_restores_a_lost_topic(processes, fate):
     a, b, opposite = await lost(processes, fate)
     assert await processes.states(opposite) == {"t": "up", "kept": "Refused"}
@@ -316,7 +300,6 @@ async def test_the_opposite_file_restores_a_lost_topic(processes, fate):
     assert (a.values("t"), a.values("kept")) == ("a b c d", "k")
 
 
-@with_processes
 async def test_the_first_file_does_not_undo_a_restore(processes):
     a, b, opposite = await lost(processes, "delete")
     await processes.rows(opposite)
@@ -340,7 +323,6 @@ async def command(mirror, action, source, topic="*"):
     return await cutover.reverse(mirror, order, status)
 
 
-@with_processes
 async def test_a_restored_topic_goes_back_to_the_first_file_without_a_repeat(processes):
     a, b, opposite = await lost(processes, "delete")
     await processes.rows(opposite)
@@ -352,7 +334,6 @@ async def test_a_restored_topic_goes_back_to_the_first_file_without_a_repeat(pro
     assert ((await processes.states(forward))["t"], b.values("t")) == ("up", "a b c d")
 
 
-@with_processes
 async def test_two_files_move_all_topics_with_their_options_and_without_heartbeats(processes):
     a, b, lines = Cluster("t"), Cluster(), f"{IDENTITY}emit.heartbeats.enabled = true\n"
     a.write("t", "a")
@@ -376,7 +357,6 @@ async def test_two_files_move_all_topics_with_their_options_and_without_heartbea
 
 
 @pytest.mark.parametrize(("fate", "is_stopped"), [("recreate written", True), ("delete", False)])
-@with_processes
 async def test_otherwise_nothing_is_restored_and_status_names_the_commands(
     processes, fate, is_stopped
 ):
@@ -388,7 +368,6 @@ async def test_otherwise_nothing_is_restored_and_status_names_the_commands(
 
 
 @pytest.mark.parametrize("group", ["dwcp-b", "dwcp-b-from-a"])
-@with_processes
 async def test_nothing_is_restored_if_the_first_flow_could_run_unseen(processes, group):
     a, b, opposite = await lost(processes, "delete")
     b.hidden_groups.add(group)
@@ -396,7 +375,6 @@ async def test_nothing_is_restored_if_the_first_flow_could_run_unseen(processes,
     assert "t" not in a.topics()
 
 
-@with_processes
 async def test_a_restart_of_the_first_flow_does_not_begin_a_restore(processes):
     a, b, opposite = await lost(processes, "delete")
     b.groups_with_members.add("dwcp-b-from-a")
@@ -409,7 +387,6 @@ async def test_a_restart_of_the_first_flow_does_not_begin_a_restore(processes):
 
 
 @pytest.mark.parametrize("is_old", [False, True])
-@with_processes
 async def test_a_node_does_not_stop_at_records_that_another_has_just_mirrored(processes, is_old):
     a, b = Cluster("t", partitions=2), Cluster()
     for number in range(2):

@@ -9,17 +9,11 @@ from dwcp.cli import mirror_translate
 from schemas.errors import InvalidChangeError
 from streams.mirror import offsets
 from streams.mirror.io.timing import wall_ms
-from tests.harness.simulated.mirror_pair import COPY, SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_commands import translated
+from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 ROUTE = "/mirror/translate?from=east&topic=t"
-
-
-async def translated(regions, offset, *, back=False):
-    path = f"{ROUTE}&offsets=0:{offset}&back={str(back).lower()}"
-    (row,) = (await regions.ask(regions.target, path))["partitions"]
-    return row
 
 
 async def unread(regions, offset, *, back=False):
@@ -37,7 +31,6 @@ async def refusal(regions, offset, *, back=False):
 
 
 @pytest.mark.parametrize("is_linked", [True, False])
-@with_regions
 async def test_every_offset_both_ways_with_a_thinned_map(regions, is_linked, monkeypatch):
     monkeypatch.setattr(offsets, "SPANS_MAX", 6)
     dice = random.Random(1)
@@ -62,7 +55,6 @@ async def test_every_offset_both_ways_with_a_thinned_map(regions, is_linked, mon
     assert is_linked or not all(exact)
 
 
-@with_regions
 async def test_offsets_beyond_either_end(regions):
     await regions.mirror("a b")
     await regions.stop(regions.source, regions.target)
@@ -72,7 +64,6 @@ async def test_offsets_beyond_either_end(regions):
     assert "ends at offset 3" in await refusal(regions, 4, back=True)
 
 
-@with_regions
 async def test_records_of_other_producers_are_not_passed(regions):
     await regions.mirror("a")
     regions.produce(regions.west, "foreign", COPY)
@@ -81,7 +72,6 @@ async def test_records_of_other_producers_are_not_passed(regions):
     assert await unread(regions, 1, back=True) == ("b c", False)
 
 
-@with_regions
 async def test_records_that_either_side_has_deleted(regions):
     await regions.mirror("a b c d")
     regions.west.truncate(*COPY, 2)
@@ -93,7 +83,6 @@ async def test_records_that_either_side_has_deleted(regions):
     assert "deleted" in await refusal(regions, 2, back=True)
 
 
-@with_regions
 async def test_records_before_the_first_mirrored_one(regions):
     regions.produce(regions.east, "a b")
     await pause_s(1)
@@ -105,7 +94,6 @@ async def test_records_before_the_first_mirrored_one(regions):
 
 
 @pytest.mark.parametrize("is_linked", [True, False])
-@with_regions
 async def test_a_record_that_was_left_out(regions, is_linked):
     regions.east.corrupt(*SOURCE, 1)
     await regions.mirror("a bad c d")
@@ -119,7 +107,6 @@ async def test_a_record_that_was_left_out(regions, is_linked):
 
 
 @pytest.mark.parametrize("back", [False, True])
-@with_regions
 async def test_a_recreated_source_has_no_translation(regions, back):
     await regions.mirror("a b")
     regions.east.recreate("t")
@@ -127,7 +114,6 @@ async def test_a_recreated_source_has_no_translation(regions, back):
     assert "TopicRecreated" in await refusal(regions, 1, back=back)
 
 
-@with_regions
 async def test_each_node_answers_for_its_partitions(regions):
     regions.east.grow("t", 2)
     regions.add_node()
@@ -140,7 +126,6 @@ async def test_each_node_answers_for_its_partitions(regions):
     assert [row["translated"] for row in report["partitions"]] == [2, None]
 
 
-@with_regions
 async def test_bad_requests_name_the_field(regions):
     await regions.mirror("a")
     many = ",".join(f"{number}:0" for number in range(251))

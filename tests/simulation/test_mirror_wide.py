@@ -10,10 +10,10 @@ from streams import topics
 from streams.mirror.io.task import LOGGED_MAX
 from streams.mirror.io.writer import SUSPECT_GROUPS
 from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_pair import with_pair
-from tests.harness.waiting import pause_s
+from tests.harness.waiting import pause_s, until
 
 WIDE = 200
+NARROW = 12  # where it only matters that each slot has several partitions
 
 
 @pytest.fixture
@@ -35,21 +35,24 @@ def transactions(monkeypatch):
     return recorded
 
 
-async def mirror_wide(pair):
-    pair.east.create(TopicSpec("wide", WIDE))
+async def mirror_wide(pair, width=WIDE):
+    pair.east.create(TopicSpec("wide", width))
     await pair.mirror("", "wide")
 
 
+def partitions(pair):
+    return range(len(pair.east.offsets("wide")))
+
+
 def write_all(pair, word):
-    for partition in range(WIDE):
+    for partition in partitions(pair):
         pair.write(word, ("wide", partition))
 
 
 def lacking(pair, words):
-    return [p for p in range(WIDE) if pair.copied(("east.wide", p)) != words]
+    return [p for p in partitions(pair) if pair.copied(("east.wide", p)) != words]
 
 
-@with_pair
 async def test_one_transaction_carries_all_slots(pair, transactions):
     await mirror_wide(pair)
     transactions.clear()
@@ -64,17 +67,16 @@ async def test_one_transaction_carries_all_slots(pair, transactions):
 
 @pytest.mark.parametrize("slot", [0, SLOTS - 1])
 @pytest.mark.parametrize("is_from_start", [True, False])
-@with_pair
 async def test_a_slot_without_a_leader_holds_up_no_other(pair, transactions, slot, is_from_start):
     if is_from_start:
         pair.west.leaderless.add((topics.MIRROR, slot))
-    await mirror_wide(pair)
+    await mirror_wide(pair, NARROW)
     pair.west.leaderless.add((topics.MIRROR, slot))
 
     write_all(pair, "a")
     row = await pair.settled("wide")
 
-    assert lacking(pair, "a") == [*range(slot, WIDE, SLOTS)]
+    assert lacking(pair, "a") == [*range(slot, NARROW, SLOTS)]
     held_up = [int(p) for p, copy in row["partitions"].items() if copy["state"] != "up"]
     assert (sorted(held_up), row["cause"]) == (lacking(pair, "a"), "NoLeader")
     await pause_s(15)
@@ -87,7 +89,6 @@ async def test_a_slot_without_a_leader_holds_up_no_other(pair, transactions, slo
     assert lacking(pair, "a") == []
 
 
-@with_pair
 async def test_a_culprit_that_kafka_does_not_name_is_found_in_few_transactions(pair, transactions):
     await mirror_wide(pair)
     transactions.clear()
@@ -102,11 +103,10 @@ async def test_a_culprit_that_kafka_does_not_name_is_found_in_few_transactions(p
     assert len(with_records) < 3 * SUSPECT_GROUPS
 
     transactions.poisoned = None
-    await pause_s(60)
+    await until(lambda: pair.copied(("east.wide", 77)), 60, "the culprit's record")
     assert lacking(pair, "a") == []
 
 
-@with_pair
 async def test_thin_traffic_over_many_partitions_is_committed_less_often(pair, transactions):
     await mirror_wide(pair)
     transactions.clear()
@@ -120,7 +120,6 @@ async def test_thin_traffic_over_many_partitions_is_committed_less_often(pair, t
     assert len(transactions) <= 6  # with few partitions there would be 10
 
 
-@with_pair
 async def test_at_the_pace_for_many_partitions_status_neither_flaps_nor_is_late(pair, monkeypatch):
     monkeypatch.setattr("streams.mirror.io.lag_reporter.EXAMINED_MAX", 1)
     monkeypatch.setattr("streams.mirror.io.task.REST_S", 1)
@@ -137,7 +136,6 @@ async def test_at_the_pace_for_many_partitions_status_neither_flaps_nor_is_late(
     assert await pair.verdict("wide") == ("waiting", "NoLeader")
 
 
-@with_pair
 async def test_many_topics_that_are_held_up_are_counted_in_the_log(pair):
     for number in range(30):
         pair.east.create(TopicSpec(f"many-{number}", 1))
@@ -152,7 +150,6 @@ async def test_many_topics_that_are_held_up_are_counted_in_the_log(pair):
     assert summary["topics_by_cause"] == {"NoLeader": 30 - LOGGED_MAX}
 
 
-@with_pair
 async def test_verify_is_planned_within_a_few_transactions_of_a_backlog(
     pair, transactions, monkeypatch
 ):
@@ -163,7 +160,7 @@ async def test_verify_is_planned_within_a_few_transactions_of_a_backlog(
 
         return slow
 
-    await mirror_wide(pair)
+    await mirror_wide(pair, 4 * NARROW)
     monkeypatch.setattr(MemoryWriter, "append_all", slowed(MemoryWriter.append_all, 1))
     monkeypatch.setattr(MemoryLog, "end_offsets", slowed(MemoryLog.end_offsets, 0.001))
     pair.west.batches_per_transaction = 1
@@ -174,11 +171,10 @@ async def test_verify_is_planned_within_a_few_transactions_of_a_backlog(
 
     plan = await pair.target.verification_plan("east", "wide")
 
-    assert len(plan["partitions"]) == WIDE
+    assert len(plan["partitions"]) == 4 * NARROW
     assert len(transactions) <= SLOTS
 
 
-@with_pair
 async def test_verify_covers_records_whose_offset_map_a_failed_transaction_lost(
     pair, transactions, monkeypatch
 ):
@@ -189,7 +185,7 @@ async def test_verify_covers_records_whose_offset_map_a_failed_transaction_lost(
         await pause_s(1)
         return await end_offsets(*arguments)
 
-    await mirror_wide(pair)
+    await mirror_wide(pair, NARROW)
     await pair.mirror("a b c")
     pair.write("d e")
     await pause_s(1)

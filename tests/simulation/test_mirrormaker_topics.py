@@ -10,15 +10,11 @@ from connectors.memory import MemoryLog
 from dwcp.config.mirror import MirrorConfig
 from dwcp.mirrormaker.translation import translate
 from schemas.errors import LogUnavailableError
-from streams.mirror.mirrormaker_records import read_checkpoint
 from streams.mirror.rules import match_rules, target_name
-from tests.harness.simulated.mirror import _records
-from tests.harness.simulated.mirror_pair import COPY, SOURCE
-from tests.harness.simulated.mirror_regions import with_regions
+from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
+from tests.harness.simulated.mirrormaker import CHECKPOINTS, checkpoints, unread
 from tests.harness.waiting import pause_s
-from tests.simulation.test_mirror_direct import reading
 
-CHECKPOINTS = "east.checkpoints.internal"
 HEARTBEATS = ("heartbeats", "east.heartbeats")
 
 
@@ -33,14 +29,6 @@ async def begin(regions, offset=3, rule=None, **settings):
     await pause_s(15)
 
 
-def checkpoints(regions, topic=CHECKPOINTS):
-    return dict(filter(None, map(read_checkpoint, _records(regions.west, topic, 0))))
-
-
-def unread(regions, tp=COPY, group="g"):
-    return regions.read(regions.west, tp, checkpoints(regions)[group, *tp].downstream)
-
-
 async def written(regions, seconds, topics=HEARTBEATS):
     def counts():
         return [regions.west.offsets(topic)[0][1] for topic in topics]
@@ -51,13 +39,12 @@ async def written(regions, seconds, topics=HEARTBEATS):
     return [after - earlier for after, earlier in zip(counts(), before, strict=True)]
 
 
-@with_regions
 async def test_aliases_separator_and_interval_shape_the_topics(regions):
     at_source = regions.east.topics()
     await begin(regions, source_alias="A", target_alias="B", separator="_", heartbeat_interval_s=5)
     assert await written(regions, 50, ("heartbeats", "A_heartbeats")) == [10, 10]
-    assert _records(regions.west, "heartbeats", 0)[0].key == b"\0\1A\0\1B"
-    assert _records(regions.west, "A_heartbeats", 0)[0].key == b"\0\1B\0\1A"
+    assert regions.west.records("heartbeats")[0].key == b"\0\1A\0\1B"
+    assert regions.west.records("A_heartbeats")[0].key == b"\0\1B\0\1A"
     assert checkpoints(regions, "A_checkpoints_internal")["g", *COPY][:2] == (3, 2)
     assert regions.west.describe("A_checkpoints_internal").settings["cleanup.policy"] == "compact"
     assert regions.east.topics() == at_source
@@ -66,14 +53,12 @@ async def test_aliases_separator_and_interval_shape_the_topics(regions):
 @pytest.mark.parametrize(
     ("switch", "left"), [("heartbeats", {CHECKPOINTS}), ("checkpoints", {*HEARTBEATS})]
 )
-@with_regions
 async def test_each_kind_can_be_turned_off(regions, switch, left):
     await begin(regions, **{switch: False})
     assert {CHECKPOINTS, *HEARTBEATS}.intersection(regions.west.topics()) == left
 
 
 @pytest.mark.parametrize("trouble", ["link", "leader", "pause", "removal", "stop", "kafka"])
-@with_regions
 async def test_heartbeats_end_when_the_source_is_not_read(regions, trouble, monkeypatch):
     async def fail(*_):
         raise LogUnavailableError("no broker answers")
@@ -95,7 +80,6 @@ async def test_heartbeats_end_when_the_source_is_not_read(regions, trouble, monk
     assert await written(regions, 30) == [0, 0]
 
 
-@with_regions
 async def test_a_source_without_a_node_and_same_names(regions):
     await begin(regions, rule={"same_name": True})
     await regions.stop(regions.source)
@@ -106,7 +90,6 @@ async def test_a_source_without_a_node_and_same_names(regions):
         assert (unread(regions, SOURCE), unread(regions, SOURCE, "h")) == ("c", "b c")
 
 
-@with_regions
 async def test_wide_patterns_both_ways_do_not_mirror_into_these_topics(regions):
     def config(source):
         return {"topics": [{"from": source, "topic": "*"}], "mirrormaker": {source: {}}}
@@ -117,7 +100,6 @@ async def test_wide_patterns_both_ways_do_not_mirror_into_these_topics(regions):
     assert [(row["topic"], row["state"]) for row in rows] == [("t", "up")]
 
 
-@with_regions
 async def test_a_rule_that_names_heartbeats_gets_the_sources_own(regions):
     regions.east.create(TopicSpec("heartbeats", 1))
     regions.produce(regions.east, "beat", ("heartbeats", 0))
@@ -125,23 +107,21 @@ async def test_a_rule_that_names_heartbeats_gets_the_sources_own(regions):
     assert regions.read(regions.west, ("east.heartbeats", 0)) == "beat"
 
 
-@with_regions
 async def test_checkpoints_follow_change_and_go_back_at_once(regions):
-    await begin(regions, offset=1, checkpoint_interval_s=100)
+    await begin(regions, offset=1, checkpoint_interval_s=30)
     regions.east.group_offsets["g"] = {SOURCE: 3}
     regions.east.group_metadata["g", SOURCE] = "größe"
-    await pause_s(60)
+    await pause_s(10)
     assert unread(regions) == "b c"
-    await pause_s(60)
+    await pause_s(15)
     assert (unread(regions), checkpoints(regions)["g", *COPY].metadata) == ("c", "größe")
     regions.east.group_offsets["g"] = {SOURCE: 0}
     await pause_s(5)
     assert unread(regions) == "a b c"
     await regions.restart()
-    assert await written(regions, 300, [CHECKPOINTS]) == [0]
+    assert await written(regions, 90, [CHECKPOINTS]) == [0]
 
 
-@with_regions
 async def test_a_checkpoint_does_not_pass_what_is_not_mirrored_or_not_from_the_source(regions):
     await begin(regions, checkpoint_interval_s=1)
     regions.produce(regions.west, "foreign", COPY)
@@ -152,7 +132,6 @@ async def test_a_checkpoint_does_not_pass_what_is_not_mirrored_or_not_from_the_s
 
 
 @pytest.mark.parametrize("is_group_gone", [False, True])
-@with_regions
 async def test_a_rebuilt_mirror_topic_withdraws_its_checkpoints(regions, is_group_gone):
     await begin(regions, offset=4)
     if is_group_gone:
@@ -167,7 +146,6 @@ async def test_a_rebuilt_mirror_topic_withdraws_its_checkpoints(regions, is_grou
     assert unread(regions) == ("c d e f" if is_group_gone else "d e f")
 
 
-@with_regions
 async def test_a_truncated_mirror_topic_withdraws_its_checkpoints(regions):
     await begin(regions, offset=4)
     regions.west.cut_end(*COPY, 1)
@@ -175,14 +153,13 @@ async def test_a_truncated_mirror_topic_withdraws_its_checkpoints(regions):
     assert checkpoints(regions)["g", *COPY].downstream == 0
 
 
-@with_regions
 async def test_deleted_topics_come_back_and_stray_records_do_no_harm(regions):
     await begin(regions)
     for topic in (CHECKPOINTS, *HEARTBEATS):
         regions.west.delete(topic)
     await pause_s(70)
     assert (unread(regions), await written(regions, 10)) == ("c", [10, 10])
-    key = _records(regions.west, CHECKPOINTS, 0)[0].key
+    key = regions.west.records(CHECKPOINTS)[0].key
     strays = [(None, None), (key, None), (key, b"\0\1" + bytes(18)), (b"\xff" * 9, b"x")]
     await MemoryLog(regions.west).append(CHECKPOINTS, 0, [NewRecord(*pair) for pair in strays])
     regions.east.group_metadata["g", SOURCE] = "x" * 40_000
@@ -191,7 +168,6 @@ async def test_deleted_topics_come_back_and_stray_records_do_no_harm(regions):
     assert unread(regions) == ""
 
 
-@with_regions
 async def test_a_refused_topic_holds_up_nothing_else(regions):
     regions.west.denied_topics.add("heartbeats")
     await begin(regions)
@@ -204,7 +180,6 @@ async def test_a_refused_topic_holds_up_nothing_else(regions):
     assert await written(regions, 10) == [10, 10]
 
 
-@with_regions
 async def test_two_nodes_share_checkpoints_and_only_a_failover_commits(regions):
     regions.east.grow("t", 2)
     regions.produce(regions.east, "x y", ("t", 1))

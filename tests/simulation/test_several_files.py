@@ -9,7 +9,8 @@ from schemas.errors import InvalidChangeError
 from streams.audit import write_act
 from streams.mirror.rules import Rule, stored_rule
 from streams.settings_topic import save_setting
-from tests.harness.simulated.mirror_files import IDENTITY, Cluster, with_processes
+from tests.harness.simulated.mirror_files import IDENTITY
+from tests.harness.simulated.mirror_regions import Cluster
 from tests.harness.waiting import pause_s
 
 PARTITIONS = range(4)
@@ -35,7 +36,6 @@ async def pause_and_resume(mirror, topic, source="a"):
         await mirror.change(source, topic, rule)
 
 
-@with_processes
 async def test_each_partition_goes_to_a_process_whose_file_selects_it(processes):
     a, b = Cluster("x", "y", "both", partitions=4), Cluster()
     write(a, "1")
@@ -48,7 +48,6 @@ async def test_each_partition_goes_to_a_process_whose_file_selects_it(processes)
     assert [copied(b, f"A.{topic}") for topic in ("x", "y", "both")] == [["1"] * 4] * 3
 
 
-@with_processes
 async def test_a_rolling_change_of_the_file_loses_and_repeats_nothing(processes):
     a, b = Cluster("kept", "added", "dropped", partitions=4), Cluster()
     group = [processes.start(a, b, "topics = kept, dropped") for _ in range(2)]
@@ -75,7 +74,6 @@ async def test_a_rolling_change_of_the_file_loses_and_repeats_nothing(processes)
         ("A.bootstrap.servers = elsewhere:1", "source brokers"),
     ],
 )
-@with_processes
 async def test_of_conflicting_files_the_longest_running_counts(processes, lines, difference):
     a, b = Cluster("x", partitions=4), Cluster()
     write(a, "1")
@@ -91,7 +89,6 @@ async def test_of_conflicting_files_the_longest_running_counts(processes, lines,
     assert (owned(senior), b.user_topics(), copied(b, "A.x")) == ({"x": 4}, {"A.x"}, ["1"] * 4)
 
 
-@with_processes
 async def test_beside_an_old_process_only_what_it_does_not_know_is_taken_over(processes):
     a, b = Cluster("both", "old", "new", partitions=4), Cluster()
     write(a, "1")
@@ -115,7 +112,6 @@ async def test_beside_an_old_process_only_what_it_does_not_know_is_taken_over(pr
     assert owned(new) == {"both": 2, "new": 2}
 
 
-@with_processes
 async def test_a_process_does_not_report_the_rules_of_another_source(processes):
     a, c, b = Cluster("x"), Cluster("y"), Cluster()
     from_a, from_c = processes.start(a, b), processes.start(c, b, aliases=("C", "B"))
@@ -127,7 +123,6 @@ async def test_a_process_does_not_report_the_rules_of_another_source(processes):
 
 
 @pytest.mark.parametrize("paused", ["private", ".*"])
-@with_processes
 async def test_a_pause_that_has_ended_does_not_outlive_the_file(processes, paused):
     a, b = Cluster("private", "public"), Cluster()
     mirror = processes.start(a, b)
@@ -142,7 +137,6 @@ async def test_a_pause_that_has_ended_does_not_outlive_the_file(processes, pause
     assert (b.values("A.private"), mirror.overrides()) == ("", [])
 
 
-@with_processes
 async def test_a_pause_holds_when_the_file_changes(processes):
     a, b = Cluster("x"), Cluster()
     mirror = processes.start(a, b)
@@ -165,7 +159,6 @@ async def test_a_pause_holds_when_the_file_changes(processes):
         ("p.*", None, "has removed the file's rule p.*"),
     ],
 )
-@with_processes
 async def test_a_command_that_contradicts_the_file_is_reported(processes, topic, rule, text):
     a, b = Cluster("private", "public", "other"), Cluster()
     mirror = processes.start(a, b, "topics = p.*\ntopics.exclude = private")
@@ -184,7 +177,6 @@ async def test_a_command_that_contradicts_the_file_is_reported(processes, topic,
         await mirror.follow_file("a", "unknown")
 
 
-@with_processes
 async def test_a_file_with_other_sources_for_the_same_pair_is_reported(processes):
     a, b = Cluster("x"), Cluster()
     for group in ("dwcp-b-from-a", "dwcp-b-from-a.c", "dwcp-b-from-c"):
@@ -196,7 +188,6 @@ async def test_a_file_with_other_sources_for_the_same_pair_is_reported(processes
     assert warning.startswith("RuleConflict: the processes of group dwcp-b-from-a.c mirror a too")
 
 
-@with_processes
 async def test_a_pause_by_the_last_release_gets_the_newer_options(processes):
     a, b = Cluster("x"), Cluster()
     mirror = processes.start(a, b)

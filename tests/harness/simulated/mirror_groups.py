@@ -1,0 +1,25 @@
+"""A consumer group whose offsets `Regions` sync, over a link or from the source's Kafka."""
+
+import contextlib
+
+import pytest
+
+from streams.mirror.groups import Home
+from tests.harness.simulated.mirror_regions import SOURCE, reading
+
+either_route = pytest.mark.parametrize("is_direct", [False, True], ids=["linked", "direct"])
+
+
+@contextlib.asynccontextmanager
+async def syncing(regions, *, is_direct, groups="*", **options):
+    """Mirror `t`, of which the group `billing` has read one record."""
+    regions.east.group_offsets["billing"] = {SOURCE: 1}
+    async with contextlib.AsyncExitStack() as stack:
+        if is_direct:
+            await regions.stop(regions.source)
+            await stack.enter_async_context(reading(regions.target, "east", regions.east, groups))
+        else:
+            for node in (regions.source, regions.target):
+                node.homes.learn(Home(groups, "east"))
+        await regions.mirror("a b", **options)
+        yield

@@ -1,0 +1,35 @@
+"""Mirrors between regions with real links and tunnels; for tests that are `topology.simulated`."""
+
+from unittest.mock import patch
+
+from connectors.log import NewRecord, TopicSpec
+from streams import topics
+from streams.residency import Residency
+from tests.harness.simulated.topology import Federation
+
+LINE = ["ab", "bc", "cd"]
+
+
+def values(region, topic):
+    return [r.value for r in region.records(topic)] if topic in region.cluster.topics() else []
+
+
+def row(region, topic):
+    return next(
+        r for r in region.node.mirror.to_json() if (r["to"], r["topic"]) == (region.name, topic)
+    )
+
+
+async def mirroring(edges, rules, **residencies):
+    """Start regions; a has one record in each of `orders`, its consensus log and `dwcp.merged`."""
+    federation = Federation(edges, partition_count=1)
+    for name, region in federation.regions.items():
+        region.rules = rules.get(name, [])
+        region.configure(residency=residencies.get(name, Residency()))
+    for topic in ("orders", topics.LOG, topics.MERGED):
+        federation["a"].cluster.create(TopicSpec(topic, 1))
+        federation["a"].cluster.append(topic, 0, NewRecord(b"patients/1", b"first"))
+    with patch("streams.mirror.io.catalog.LIST_S", 1):  # each hop has to find its new topic
+        federation.start()
+        await federation.sleep(6)
+    return federation
