@@ -16,8 +16,8 @@ from streams.mirror.readiness import readiness, region_view
 from streams.mirror.rules import Rule
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_groups import either_route, syncing
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
+from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
 

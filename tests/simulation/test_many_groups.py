@@ -14,8 +14,8 @@ from streams import topics
 from streams.mirror.groups import Home
 from streams.mirror.io import group_sync
 from streams.mirror.rules import Rule
-from tests.harness.simulated.mirror_groups import either_route, syncing
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
+from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
 OPTIONS = {"dry_run": False, "force": False, "wait_s": 0, "source": None, "as_json": True}
