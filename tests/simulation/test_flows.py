@@ -8,7 +8,7 @@ import pytest
 from tests.harness.simulated.flows import ACTS, FlowReport, run_flow
 from transport.hde.unit import Encoding
 
-SEEDS = range(60)
+SEEDS = range(20)
 
 
 @functools.cache

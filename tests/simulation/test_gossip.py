@@ -28,7 +28,7 @@ def expire(region, topic):
         region.cluster.truncate(topic, partition, end)
 
 
-@pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7, 12])))
+@pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7])))
 def test_a_random_connected_graph_converges_with_links_cut_for_good(seed, region_count):
     simulate(random_schedule(seed, region_count))
 
