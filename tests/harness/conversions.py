@@ -5,14 +5,16 @@ import json
 from fastavro.schema import parse_schema
 
 from connectors.log import NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
 from schemas.errors import SchemaRegistryError
 from schemas.framing import frame
 from schemas.registry import FOLDER, MAGIC, encode_bare, fingerprint_of
 from streams import topics
-from streams.state.io.replica import Replica
 from streams.state.io.schema_ids import SchemaIds
 from tests.harness.events import APPENDED_MS, patch
+from tests.harness.memory_region import (
+    MemoryRegion,
+    new_cluster,
+)
 
 CHANGE_ID, FOREIGN_ID = 7, 8
 EXACT_TEXT = (FOLDER / "exact" / "StateChange.avsc").read_text()
@@ -47,23 +49,19 @@ class FakeRegistry:
         return 1
 
 
-class Origin:
+class Origin(MemoryRegion):
     """The region `ams`. Its clock stands still until a test moves it."""
 
     def __init__(self):
         self.now_ms = APPENDED_MS
-        self.cluster = MemoryCluster(lambda: self.now_ms)
-        for spec in topics.topic_specs(topics.TopicSettings(1)):
-            self.cluster.create(spec)
-        self.log = MemoryLog(self.cluster)
+        super().__init__("ams", new_cluster(1, clock=lambda: self.now_ms))
         self.registry = FakeRegistry()
-        self.replica = None
         self.lost = []
         self._delivered = 0
 
     async def start(self):
         """Start a node. The previous one is neither stopped nor asked for a snapshot."""
-        self.replica = Replica("ams", 1, self.log)
+        self.replace_node()
         self.replica.on_lost = lambda _partition, error: self.lost.append(error)
         if self.registry is not None:
             self.replica.conversions.ids = SchemaIds(self.registry)
@@ -77,7 +75,7 @@ class Origin:
         return offset
 
     def records(self, topic=topics.STATE):
-        return self.cluster.read(topic, 0, *self.cluster.offsets(topic)[0]).records
+        return self.stored(topic)
 
     async def fold(self):
         """Deliver each record once, as the consumer group does."""
@@ -89,5 +87,4 @@ class Origin:
 
     @property
     def document(self):
-        entity = self.replica.store.get("e")
-        return entity and entity.materialise()
+        return self.shown("e")

@@ -3,17 +3,17 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from types import MappingProxyType
 from typing import Any, Final
 
 from connectors.log import LogRecord, NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
+from connectors.memory import MemoryCluster
 from streams import topics
-from streams.federation.peers import Peers
+from streams.federation.peers import Peer, Peers
 from streams.gossip.io.exchange import Exchange, ExchangeSettings
+from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
 from streams.gossip.io.receiver import StateReceiver
 from streams.gossip.io.sender import StateSender
 from streams.links.io.dialler import run_sender
@@ -24,75 +24,39 @@ from streams.links.status import SenderStatus
 from streams.move.io.channel import ImageReceiver, ImageSender
 from streams.move.io.mover import Mover
 from streams.replication import Origin, read_origin
-from streams.state.io.replica import Replica
 from streams.verify.io.channel import VerifyClient, VerifyServer
 from streams.verify.io.verifier import Verifier
 from tests.harness.faults.relays import relaying
 from tests.harness.kafka import free_port
+from tests.harness.memory_region import (
+    PARTITION_COUNT,
+    MemoryRegion,
+    in_background,
+)
+from tests.harness.waiting import until
+from transport.aio.stream_pool import StreamSettings
 from transport.aio.tls import LinkTls
 from transport.frame import Frame, FrameDecoder
 from transport.session.events import Identity, LinkSettings
+from transport.session.outbound import OutboundSession
 
-PARTITION_COUNT: Final = 4
-# `silence_ms` keeps its default: on busy cores the test process itself pauses for most of a second.
+WAIT_S: Final = 60
 SETTINGS: Final = LinkSettings(heartbeat_ms=50, credit_bytes=1 << 20)
+# On real sockets no timer may end what a busy machine only delays.
+PATIENT: Final = replace(SETTINGS, silence_ms=120_000)
+PATIENT_STREAMS: Final = StreamSettings(connect_ms=120_000)
 
 
-class GatedLog(MemoryLog):
-    """Appends to `topic` while its gate is open, and fails as it is told.
+class Region(MemoryRegion):
+    """A region in memory with a listener.
 
     Attributes:
-        waiting: Appends that stand before the gate.
-        fail_before: Raised once, before something is written.
-        fail_after: Raised once, after it was written: the answer is lost.
+        settings: Limits and timers of its links, where a test names no others.
+        listener_hooks: More fields of `InboundSettings`.
     """
 
-    def __init__(self, cluster: MemoryCluster, topic: str) -> None:
-        super().__init__(cluster)
-        self._topic = topic
-        self.gate = asyncio.Event()
-        self.gate.set()
-        self.waiting = 0
-        self.fail_before: Exception | None = None
-        self.fail_after: Exception | None = None
-
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
-        if topic != self._topic:
-            return await super().append(topic, partition, records)
-        self.waiting += 1
-        try:
-            await self.gate.wait()
-        finally:
-            self.waiting -= 1
-        before, self.fail_before = self.fail_before, None
-        if before is not None:
-            raise before
-        offsets = await super().append(topic, partition, records)
-        after, self.fail_after = self.fail_after, None
-        if after is not None:
-            raise after
-        return offsets
-
-
-class Region:
-    """A region's log, store and listener.
-
-    Args:
-        name: Its id.
-        limits: Largest record of a topic, where it is not the usual one.
-    """
-
-    def __init__(self, name: str, limits: Mapping[str, int] = MappingProxyType({})) -> None:
-        self.name = name
-        self.cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-        self.log = GatedLog(self.cluster, topics.REPLICA)
-        settings = topics.TopicSettings(PARTITION_COUNT)
-        for spec in topics.topic_specs(settings):
-            limit = str(limits.get(spec.name, spec.settings.get("max.message.bytes", 1 << 20)))
-            self.cluster.create(
-                replace(spec, settings={**spec.settings, "max.message.bytes": limit})
-            )
-        self.replica = Replica(name, PARTITION_COUNT, self.log)
+    def __init__(self, name: str, cluster: MemoryCluster | None = None) -> None:
+        super().__init__(name, cluster)
         self.replica.on_lost = lambda p, _: self._retakes.append(
             asyncio.ensure_future(self._retake(p))
         )
@@ -100,12 +64,20 @@ class Region:
         log_id = self.cluster.topic_id(topics.STATE)
         self.identity = Identity("test", name, f"{name}-1", "hash", PARTITION_COUNT, log_id=log_id)
         self.address = f"127.0.0.1:{free_port()}"
+        self.settings = PATIENT
+        self.listener_hooks: dict[str, Any] = {}
         self.peers = Peers(name, {})
         self.exchange: Exchange | None = None
         self.heard: list[str] = []
         self.tls: LinkTls | None = None  # plain, where TLS is not the subject
         self.mover: Mover | None = None
         self.verifier = Verifier(self.replica, 300)
+
+    async def restarted(self) -> "Region":
+        """Return the region with a node that has just started."""
+        again = Region(self.name, self.cluster)
+        await again.replica.restore()
+        return again
 
     def digest(self) -> Any:
         return self.replica.store.digest().to_record()
@@ -134,7 +106,7 @@ class Region:
 
     @contextlib.asynccontextmanager
     async def listening(
-        self, settings: LinkSettings = SETTINGS, relays: Sequence[str] = ()
+        self, settings: LinkSettings | None = None, relays: Sequence[str] = ()
     ) -> AsyncIterator[LinkListener]:
         """Listen for peers; `relays` may pass on what others wrote."""
         if not self.replica.held:
@@ -144,7 +116,13 @@ class Region:
         if self.mover is not None:
             channels.append(partial(ImageReceiver, self.mover))
         receiver = LinkListener(
-            InboundSettings(lambda: self.identity, settings, channels, self.tls)
+            InboundSettings(
+                lambda: self.identity,
+                settings or self.settings,
+                channels,
+                self.tls,
+                **self.listener_hooks,
+            )
         )
         self.exchange.reconnect = receiver.end_all
         await receiver.start(self.address)
@@ -168,20 +146,12 @@ class Region:
                 [numbered(partition, end + n, value_bytes) for n in range(count)],
             )
 
-    def stored(self, topic: str, partition: int) -> list[LogRecord]:
-        """Return all records of a partition."""
-        start, end = self.cluster.offsets(topic)[partition]
-        return self.cluster.read(topic, partition, start, end).records
-
     def merged(self, partition: int) -> list[LogRecord]:
         """Return what stands in the replica topic, without what `merge` has seen before."""
         found: dict[Origin, LogRecord] = {}
         for record in self.stored(topics.REPLICA, partition):
             found.setdefault(read_origin(record.headers), record)
         return list(found.values())
-
-    def count(self, topic: str) -> int:
-        return sum(len(self.stored(topic, p)) for p in range(len(self.cluster.offsets(topic))))
 
 
 def numbered(partition: int, offset: int, value_bytes: int) -> NewRecord:
@@ -222,6 +192,31 @@ def assert_same(target: Region, source: Region) -> None:
         assert [tuple(r[1:]) for r in target.merged(partition)] == expected
 
 
+async def arrived(target: Region, source: Region) -> None:
+    await until(has_all(target, source), WAIT_S, "all records")
+    assert_same(target, source)
+
+
+def fallback(target: Region, source: Region, after_s: float = 1) -> KafkaFallback:
+    """Return what reads the source's Kafka while no link stands; the target must be listening."""
+    target.peers.known[source.name] = Peer()
+    settings = FallbackSettings(after_s, target.exchange, target.replica)
+    return KafkaFallback(settings, source.name, source.log)
+
+
+async def fallback_refusal(target: Region, source: Region) -> str:
+    """Run a fallback until it fails, and return why."""
+    async with target.listening():
+        reading = fallback(target, source)
+        async with in_background(reading.run()):
+            await until(lambda: reading.status.state == "failed", WAIT_S, "the refusal")
+            return reading.status.error
+
+
+def hello(source: Region) -> bytes:
+    return OutboundSession(source.identity, "iad", SETTINGS, time.monotonic_ns()).control_to_send()
+
+
 @dataclass
 class Link:
     """A running sender."""
@@ -239,6 +234,12 @@ class Link:
     def status(self) -> SenderStatus:
         return self.outgoing.status
 
+    async def up(self, sessions: int = 1) -> None:
+        status = self.status
+        await until(
+            lambda: status.state == "up" and status.sessions >= sessions, WAIT_S, "the link"
+        )
+
     async def cut(self) -> None:
         """End the sender, as its node would."""
         self.task.cancel()
@@ -251,7 +252,7 @@ async def shipping(
     peer: str,
     address: str,
     *,
-    settings: LinkSettings = SETTINGS,
+    settings: LinkSettings | None = None,
     identity: Identity | None = None,
     flush_ms: int = 0,
     **more: Any,
@@ -283,11 +284,11 @@ async def shipping(
         channels.append(partial(ImageSender, mover))
     outgoing = OutboundSettings(
         lambda: identity or source.identity,
-        settings,
+        settings or source.settings,
         channels,
         status,
         source.tls,
-        **{"steer": note, **more},
+        **{"steer": note, "streams": PATIENT_STREAMS, **more},
     )
     link = Link(outgoing, asyncio.ensure_future(run_sender(outgoing)), sessions)
     try:

@@ -130,9 +130,7 @@ class VirtualSocket:
     """
 
     def __init__(self, *_: object) -> None:
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, NetworkLoop), "no network is simulated"
-        self._network = loop.network
+        self._network = self._find_network()
         self._descriptor = self._network.add(self)
         self.region = ""
         self.out: Pipe | None = None
@@ -144,6 +142,11 @@ class VirtualSocket:
         self._changed = VirtualCondition()
         self._is_blocking = True
         self._is_shut = False
+
+    def _find_network(self) -> "Network":
+        loop = asyncio.get_running_loop()
+        assert isinstance(loop, NetworkLoop), "no network is simulated"
+        return loop.network
 
     def __enter__(self) -> Self:
         return self
@@ -289,7 +292,7 @@ class Network:
         self._loop = loop
         self._dice = dice
         self._numbers = itertools.count(1)
-        self._sockets: dict[int, VirtualSocket] = {}
+        self.sockets: dict[int, VirtualSocket] = {}
         self.paths = {(a, b): Path() for a in regions for b in regions if a != b}
         self.doors: dict[str, VirtualSocket] = {}
         self.connections: list[tuple[VirtualSocket, VirtualSocket]] = []
@@ -298,22 +301,22 @@ class Network:
     def add(self, one: VirtualSocket) -> int:
         """Give a socket its descriptor."""
         number = next(self._numbers)
-        self._sockets[number] = one
+        self.sockets[number] = one
         return number
 
     def find(self, descriptor: int) -> VirtualSocket:
         """Return the socket of a descriptor."""
-        return self._sockets[descriptor]
+        return self.sockets[descriptor]
 
     def remove(self, one: VirtualSocket) -> None:
         """Forget a socket that is closed."""
-        self._sockets.pop(one.fileno(), None)
+        self.sockets.pop(one.fileno(), None)
         if self.doors.get(one.region) is one:
             del self.doors[one.region]
 
     def dial(self, near: VirtualSocket, source: str, target: str) -> None:
         """Begin a connection; `near.opened` tells what comes of it."""
-        far = VirtualSocket()
+        far = type(near)()
         near.region, far.region = source, target
         near.opened = self._loop.create_future()
 
@@ -388,7 +391,7 @@ class NetworkLoop(VirtualTimeLoop):
 
 
 @contextlib.contextmanager
-def virtual_sockets() -> Iterator[None]:
+def virtual_sockets(kind: type[VirtualSocket] = VirtualSocket) -> Iterator[None]:
     """Let all code have sockets of the running loop's network."""
 
     class Poll:
@@ -400,5 +403,5 @@ def virtual_sockets() -> Iterator[None]:
         def poll(self, _: int) -> list[tuple[int, int]]:
             return self.found
 
-    with patch("socket.socket", VirtualSocket), patch("select.poll", Poll):
+    with patch("socket.socket", kind), patch("select.poll", Poll):
         yield

@@ -4,53 +4,37 @@ import asyncio
 import contextlib
 import itertools
 import random
-import time
 from types import SimpleNamespace
 
+import pytest
 from aiohttp import web
 from dwcp_client import Client
-from prometheus_client import CollectorRegistry
 
-from connectors.embedded.host import LOOPBACK, free_port
-from connectors.memory import MemoryCluster, MemoryLog
-from connectors.producer import StateProducer
 from dwcp.node.region_queries import RegionQueries
-from streams import topics
-from streams.consensus.agent import GroupAgent
-from streams.consensus.io.topic import TopicLog
-from streams.consensus.scopes import KeySpaces, Scope
 from streams.gossip.io.tunnels import Tunnels, TunnelTable
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.io.queries import Queries
 from streams.resources.io.lending import Lending
 from streams.service_logs.io.replicator import Replicator
-from streams.state.io.replica import Replica
 from streams.web import resources
-from streams.web.consensus import KeyRoutes
 from streams.web.own_keys import OwnKeys
-from streams.web.routes import Routes
 from streams.web.service_logs import ServiceLogRoutes
-from streams.web.state.global_keys import GlobalKeys
+from tests.harness.memory_region import (
+    MemoryRegion,
+    cancel,
+)
 from tests.harness.simulated.mirror import session
-from tests.harness.waiting import until
-from tests.system.web.test_web import fold
+from tests.harness.web_node import WebNode
 
 NAMES = ("east", "west", "south")
 
 
-async def cancel(task):
-    task.cancel()
-    with contextlib.suppress(asyncio.CancelledError):
-        await task
-
-
-class Region:
+class ServiceRegion(MemoryRegion):
     """State is not replicated here. The node with the links does not lead; `leader` does."""
 
     def __init__(self, name, stack):
-        self.name, self._stack = name, stack
-        self.log = MemoryLog(MemoryCluster(lambda: time.time_ns() // 1_000_000))
-        self.replica = Replica(name, 4, self.log)
+        super().__init__(name)
+        self._stack = stack
         others = [other for other in NAMES if other != name]
         self.mirror = Mirror(MirrorSettings(name, others, 4), self.log)
         self.tunnels = Tunnels(name, lambda _: True, lambda region, _: [region])
@@ -63,41 +47,25 @@ class Region:
         return task
 
     async def start(self):
-        specs = topics.topic_specs(topics.TopicSettings()) + topics.log_specs(1, 1)
-        await self.log.create_topics(specs)
-        await self.replica.restore()
-        for work in (fold(self.log, self.replica), self.mirror.run(), self.replicator.run()):
-            self.spawn(work)
-        _, self.leader = await self._node(Queries())
-        self.url, self.client = await self._node(self.queries)
+        self.spawn(self.mirror.run())
+        self.spawn(self.replicator.run())
+        _, self.leader = await self._node(WebNode(self, name="leader"), Queries())
+        self.url, self.client = await self._node(WebNode(self, is_folding=False), self.queries)
 
     async def _federation(self, _):
         return web.json_response({"region": self.name})
 
-    async def _node(self, queries):
-        port, app, stack = free_port(), web.Application(client_max_size=2 << 20), self._stack
-        url = f"http://{LOOPBACK}:{port}"
-        producer = StateProducer(self.log, region=self.name, name=url)
-        await stack.enter_async_context(producer)
-        routes = Routes(self.replica, producer, dict, dict, CollectorRegistry())
-        routes.add_to(app)
-        stack.push_async_callback(routes.close)
-        agent = GroupAgent("regional-0", TopicLog(self.log, 0), str(port), url)
-        keys = KeyRoutes(KeySpaces({}, 1), {Scope.REGIONAL: [agent]})
-        entities = GlobalKeys(self.replica, producer, routes.forwarder)
-        keys.add_to(app, entities)
-        lending = Lending(self.name, OwnKeys(keys), entities.document, producer, queries)
-        resources.add_routes(app, lending, lambda: NAMES)
-        ServiceLogRoutes(self.replicator).add_to(app)
-        app.router.add_get("/federation", self._federation)
-        runner = web.AppRunner(app)
-        await runner.setup()
-        stack.push_async_callback(runner.cleanup)
-        await web.TCPSite(runner, LOOPBACK, port).start()
-        self.spawn(agent.run())
-        self.spawn(lending.run())
-        await until(lambda: agent.is_leader or bool(agent.leader_url), 30, "a leader")
-        return url, await stack.enter_async_context(Client(url, timeout_s=90))
+    async def _node(self, node, queries):
+        await node.join_group(node.url, {})
+        lending = Lending(
+            self.name, OwnKeys(node.keys), node.entities.document, node.producer, queries
+        )
+        resources.add_routes(node.app, lending, lambda: NAMES)
+        ServiceLogRoutes(self.replicator).add_to(node.app)
+        node.app.router.add_get("/federation", self._federation)
+        await self._stack.enter_async_context(node)
+        node.spawn(lending.run())
+        return node.url, await node.enter_async_context(Client(node.url, timeout_s=90))
 
 
 async def link(source, target):
@@ -127,7 +95,9 @@ async def link(source, target):
 
 class Federation:
     def __init__(self, stack):
-        self.regions = self.east, self.west, self.south = [Region(name, stack) for name in NAMES]
+        self.regions = self.east, self.west, self.south = [
+            ServiceRegion(name, stack) for name in NAMES
+        ]
         self._links = {}
 
     async def heal(self):
@@ -139,3 +109,12 @@ class Federation:
     async def cut(self, region):
         for ends in [ends for ends in self._links if region in ends]:
             await cancel(self._links.pop(ends))
+
+
+@pytest.fixture
+async def world():
+    async with contextlib.AsyncExitStack() as stack:
+        federation = Federation(stack)
+        await asyncio.gather(*(region.start() for region in federation.regions))
+        await federation.heal()
+        yield federation

@@ -1,32 +1,30 @@
 """A dump restores counters, sets and concurrent fields as such, however often it is loaded."""
 
 import json
-import time
 
 import pytest
 
 from connectors.log import RecordRange
-from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import StateProducer
-from connectors.records import records_until
 from dwcp.inputs.documents import read_jsonl
 from schemas.errors import InvalidChangeError
 from streams import topics
 from streams.state.io.dump_restorer import DumpRestorer
-from streams.state.io.replica import Replica
 from streams.web.state.documents import entity_json
+from tests.harness.memory_region import (
+    MemoryRegion,
+    new_cluster,
+)
 
 WRITES = ({"add": {"/n": 41}}, {"insert": {"/tags": ["a"]}}, {"patch": {"/power": "on"}})
 
 
-class Region:
+class Dumped(MemoryRegion):
     """A log with one partition and one entity."""
 
     @classmethod
     async def holding(cls, name, *changes):
-        region = cls()
-        region.name, region.log = name, MemoryLog(MemoryCluster(lambda: time.time_ns() // 10**6))
-        await region.log.create_topics(topics.topic_specs(topics.TopicSettings(partition_count=1)))
+        region = cls(name, new_cluster(1))
         await region.write(*changes)
         return region
 
@@ -35,18 +33,15 @@ class Region:
             for change in changes:
                 await producer.write_fields("vm", change)
 
-    async def replica(self):
-        replica = Replica(self.name, 1, self.log)
-        await replica.restore()
-        return replica
+    async def restored(self):
+        return (await self.restart()).replica
 
     async def receive(self, other):
-        ends = await other.log.end_offsets(topics.STATE)
-        records = [r async for _, r in records_until(other.log, topics.STATE, {0: 0}, ends)]
-        await (await self.replica()).take_in(other.name, RecordRange(0, 0, ends[0], records))
+        records = other.stored(topics.STATE)
+        await (await self.restored()).take_in(other.name, RecordRange(0, 0, len(records), records))
 
     async def dump(self):
-        replica = await self.replica()
+        replica = await self.restored()
         return entity_json(replica.store.partitions[0].entities["vm"], replica)
 
     async def document(self):
@@ -61,8 +56,8 @@ class Region:
 
 
 async def test_restored_counters_and_sets_go_on():
-    dump = await (await Region.holding("eu", *WRITES)).dump()
-    target = await Region.holding("us")
+    dump = await (await Dumped.holding("eu", *WRITES)).dump()
+    target = await Dumped.holding("us")
 
     await target.load(dump, dump)
     await target.load(dump)
@@ -73,11 +68,11 @@ async def test_restored_counters_and_sets_go_on():
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
 async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot):
-    region = await Region.holding("eu", *WRITES)
+    region = await Dumped.holding("eu", *WRITES)
     dump = await region.dump()
-    await region.receive(await Region.holding("us", {"add": {"/n": 5}, "insert": {"/tags": [1]}}))
+    await region.receive(await Dumped.holding("us", {"add": {"/n": 5}, "insert": {"/tags": [1]}}))
     if has_snapshot:
-        await (await region.replica()).snapshot()
+        await (await region.restored()).snapshot()
     await region.write({"add": {"/n": 2}, "insert": {"/tags": [2]}, "discard": {"/tags": ["a"]}})
 
     await region.load(dump)
@@ -86,7 +81,7 @@ async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot):
 
 
 async def test_unusual_fields_survive():
-    source = await Region.holding(
+    source = await Dumped.holding(
         "eu",
         *[{"add": {"/big": 2**53}}] * 3,
         {"add": {"/zero": 0, "/hidden": 1, "/gone/n": 1, "/a~1b": -0.5}},
@@ -94,8 +89,8 @@ async def test_unusual_fields_survive():
         {"discard": {"/empty": ["x"]}, "insert": {"/mixed": [1, True, None, {"a": []}]}},
         {"concurrent": {"/owner": "ann"}},
     )
-    await source.receive(await Region.holding("us", {"concurrent": {"/owner": "bob"}}))
-    target = await Region.holding("ap", {"concurrent": {"/owner": "eve"}})
+    await source.receive(await Dumped.holding("us", {"concurrent": {"/owner": "bob"}}))
+    target = await Dumped.holding("ap", {"concurrent": {"/owner": "eve"}})
 
     await target.load(await source.dump())
 

@@ -19,16 +19,21 @@ from schemas.framing import merged_entity, schema_id_of
 from schemas.input_forms import change_header, change_schemas, form_of
 from schemas.registry import FOLDER, encode_event
 from streams import topics
-from streams.federation.peers import Peer
-from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
 from streams.mirror.io.registry import Registry
 from streams.state.io import converter
 from streams.state.io.operators import dead_letters, skip_record
 from streams.state.io.schema_ids import SchemaIds
 from tests.harness.conversions import FOREIGN_ID, Origin, exact, faust_json, framed
 from tests.harness.events import batch, event, patch
-from tests.harness.links import Region, has_all, shipping
+from tests.harness.links import Region, fallback, has_all, shipping
+from tests.harness.loopback import loopback
+from tests.harness.memory_region import (
+    in_background,
+)
 from tests.harness.waiting import until
+
+__all__ = ["loopback"]  # the fixture
+
 
 ADD = add_to_field("/n", 1)
 ORIGINALS = {"framed": framed(ADD), "exact": exact(ADD), "faust": faust_json(add={"/n": 1})}
@@ -272,6 +277,7 @@ async def test_json_that_releases_apply_keeps_its_meaning(ams):
     assert ams.document == {"__faust": 1}
 
 
+@pytest.mark.usefixtures("loopback")
 @pytest.mark.parametrize("route", ["link", "fallback"])
 async def test_no_original_reaches_another_region(route):
     source, target = Region("ams"), Region("iad")
@@ -282,12 +288,8 @@ async def test_no_original_reaches_another_region(route):
             async with shipping(source, "iad", target.address):
                 await until(has_all(target, source), 20, "the records")
         else:
-            target.peers.known["ams"] = Peer()
-            settings = FallbackSettings(0, target.exchange, target.replica)
-            running = asyncio.ensure_future(KafkaFallback(settings, "ams", source.log).run())
-            await until(has_all(target, source), 20, "the records")
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
+            async with in_background(fallback(target, source, 0).run()):
+                await until(has_all(target, source), 20, "the records")
 
     empty = encode_event("StateBatch", {"producer": "", "changes": []})
     assert [(record.key, record.value) for record in target.merged(0)] == [(None, empty)] * 3
@@ -304,6 +306,7 @@ def test_other_garbage_is_left_to_the_fold(value):
     assert form_of(value) is None
 
 
+@pytest.mark.usefixtures("loopback")
 @pytest.mark.parametrize(
     ("status", "body"),
     [(404, {"error_code": 404}), (401, {"error_code": 40101}), (500, "oops"), (200, [])],

@@ -1,14 +1,12 @@
 """Logs that are not what they were: named, only that partition stops, and a way out."""
 
 import json
-import time
 from collections.abc import AsyncIterator
 
 import pytest
 
 from connectors.errors import LogDivergedError, TopicIdChangedError
 from connectors.log import LogRecord, NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
 from schemas.errors import ConfigError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, RetentionOverrunError
 from schemas.partitioning import partition_of
@@ -17,36 +15,25 @@ from streams.links.io.outbound import OutboundLink
 from streams.replication import Origin, origin_headers
 from streams.state.io import ownership as ownerships
 from streams.state.io.offset_reset import accept
-from streams.state.io.ownership import PartitionOwnership
-from streams.state.io.replica import Replica
 from streams.state.io.restore import UNREADABLE
 from tests.harness.events import event, put
 from tests.harness.links import Region, has_all, shipping
+from tests.harness.loopback import loopback
+from tests.harness.memory_region import (
+    AssignedRegion,
+)
 from tests.harness.waiting import until
 from transport.session.events import Rewound
+
+__all__ = ["loopback"]  # the fixture
+
 
 WAIT_S = 10.0
 OTHERS = {0, 2, 3}
 
 
-class Site:
-    """A region's cluster and one node of it."""
-
-    def __init__(self) -> None:
-        self.cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-        for spec in topics.topic_specs(topics.TopicSettings()):
-            self.cluster.create(spec)
-        self.log = MemoryLog(self.cluster)
-        self.start()
-
-    def start(self) -> None:
-        self.replica = Replica("ams", 4, self.log)
-        self.failures: list[BaseException] = []
-        self.steward = PartitionOwnership(self.replica, lambda: None, self.failures.append)
-
-    async def hold_all(self) -> None:
-        self.steward.assign(range(4))
-        await self.until_held(*range(4))
+class Troubled(AssignedRegion):
+    """Its trouble is in partition 1."""
 
     async def until_held(self, *partitions: int) -> None:
         await until(
@@ -58,7 +45,7 @@ class Site:
     def reason(self) -> str:
         return self.steward.troubles[1].reason
 
-    async def write(self, count: int, *, is_folded: bool = True) -> None:
+    async def append(self, count: int, *, is_folded: bool = True) -> None:
         """Append to partition 1 of both topics, and fold."""
         for n in range(count):
             offset = self.cluster.append(topics.STATE, 1, NewRecord(None, event(put(f"s{n}"))))
@@ -68,32 +55,26 @@ class Site:
         if is_folded:
             await self.fold()
 
-    async def fold(self) -> None:
-        for topic, fold in (
-            (topics.STATE, self.replica.fold_state),
-            (topics.REPLICA, self.replica.fold_replica),
-        ):
-            start, end = self.cluster.offsets(topic)[1]
-            for record in self.cluster.read(topic, 1, start, end).records:
-                await fold(1, record)
-
 
 @pytest.fixture
-async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
+async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Troubled]:
     monkeypatch.setattr(ownerships, "RETAKE_S", 0.02)
     monkeypatch.setattr(ownerships, "TROUBLE_S", 0.02)
-    made = Site()
-    await made.hold_all()
-    await made.write(10)
+    made = Troubled("ams")
+    made.steward.assign(range(4))
+    await made.until_held(*range(4))
+    await made.append(10)
     await made.replica.snapshot()
-    await made.write(10)
+    await made.append(10)
     yield made
     await made.steward.close()
     assert made.failures == []
 
 
 @pytest.mark.parametrize("topic", [topics.STATE, topics.REPLICA])
-async def test_a_cut_log_stops_its_partition_until_somebody_accepts(site: Site, topic: str) -> None:
+async def test_a_cut_log_stops_its_partition_until_somebody_accepts(
+    site: Troubled, topic: str
+) -> None:
     site.cluster.cut_end(topic, 1, 15)
     await site.replica.watch_logs()
     await site.until_held(*OTHERS)
@@ -104,15 +85,15 @@ async def test_a_cut_log_stops_its_partition_until_somebody_accepts(site: Site, 
     await site.until_held(*range(4))
     assert found["before"]["state_offset"] == 10
     assert site.steward.troubles == {}
-    await site.write(3)
+    await site.append(3)
     assert site.replica.store.get("s2") is not None
 
 
-async def test_a_verdict_outlives_the_node_that_found_it(site: Site) -> None:
+async def test_a_verdict_outlives_the_node_that_found_it(site: Troubled) -> None:
     site.cluster.cut_end(topics.STATE, 1, 15)  # behind the snapshot: a restore alone sees nothing
     await site.replica.watch_logs()
     await site.steward.close()
-    site.start()
+    site.replace_node()
     site.steward.assign(range(4))
     await site.until_held(*OTHERS)
 
@@ -121,14 +102,14 @@ async def test_a_verdict_outlives_the_node_that_found_it(site: Site) -> None:
 
 
 async def test_what_arrives_while_a_restore_asks_for_the_end_is_no_cut_log(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: Troubled, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ask = site.log.end_offsets
 
     async def ask_as_a_record_arrives(topic: str) -> dict[int, int]:
         found = await ask(topic)
         if topic == topics.STATE and 1 not in site.replica.held and found[1] == 20:
-            await site.write(1)  # the consumer hands it over before we hear of the end
+            await site.append(1)  # the consumer hands it over before we hear of the end
         return found
 
     monkeypatch.setattr(site.log, "end_offsets", ask_as_a_record_arrives)
@@ -141,12 +122,12 @@ async def test_what_arrives_while_a_restore_asks_for_the_end_is_no_cut_log(
 
 
 @pytest.mark.parametrize("topic", [topics.STATE, topics.REPLICA])
-async def test_a_topic_made_anew_is_known_by_its_id(site: Site, topic: str) -> None:
+async def test_a_topic_made_anew_is_known_by_its_id(site: Troubled, topic: str) -> None:
     kept = site.cluster._topics[topic]
     site.cluster.recreate(topic)
     for partition in (0, 2, 3):  # the same in its other partitions: they stop as well
         assert site.cluster.offsets(topic)[partition] == (0, 0)
-    await site.write(30, is_folded=False)  # it is longer than it was: offsets alone say nothing
+    await site.append(30, is_folded=False)  # it is longer than it was: offsets alone say nothing
     await site.replica.watch_logs()
     await site.until_held()
     assert {error.reason for error in site.steward.troubles.values()} == {"TopicRecreated"}
@@ -157,22 +138,22 @@ async def test_a_topic_made_anew_is_known_by_its_id(site: Site, topic: str) -> N
     await site.until_held(*range(4))
 
 
-async def test_a_topic_made_anew_while_we_were_away_is_known_too(site: Site) -> None:
+async def test_a_topic_made_anew_while_we_were_away_is_known_too(site: Troubled) -> None:
     await site.steward.hand_over()
     await site.steward.close()
     site.cluster.recreate(topics.REPLICA)
-    site.start()
+    site.replace_node()
     site.steward.assign(range(4))
     await site.until_held()
 
     assert {error.reason for error in site.steward.troubles.values()} == {"TopicRecreated"}
 
 
-async def test_retention_that_overran_a_restart_is_named_and_can_be_skipped(site: Site) -> None:
+async def test_retention_that_overran_a_restart_is_named_and_can_be_skipped(site: Troubled) -> None:
     await site.steward.close()
-    await site.write(10, is_folded=False)
+    await site.append(10, is_folded=False)
     site.cluster.truncate(topics.STATE, 1, 25)
-    site.start()
+    site.replace_node()
     site.steward.assign(range(4))
     await site.until_held(*OTHERS)
     assert site.reason() == "RetentionOverrun"
@@ -185,7 +166,7 @@ async def test_retention_that_overran_a_restart_is_named_and_can_be_skipped(site
 
 @pytest.mark.parametrize("skip", [{}, {"sin": 0}])
 async def test_our_own_changes_are_not_skipped_while_a_peer_may_hold_them(
-    site: Site, skip: dict[str, int]
+    site: Troubled, skip: dict[str, int]
 ) -> None:
     await site.steward.close()
     site.cluster.truncate(topics.STATE, 1, 11)  # one more than the snapshot holds
@@ -197,7 +178,7 @@ async def test_our_own_changes_are_not_skipped_while_a_peer_may_hold_them(
 
 
 @pytest.mark.parametrize("what", ["overrun", "recreated", "cut"])
-async def test_peers_ship_again_what_the_replica_topic_lost(site: Site, what: str) -> None:
+async def test_peers_ship_again_what_the_replica_topic_lost(site: Troubled, what: str) -> None:
     if what == "overrun":
         site.cluster.truncate(topics.REPLICA, 1, 15)
     elif what == "recreated":
@@ -206,32 +187,32 @@ async def test_peers_ship_again_what_the_replica_topic_lost(site: Site, what: st
         site.cluster.cut_end(topics.REPLICA, 1, 15)
         await site.replica.watch_logs()
     await site.steward.close()
-    await site.write(30, is_folded=False)  # behind the hole
+    await site.append(30, is_folded=False)  # behind the hole
     await accept(site.log, "ams", 1, {})
-    site.start()
+    site.replace_node()
     await site.replica.take(1)
     await site.fold()  # the consumer group brings them all the same
 
     assert site.replica.cursors("iad") == {1: 10}
 
 
-async def test_all_of_our_own_topic_counts_when_it_was_made_anew(site: Site) -> None:
+async def test_all_of_our_own_topic_counts_when_it_was_made_anew(site: Troubled) -> None:
     site.cluster.recreate(topics.STATE)
-    await site.write(30, is_folded=False)
+    await site.append(30, is_folded=False)
     found = await accept(site.log, "ams", 1, {})
 
     assert (found["before"]["state_offset"], found["after"]["state_offset"]) == (10, 0)
 
 
-async def test_retention_of_what_the_snapshot_holds_is_no_reason_to_refuse(site: Site) -> None:
+async def test_retention_of_what_the_snapshot_holds_is_no_reason_to_refuse(site: Troubled) -> None:
     site.cluster.truncate(topics.STATE, 1, 10)
     found = await accept(site.log, "ams", 1, {})
 
     assert found["after"]["state_offset"] == 10
 
 
-async def test_retention_that_overran_a_slow_consumer_is_named(site: Site) -> None:
-    await site.write(10, is_folded=False)
+async def test_retention_that_overran_a_slow_consumer_is_named(site: Troubled) -> None:
+    await site.append(10, is_folded=False)
     site.cluster.truncate(topics.STATE, 1, 25)
     await site.fold()
     await site.until_held(*OTHERS)
@@ -239,7 +220,7 @@ async def test_retention_that_overran_a_slow_consumer_is_named(site: Site) -> No
     assert site.reason() == "RetentionOverrun"
 
 
-async def test_a_reset_of_the_groups_offsets_changes_nothing(site: Site) -> None:
+async def test_a_reset_of_the_groups_offsets_changes_nothing(site: Troubled) -> None:
     before = site.replica.store.digest()
     await site.fold()  # from the beginning, as after a reset to earliest
 
@@ -247,7 +228,7 @@ async def test_a_reset_of_the_groups_offsets_changes_nothing(site: Site) -> None
     assert site.steward.troubles == {}
 
 
-async def test_an_origin_is_not_skipped_while_a_replay_would_bring_it_back(site: Site) -> None:
+async def test_an_origin_is_not_skipped_while_a_replay_would_bring_it_back(site: Troubled) -> None:
     with pytest.raises(ConfigError, match="stop the nodes gracefully"):
         await accept(site.log, "ams", 1, {"iad": 0})
     await site.until_held(*range(4))
@@ -258,12 +239,12 @@ async def test_an_origin_is_not_skipped_while_a_replay_would_bring_it_back(site:
     assert {"region": "iad", "offset": 0} in found["after"]["origins"]
 
 
-async def test_a_partition_that_is_not_there_cannot_be_accepted(site: Site) -> None:
+async def test_a_partition_that_is_not_there_cannot_be_accepted(site: Troubled) -> None:
     with pytest.raises(ConfigError, match="4 partitions"):
         await accept(site.log, "ams", 9, {})
 
 
-async def test_what_a_verdict_looks_like(site: Site) -> None:
+async def test_what_a_verdict_looks_like(site: Troubled) -> None:
     await site.replica.stop(1, RetentionOverrunError(topics.STATE, 1, 3, 9))
     start, end = site.cluster.offsets(topics.SNAPSHOTS)[1]
     last = site.cluster.read(topics.SNAPSHOTS, 1, start, end).records[-1]
@@ -273,6 +254,7 @@ async def test_what_a_verdict_looks_like(site: Site) -> None:
     assert isinstance(site.steward.troubles[1], LogTroubleError)
 
 
+@pytest.mark.usefixtures("loopback")
 @pytest.mark.parametrize("reason", ["LogTruncated", "RetentionOverrun"])
 async def test_a_link_goes_on_without_the_partition_in_trouble(reason: str) -> None:
     ams, iad = Region("ams"), Region("iad")
@@ -332,7 +314,7 @@ async def test_a_cut_log_that_has_grown_again_stops_too(site, from_offset, check
 async def test_a_log_that_was_rewritten_while_no_node_ran(site):
     await site.steward.close()
     rewrite(site, 5)
-    site.start()
+    site.replace_node()
     site.steward.assign(range(4))
     await site.until_held(*OTHERS)
     assert site.reason() == "LogTruncated"
@@ -347,7 +329,7 @@ async def test_an_election_that_loses_nothing_stops_nothing(site):
 
 
 async def test_a_corrupt_record_stops_its_partition(site):
-    await site.write(2, is_folded=False)
+    await site.append(2, is_folded=False)
     site.cluster.corrupt(topics.STATE, 1, 20)
     await site.replica.fold_state(1, LogRecord(20, 0, b"", b"", UNREADABLE))
     await site.until_held(*OTHERS)

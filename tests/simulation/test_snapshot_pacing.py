@@ -7,47 +7,40 @@ import random
 import pytest
 
 from connectors.log import NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
 from schemas.log_trouble import LogTroubleError
 from streams import topics
-from streams.state.io.replica import Replica
 from tests.harness.events import APPENDED_MS, event, put
+from tests.harness.memory_region import (
+    MemoryRegion,
+    new_cluster,
+)
 
 ENTITIES = [f"vm-{number}" for number in range(1_000)]
 HOUR_S = 3_600
 
 
-class Region:
-    """One state partition on an in-memory log."""
+class Paced(MemoryRegion):
+    """One state partition, and scattered writes to it."""
 
     def __init__(self):
-        self.cluster = MemoryCluster(itertools.count(APPENDED_MS).__next__)
-        for spec in topics.topic_specs(topics.TopicSettings(partition_count=1)):
-            self.cluster.create(spec)
+        super().__init__("ams", new_cluster(1, clock=itertools.count(APPENDED_MS).__next__))
         self.random = random.Random(1)
-
-    async def restart(self):
-        self.replica = Replica("ams", 1, MemoryLog(self.cluster))
-        await self.replica.take(0)
 
     @property
     def state(self):
         return self.replica.store.partitions[0]
 
-    def records(self, topic):
-        return self.cluster.read(topic, 0, *self.cluster.offsets(topic)[0]).records
-
     def size_bytes(self, topic):
-        return sum(record.size_bytes for record in self.records(topic))
+        return sum(record.size_bytes for record in self.stored(topic))
 
     def append(self, count):
         for name in self.random.sample(ENTITIES, count):
             document = json.dumps({"data": self.random.randbytes(500).hex()})
             self.cluster.append(topics.STATE, 0, NewRecord(None, event(put(name, document))))
 
-    async def write(self, count):
+    async def change(self, count):
         self.append(count)
-        for record in self.records(topics.STATE)[-count:]:
+        for record in self.stored(topics.STATE)[-count:]:
             await self.replica.fold_state(0, record)
 
     async def writes_buckets(self, max_delay_s=HOUR_S):
@@ -56,11 +49,11 @@ class Region:
 
 @pytest.fixture
 async def region():
-    region = Region()
+    region = Paced()
     await region.restart()
-    await region.write(len(ENTITIES))
+    await region.change(len(ENTITIES))
     assert await region.writes_buckets()
-    await region.write(40)
+    await region.change(40)
     assert not await region.writes_buckets()
     return region
 
@@ -68,7 +61,7 @@ async def region():
 async def test_scattered_changes_cost_at_most_twice_their_log(region):
     snapshot_count = 0
     for _ in range(60):
-        await region.write(40)
+        await region.change(40)
         snapshot_count += await region.writes_buckets()
 
     assert snapshot_count > 0

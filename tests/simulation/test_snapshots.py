@@ -1,7 +1,6 @@
 """Snapshots of one partition that want to run at the same time."""
 
 import asyncio
-import time
 from collections.abc import Sequence
 from unittest.mock import AsyncMock
 
@@ -11,6 +10,9 @@ from schemas.partitioning import partition_of
 from streams import topics
 from streams.state.io.replica import Replica
 from tests.harness.events import event, put
+from tests.harness.memory_region import (
+    new_cluster,
+)
 
 ENTITIES = [name for name in map(str, range(200)) if partition_of(name, 4) == 1]
 
@@ -44,9 +46,7 @@ async def test_small_buckets_share_a_transaction():
 
 async def changed():
     """Return a cluster, and a node that has folded all entities and saved none."""
-    cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-    for spec in topics.topic_specs(topics.TopicSettings()):
-        cluster.create(spec)
+    cluster = new_cluster()
     replica = await holding(cluster)
     for name in ENTITIES:
         cluster.append(topics.STATE, 1, NewRecord(None, event(put(name))))

@@ -1,56 +1,43 @@
 """The steward over a log in memory: takes, loses, takes back, hands over."""
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 
 import pytest
 
 from connectors.log import NewRecord, RecordRange, TopicSpec
-from connectors.memory import MemoryCluster, MemoryLog
+from connectors.memory import MemoryCluster
 from schemas.errors import LogUnavailableError, PartitionNotHeldError
 from streams import topics
 from streams.state.io import ownership as ownerships
-from streams.state.io.ownership import PartitionOwnership
-from streams.state.io.replica import Replica, writer_name
+from streams.state.io.replica import writer_name
 from tests.harness.events import APPENDED_MS, event, put
+from tests.harness.memory_region import (
+    AssignedRegion,
+    new_cluster,
+)
 from tests.harness.waiting import until
 
 WAIT_S = 10.0
 
 
-class Site:
-    """A node's replica and steward, and what they told."""
-
-    def __init__(self, cluster: MemoryCluster) -> None:
-        self.replica = Replica("ams", 4, MemoryLog(cluster))
-        self.moves: list[list[int]] = []
-        self.failures: list[BaseException] = []
-        self.steward = PartitionOwnership(
-            self.replica,
-            lambda: self.moves.append(sorted(self.steward.holds)),
-            self.failures.append,
-        )
-
-
 @pytest.fixture
 def cluster() -> MemoryCluster:
-    made = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-    for spec in topics.topic_specs(topics.TopicSettings()):
-        made.create(spec)
-    return made
+    return new_cluster()
 
 
 @pytest.fixture
-async def site(cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
+async def site(
+    cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[AssignedRegion]:
     monkeypatch.setattr(ownerships, "RETAKE_S", 0.02)
-    made = Site(cluster)
+    made = AssignedRegion("ams", cluster)
     yield made
     await made.steward.close()
     assert made.failures == []
 
 
-async def until_holds(site: Site, *partitions: int) -> None:
+async def until_holds(site: AssignedRegion, *partitions: int) -> None:
     await until(lambda: site.steward.holds == set(partitions), WAIT_S, f"to hold {partitions}")
 
 
@@ -63,7 +50,9 @@ def incoming(partition: int, offset: int) -> RecordRange:
     return RecordRange(partition, offset, offset + 1, [found._replace(offset=offset)])
 
 
-async def test_what_the_group_gives_is_held_in_one_move_and_given_up_in_one(site: Site) -> None:
+async def test_what_the_group_gives_is_held_in_one_move_and_given_up_in_one(
+    site: AssignedRegion,
+) -> None:
     site.steward.assign({0, 1, 3})
     await until_holds(site, 0, 1, 3)
     site.steward.assign({1, 2})
@@ -74,7 +63,7 @@ async def test_what_the_group_gives_is_held_in_one_move_and_given_up_in_one(site
 
 
 async def test_what_was_restored_is_held_when_the_rest_of_its_move_goes_elsewhere(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: AssignedRegion, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     take, gate = site.replica.take, asyncio.Event()
 
@@ -93,7 +82,7 @@ async def test_what_was_restored_is_held_when_the_rest_of_its_move_goes_elsewher
     await until(lambda: 3 not in site.replica.held, WAIT_S, "the other to be given up")
 
 
-async def test_a_rebalance_that_moves_nothing_tells_nobody(site: Site) -> None:
+async def test_a_rebalance_that_moves_nothing_tells_nobody(site: AssignedRegion) -> None:
     site.steward.assign({0, 1})
     await until_holds(site, 0, 1)
     site.steward.assign({0, 1})
@@ -102,7 +91,7 @@ async def test_a_rebalance_that_moves_nothing_tells_nobody(site: Site) -> None:
 
 
 async def test_a_fenced_partition_is_dropped_at_once_and_taken_back(
-    site: Site, cluster: MemoryCluster
+    site: AssignedRegion, cluster: MemoryCluster
 ) -> None:
     site.steward.assign({0, 1})
     await until_holds(site, 0, 1)
@@ -120,7 +109,7 @@ async def test_a_fenced_partition_is_dropped_at_once_and_taken_back(
 
 
 async def test_a_partition_in_trouble_keeps_nobody_waiting_and_is_tried_again(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: AssignedRegion, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     take, is_broken = site.replica.take, True
 
@@ -141,7 +130,7 @@ async def test_a_partition_in_trouble_keeps_nobody_waiting_and_is_tried_again(
 
 
 async def test_what_is_left_out_during_a_restore_is_folded_by_it(
-    site: Site, cluster: MemoryCluster
+    site: AssignedRegion, cluster: MemoryCluster
 ) -> None:
     record = NewRecord(None, event(put("e")))
     offset = cluster.append(topics.STATE, 0, record)
@@ -155,7 +144,7 @@ async def test_what_is_left_out_during_a_restore_is_folded_by_it(
 
 
 async def test_a_partition_is_taken_though_records_come_all_the_time(
-    site: Site, cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
+    site: AssignedRegion, cluster: MemoryCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Faster than the log is read: each look at it finds a record that the consumer left out."""
     log, written = site.replica._log, 0
@@ -178,7 +167,7 @@ async def test_a_partition_is_taken_though_records_come_all_the_time(
 
 
 async def test_a_hole_behind_a_rebalance_is_filled_from_the_log(
-    site: Site, cluster: MemoryCluster
+    site: AssignedRegion, cluster: MemoryCluster
 ) -> None:
     """Another node folded and committed meanwhile: the consumer goes on behind it."""
     site.steward.assign({0})
@@ -194,7 +183,7 @@ async def test_a_hole_behind_a_rebalance_is_filled_from_the_log(
 
 
 async def test_handing_over_leaves_a_snapshot_and_carries_nothing_any_more(
-    site: Site, cluster: MemoryCluster
+    site: AssignedRegion, cluster: MemoryCluster
 ) -> None:
     site.steward.assign({0, 1})
     await until_holds(site, 0, 1)
@@ -206,7 +195,7 @@ async def test_handing_over_leaves_a_snapshot_and_carries_nothing_any_more(
     assert 1 in site.replica.store.partitions  # readers are served to the end
     await site.steward.close()
 
-    successor = Site(cluster)
+    successor = AssignedRegion("ams", cluster)
     successor.steward.assign({1})
     await until_holds(successor, 1)
     assert successor.replica.restored[1]["records_replayed"] == 0
@@ -214,7 +203,9 @@ async def test_handing_over_leaves_a_snapshot_and_carries_nothing_any_more(
     await successor.steward.close()
 
 
-async def test_an_error_of_ours_ends_the_node(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_error_of_ours_ends_the_node(
+    site: AssignedRegion, monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def crash(_: int) -> None:
         raise AssertionError("a bug")
 
@@ -229,7 +220,7 @@ async def test_a_care_that_ends_by_a_cancellation_of_nobody_fails_the_node(
     cluster: MemoryCluster,
 ) -> None:
     """As when a library lets one out: else the partition would be nobody's, without a word."""
-    site = Site(cluster)
+    site = AssignedRegion("ams", cluster)
 
     async def let_out(_partition: int) -> None:
         raise asyncio.CancelledError

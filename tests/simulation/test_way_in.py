@@ -1,17 +1,10 @@
 """Nothing is lost on the way in: what writers learn, what waits, and what can be tried again."""
 
 import contextlib
-import time
-from collections.abc import AsyncIterator
-from dataclasses import replace
 
 import pytest
-from aiohttp.test_utils import TestClient, TestServer
-from aiohttp.web import Application
-from prometheus_client import CollectorRegistry
 
 from connectors.log import NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import ProducerSettings, StateProducer
 from connectors.regions import claim_region, region_of
 from schemas import registry
@@ -24,49 +17,36 @@ from streams import topics
 from streams.ownership.assignment import Owner
 from streams.state.io.operators import dead_letters, replay_letter, skip_record
 from streams.state.io.replica import Replica
-from streams.web.routes import Routes
 from streams.web.server.forwarding import Neighbours
 from tests.harness.events import batch, event, patch, put
+from tests.harness.loopback import loopback
+from tests.harness.memory_region import (
+    MemoryRegion,
+    new_cluster,
+    wall_ms,
+)
+from tests.harness.web_node import WebNode
+
+__all__ = ["loopback"]  # the fixture
+
 
 PARTITION_COUNT = 8
 UNKNOWN = b"\xc3\x01" + bytes(range(8)) + b"what comes later"
 
 
-class Site:
-    """A region's Kafka and one node of it."""
-
-    def __init__(self) -> None:
-        self.cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-        for spec in topics.topic_specs(topics.TopicSettings(PARTITION_COUNT)):
-            large = {"max.message.bytes": str(16 << 20)} if spec.name == topics.STATE else {}
-            self.cluster.create(replace(spec, settings={**spec.settings, **large}))
-        self.log = MemoryLog(self.cluster)
-        self.replica = Replica("ams", PARTITION_COUNT, self.log)
-
-    def append(self, value: bytes | None, *, entity: str = "e", key: bytes | None = None) -> int:
-        partition = partition_of(entity, PARTITION_COUNT)
-        return self.cluster.append(topics.STATE, partition, NewRecord(key, value))
-
-    async def fold(self, replica: Replica | None = None) -> None:
-        """Apply our log from its beginning; what is known is passed over."""
-        for partition, (start, end) in enumerate(self.cluster.offsets(topics.STATE)):
-            for record in self.cluster.read(topics.STATE, partition, start, end).records:
-                await (replica or self.replica).fold_state(partition, record)
-
-    def shown(self, entity: str = "e") -> object:
-        found = self.replica.store.get(entity)
-        return None if found is None else found.materialise()
+def append(site, value, *, entity="e"):
+    partition = partition_of(entity, PARTITION_COUNT)
+    return site.cluster.append(topics.STATE, partition, NewRecord(None, value))
 
 
 @pytest.fixture
-async def site() -> Site:
-    made = Site()
-    await claim_region(made.log, "ams")
-    await made.replica.restore()
-    return made
+async def site():
+    site = MemoryRegion("ams", new_cluster(PARTITION_COUNT, limits={topics.STATE: 16 << 20}))
+    await claim_region(site.log, "ams")
+    return await site.restart()
 
 
-async def test_a_kafka_belongs_to_the_region_that_claimed_it_first(site: Site) -> None:
+async def test_a_kafka_belongs_to_the_region_that_claimed_it_first(site: MemoryRegion) -> None:
     await claim_region(site.log, "ams")
     with pytest.raises(ConfigError, match="belongs to region ams"):
         await claim_region(site.log, "iad")
@@ -74,7 +54,9 @@ async def test_a_kafka_belongs_to_the_region_that_claimed_it_first(site: Site) -
     assert await region_of(site.log) == "ams"
 
 
-async def test_a_producer_learns_where_it_is_and_all_it_writes_is_accepted(site: Site) -> None:
+async def test_a_producer_learns_where_it_is_and_all_it_writes_is_accepted(
+    site: MemoryRegion,
+) -> None:
     async with StateProducer(site.log, name="p") as states:
         stored = [await states.put(f"vm-{n}", {"n": n}) for n in range(200)]
         dots = [await one for one in stored]
@@ -86,7 +68,7 @@ async def test_a_producer_learns_where_it_is_and_all_it_writes_is_accepted(site:
     assert site.replica.store.digest().entity_count == 200
 
 
-async def test_a_producer_of_another_region_is_refused(site: Site) -> None:
+async def test_a_producer_of_another_region_is_refused(site: MemoryRegion) -> None:
     with pytest.raises(ConfigError, match="belongs to region ams"):
         async with StateProducer(site.log, name="p", region="iad"):
             pass
@@ -94,13 +76,13 @@ async def test_a_producer_of_another_region_is_refused(site: Site) -> None:
 
 async def test_a_producer_does_not_guess_where_nobody_started_yet() -> None:
     with pytest.raises(ConfigError, match="start a node"):
-        async with StateProducer(Site().log, name="p"):
+        async with StateProducer(MemoryRegion("ams").log, name="p"):
             pass
 
 
-async def test_a_dead_letter_holds_its_own_change(site: Site) -> None:
+async def test_a_dead_letter_holds_its_own_change(site: MemoryRegion) -> None:
     bad = [put("e", "[" + "0," * 2_000 + "0]") for _ in range(100)]
-    site.append(batch(*bad))
+    append(site, batch(*bad))
     await site.fold()
 
     (_, end) = site.cluster.offsets(topics.DEADLETTER)[0]
@@ -109,23 +91,23 @@ async def test_a_dead_letter_holds_its_own_change(site: Site) -> None:
     assert sum(letter.size_bytes for letter in letters) < 2 * 100 * 4_100
 
 
-async def test_no_record_can_block_its_partition(site: Site) -> None:
+async def test_no_record_can_block_its_partition(site: MemoryRegion) -> None:
     huge = b"k" * (2 << 20)
     partition = partition_of("e", PARTITION_COUNT)
     headers = tuple((f"h{n}", b"v" * 100_000) for n in range(20))
     site.cluster.append(topics.STATE, partition, NewRecord(huge, b"x", headers))
-    site.append(event(put("e", "{}", origin_region="x" * 900_000)))
-    site.append(event(put("e", '{"a":1}')))
+    append(site, event(put("e", "{}", origin_region="x" * 900_000)))
+    append(site, event(put("e", '{"a":1}')))
     await site.fold()
 
-    assert site.shown() == {"a": 1}
+    assert site.shown("e") == {"a": 1}
     assert site.replica.letters.written == {"MalformedEvent": 1, "WrongRegion": 1}
 
 
-async def test_a_mended_change_is_replayed_at_its_own_time(site: Site) -> None:
-    site.append(batch(put("e", '{"a":1}', origin_region="iad"), put("f", origin_region="iad")))
-    later = round(time.time() * 1_000) + 100 << 16
-    site.append(event(put("e", '{"a":2}', hybrid_timestamp=later)))
+async def test_a_mended_change_is_replayed_at_its_own_time(site: MemoryRegion) -> None:
+    append(site, batch(put("e", '{"a":1}', origin_region="iad"), put("f", origin_region="iad")))
+    later = wall_ms() + 100 << 16
+    append(site, event(put("e", '{"a":2}', hybrid_timestamp=later)))
     await site.fold()
     letters = await dead_letters(site.log)
 
@@ -133,24 +115,24 @@ async def test_a_mended_change_is_replayed_at_its_own_time(site: Site) -> None:
     await site.fold()
 
     assert counts == [1, 1]
-    assert site.shown() == {"a": 2}  # written later than what was replayed
+    assert site.shown("e") == {"a": 2}  # written later than what was replayed
     assert site.shown("f") == {}
     assert await dead_letters(site.log) == {}
 
 
-async def test_a_replay_replaces_only_what_its_change_had_seen(site: Site) -> None:
-    site.append(event(patch("e", write_concurrent("/by", "ann"), origin_region="iad")))
-    site.append(event(patch("e", write_concurrent("/by", "bob"))))
+async def test_a_replay_replaces_only_what_its_change_had_seen(site: MemoryRegion) -> None:
+    append(site, event(patch("e", write_concurrent("/by", "ann"), origin_region="iad")))
+    append(site, event(patch("e", write_concurrent("/by", "bob"))))
     await site.fold()
     ((name, letter),) = (await dead_letters(site.log)).items()
     await replay_letter(site.log, name, letter)
     await site.fold()
 
-    assert site.shown() == {"by": ["ann", "bob"]}
+    assert site.shown("e") == {"by": ["ann", "bob"]}
 
 
-async def test_a_change_that_is_too_old_by_now_keeps_its_letter(site: Site) -> None:
-    site.append(event(put("e", origin_region="iad")))
+async def test_a_change_that_is_too_old_by_now_keeps_its_letter(site: MemoryRegion) -> None:
+    append(site, event(put("e", origin_region="iad")))
     await site.fold()
     ((name, letter),) = (await dead_letters(site.log)).items()
     letter["record_time_ms"] -= AGE_MS_MAX + 60_000
@@ -159,12 +141,13 @@ async def test_a_change_that_is_too_old_by_now_keeps_its_letter(site: Site) -> N
         await replay_letter(site.log, name, letter)
 
 
-async def test_what_is_no_change_cannot_be_replayed(site: Site) -> None:
-    site.append(
+async def test_what_is_no_change_cannot_be_replayed(site: MemoryRegion) -> None:
+    append(
+        site,
         encode_event(
             "DocumentWanted",
             dict.fromkeys(("producer", "entity_id", "entity_type"), "") | {"hybrid_timestamp": 0},
-        )
+        ),
     )
     await site.fold()
     ((name, letter),) = (await dead_letters(site.log)).items()
@@ -174,22 +157,24 @@ async def test_what_is_no_change_cannot_be_replayed(site: Site) -> None:
     assert name in await dead_letters(site.log)
 
 
-async def test_a_newer_schema_pauses_its_partition_until_all_regions_skip_it(site: Site) -> None:
-    site.append(event(patch("e", add_to_field("/n", 1))))
-    offset = site.append(UNKNOWN)
-    site.append(event(patch("e", add_to_field("/n", 1))))
-    site.append(event(put("vm-17")), entity="vm-17")
+async def test_a_newer_schema_pauses_its_partition_until_all_regions_skip_it(
+    site: MemoryRegion,
+) -> None:
+    append(site, event(patch("e", add_to_field("/n", 1))))
+    offset = append(site, UNKNOWN)
+    append(site, event(patch("e", add_to_field("/n", 1))))
+    append(site, event(put("vm-17")), entity="vm-17")
     await site.fold()
     partition = partition_of("e", PARTITION_COUNT)
 
-    assert site.shown() == {"n": 1}
+    assert site.shown("e") == {"n": 1}
     assert site.shown("vm-17") == {}
     assert f"--offset {offset}" in str(site.replica.pauses[partition])
     assert site.replica.letters.written == {}
 
     await skip_record(site.log, partition, offset)
     await site.fold()
-    assert site.shown() == {"n": 2}
+    assert site.shown("e") == {"n": 2}
     assert site.replica.pauses == {}
     assert site.replica.letters.written == {"UnknownSchema": 1}
 
@@ -199,7 +184,7 @@ async def test_a_newer_schema_pauses_its_partition_until_all_regions_skip_it(sit
 
 
 async def test_an_upgraded_node_loses_nothing_of_what_waited(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    site: MemoryRegion, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     newer = event(patch("e", add_to_field("/n", 1)))
     header = newer[:10]
@@ -207,11 +192,11 @@ async def test_an_upgraded_node_loses_nothing_of_what_waited(
     monkeypatch.setattr(
         registry, "written", lambda: {h: v for h, v in known.items() if h != header}
     )
-    site.append(newer)
-    site.append(event(put("e", "{}")))
+    append(site, newer)
+    append(site, event(put("e", "{}")))
     await site.fold()
     await site.replica.snapshot()
-    assert site.shown() is None
+    assert site.shown("e") is None
 
     monkeypatch.undo()
     upgraded = Replica("ams", PARTITION_COUNT, site.log)
@@ -222,8 +207,8 @@ async def test_an_upgraded_node_loses_nothing_of_what_waited(
     assert entity.materialise() == {"n": 1}
 
 
-async def test_only_what_cannot_be_read_is_skipped(site: Site) -> None:
-    offset = site.append(event(put("e")))
+async def test_only_what_cannot_be_read_is_skipped(site: MemoryRegion) -> None:
+    offset = append(site, event(put("e")))
     partition = partition_of("e", PARTITION_COUNT)
 
     with pytest.raises(ConfigError, match="this version reads"):
@@ -231,37 +216,26 @@ async def test_only_what_cannot_be_read_is_skipped(site: Site) -> None:
 
 
 @contextlib.asynccontextmanager
-async def five_nodes(site: Site) -> AsyncIterator[list[TestClient]]:  # type: ignore[type-arg] # as below
+async def five_nodes(site):
     """Start the HTTP API of five nodes that share the partitions."""
-    owners: dict[int, Owner] = {}
-
-    def known() -> dict[int, Owner]:
-        return owners
-
+    owners, clients = {}, []
+    settings = ProducerSettings(diff_bytes=1 << 20, linger_ms=1)
     async with contextlib.AsyncExitStack() as stack:
-        clients = []
         for number in range(5):
-            replica = Replica("ams", PARTITION_COUNT, site.log)
+            name, region = f"node-{number}", MemoryRegion("ams", site.cluster)
             mine = range(number, PARTITION_COUNT, 5)
-            await replica.restore(mine)
-            settings = ProducerSettings(diff_bytes=1 << 20, linger_ms=1)
-            name = f"node-{number}"
-            producer = await stack.enter_async_context(
-                StateProducer(site.log, name=name, settings=settings)
-            )
-            app = Application()
-            neighbours = Neighbours(name, known)
-            routes = Routes(replica, producer, dict, dict, CollectorRegistry(), neighbours)
-            routes.add_to(app)
-            stack.push_async_callback(routes.close)
-            client = await stack.enter_async_context(TestClient(TestServer(app)))
-            url = str(client.make_url("/")).rstrip("/")
-            owners.update((partition, Owner(name, url)) for partition in mine)
-            clients.append(client)
+            await region.replica.restore(mine)
+            neighbours = Neighbours(name, lambda: owners)
+            node = WebNode(region, neighbours, is_folding=False, name=name, settings=settings)
+            clients.append((await stack.enter_async_context(node)).client)
+            owners.update(dict.fromkeys(mine, Owner(name, node.url)))
         yield clients
 
 
-async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents(site: Site) -> None:
+@pytest.mark.usefixtures("loopback")
+async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents(
+    site: MemoryRegion,
+) -> None:
     text = "x" * 500
     async with five_nodes(site) as clients:
         for number in range(30):
@@ -274,7 +248,7 @@ async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents(site
     await site.fold()
 
     assert site.replica.letters.written == {}
-    assert site.shown() == {"text": text, "n": 29}
+    assert site.shown("e") == {"text": text, "n": 29}
     assert [one["partition"] for one in stored] == [
         partition_of(f"vm-{n}", PARTITION_COUNT) for n in range(20)
     ]

@@ -1,5 +1,6 @@
 """Serves the console's own files: the frame, one file for each page, and vendored libraries."""
 
+import functools
 import json
 from pathlib import Path
 from typing import Final
@@ -45,7 +46,7 @@ def add_site(app: web.Application) -> None:
             raise web.HTTPNotFound
         return web.FileResponse(path, headers=_HEADERS | {"Content-Type": _TYPES[path.suffix]})
 
-    description = json.dumps(yaml.safe_load((FOLDER.parent / "openapi.yaml").read_text()))
+    description = _description()
 
     async def describe(_: web.Request) -> web.Response:
         return web.json_response(text=description)
@@ -53,3 +54,8 @@ def add_site(app: web.Application) -> None:
     app.router.add_get("/openapi.json", describe)
     app.router.add_get("/", show_index)
     app.router.add_get("/console/{name:.+}", show_file)
+
+
+@functools.cache
+def _description() -> str:
+    return json.dumps(yaml.safe_load((FOLDER.parent / "openapi.yaml").read_text()))

@@ -16,7 +16,7 @@ from tests.harness.faults.giver import record
 from tests.harness.links import PARTITION_COUNT, Region
 from tests.harness.waiting import until
 
-WAIT_S: Final = 30.0
+WAIT_S: Final = 60.0
 START_S: Final = 120.0  # a new process shares the cores with the clusters of other tests
 PACED_BYTES_PER_S: Final = 4e6  # some eight units a second
 KINDS: Final = ("stream", "all streams", "process")

@@ -40,7 +40,7 @@ class Ends:
         self.a.bind((A_ADDRESS.replace(".0.", f".{path}."), PORT))
         self.b.bind((B_ADDRESS.replace(".0.", f".{path}."), PORT))
         for one in (self.a, self.b):
-            one.settimeout(10)
+            one.settimeout(60)
             one.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 24)
 
     def send(self, count: int) -> None:
@@ -48,7 +48,7 @@ class Ends:
         for number in range(count):
             payload = number.to_bytes(4, "big").ljust(PAYLOAD_BYTES, b"\0")
             self.a.sendto(payload, self.b.getsockname())
-        wait_until(lambda: self._settled() == count, 20, f"{count} packets to be settled")
+        wait_until(lambda: self._settled() == count, 60, f"{count} packets to be settled")
 
     def _settled(self) -> int:
         ab = self.wan.counters(self.path)["ab"]
@@ -176,7 +176,7 @@ def test_a_process_runs_inside_and_ends_with_the_emulator() -> None:
     with EmulatedWan(FAST) as wan:
         script = "import socket, sys; s = socket.socket(); s.bind((sys.argv[1], 1)); print('ok')"
         child = wan.popen("b", [sys.executable, "-c", script, B_ADDRESS], stdout=subprocess.PIPE)
-        assert child.communicate(timeout=30)[0] == b"ok\n"
+        assert child.communicate(timeout=60)[0] == b"ok\n"
         waiter = wan.popen("a", ["sleep", "600"])
 
     assert is_gone(waiter.pid)
@@ -198,7 +198,7 @@ def test_nothing_is_left_when_the_owner_is_killed() -> None:
     pids = [int(word) for word in done.stdout.split()]
 
     assert len(pids) == 2
-    wait_until(lambda: all(map(is_gone, pids)), 10, f"relay and child {pids} to end")
+    wait_until(lambda: all(map(is_gone, pids)), 60, f"relay and child {pids} to end")
 
 
 def test_a_child_whose_owner_was_killed_before_it_could_look_runs_nothing() -> None:

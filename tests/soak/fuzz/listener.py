@@ -90,6 +90,7 @@ async def fuzz(frames: int, seconds: float, seed: int) -> dict[str, Any]:
     with tempfile.TemporaryDirectory(prefix="dwcp-fuzz-") as folder:
         certificates = Certificates(Path(folder))
         iad, ams = Region("iad"), Region("ams")
+        iad.settings = ams.settings = SETTINGS
         iad.tls, ams.tls = certificates.tls("iad"), certificates.tls("ams")
         files = certificates.files("fra")
         async with (

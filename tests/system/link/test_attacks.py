@@ -8,6 +8,7 @@ arrive.
 import asyncio
 import contextlib
 import random
+import ssl
 import time
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
@@ -19,16 +20,13 @@ from streams import topics
 from streams.links.io.listener import LinkListener
 from tests.harness.certs import CLUSTER, Certificates, expire
 from tests.harness.faults.attacks import Tap, drip, said_by, silent, trusting
-from tests.harness.links import SETTINGS, Link, Region, assert_same, has_all, shipping
+from tests.harness.links import PATIENT, WAIT_S, Link, Region, arrived, has_all, hello, shipping
 from tests.harness.waiting import until
 from transport.aio.connection import dial
-from transport.aio.listener import CONNECTIONS_MAX, HALF_OPEN_MAX
+from transport.aio.listener import HALF_OPEN_MAX
 from transport.aio.tls import LinkTls
 from transport.frame import Frame, FrameType, encode_frame
 from transport.session.outbound import OutboundSession
-
-WAIT_S = 20
-PATIENT = replace(SETTINGS, silence_ms=3_000)  # an honest peer waits for its turn under attack
 
 
 class Target:
@@ -47,10 +45,14 @@ class Target:
     async def is_unharmed(self) -> None:
         """Check that the honest peer noticed nothing, and nobody else wrote."""
         await self.ams.produce(10)
-        await until(has_all(self.iad, self.ams), WAIT_S, "the honest peer's records")
-        assert_same(self.iad, self.ams)
+        await arrived(self.iad, self.ams)
         assert (self.link.status.state, self.link.status.sessions) == ("up", 1)
         assert set(self.receiver.status) == {("ams", "ams-1")}
+
+    async def shorten_handshakes(self, timeout_s: float) -> None:
+        """From when the honest peer has all its connections."""
+        await self.is_unharmed()
+        self.receiver._listener._timeout_s = timeout_s
 
     async def has_refused(self, *reasons: str) -> None:
         """Wait until exactly these reasons have been given."""
@@ -72,9 +74,9 @@ def region(name: str, tls: LinkTls | None) -> Region:
 @pytest.fixture
 async def target(certificates: Certificates) -> AsyncIterator[Target]:
     iad, ams = (region(name, certificates.tls(name)) for name in ("iad", "ams"))
-    async with iad.listening(PATIENT) as receiver:
-        async with shipping(ams, "iad", iad.address, settings=PATIENT) as link:
-            await until(lambda: link.status.state == "up", WAIT_S, "the honest link")
+    async with iad.listening() as receiver:
+        async with shipping(ams, "iad", iad.address) as link:
+            await link.up()
             yield Target(iad, ams, receiver, link)
         await until(
             lambda: receiver._listener.open_count == 0, WAIT_S, "the end of all connections"
@@ -203,16 +205,16 @@ async def test_replayed_bytes_of_a_whole_session_open_nothing(target: Target) ->
         await target.ams.produce(20)
         await until(has_all(target.iad, target.ams), WAIT_S, "the session that is heard")
         assert heard.status.sessions == 1
-    async with shipping(target.ams, "iad", target.address, settings=PATIENT) as target.link:
-        await until(lambda: target.link.status.state == "up", WAIT_S, "the honest link")
+    async with shipping(target.ams, "iad", target.address) as target.link:
+        await target.link.up()
         assert len(tap.said) == 2
         for said in tap.said:
             assert len(said) > 500
             answer = await said_by(target.address, bytes(said))
             assert len(answer) < 5_000  # our half of a handshake, and an alert
 
-        await until(lambda: len(target.receiver.refused) > 0, WAIT_S, "the refusals")
-        assert sum(target.receiver.refused.values()) == 2
+        await until(lambda: target.receiver.refused.total() >= 2, WAIT_S, "the refusals")
+        assert target.receiver.refused.total() == 2
         assert set(target.receiver.refused) <= {"Tls", "UntrustedCertificate"}
         await target.is_unharmed()
 
@@ -245,44 +247,33 @@ async def test_a_stolen_token_does_not_let_another_region_write(
     assert target.iad.count(topics.REPLICA) == target.ams.count(topics.STATE)
 
 
-async def test_a_thousand_connections_that_say_nothing(target: Target) -> None:
-    """They come from one address; the honest peer comes in from the same one, and another."""
-    async with silent(target.address, 1_000):
-        assert target.count() <= HALF_OPEN_MAX + CONNECTIONS_MAX
-        await target.link.cut()
-        async with shipping(target.ams, "iad", target.address, settings=PATIENT) as target.link:
-            await until(lambda: target.link.status.state == "up", WAIT_S, "the honest link")
-            await target.is_unharmed()
-            assert target.receiver._listener.half_open_count <= HALF_OPEN_MAX
-        await until(lambda: target.receiver._listener.half_open_count == 0, WAIT_S, "silence's end")
-    assert set(target.receiver.refused) == {"CrowdedOut", "PeerSilent"}
-    assert sum(target.receiver.refused.values()) == 1_000
-
-
 async def test_silent_connections_of_one_address_push_out_nobody_of_another(target: Target) -> None:
     host, _, port = target.address.rpartition(":")
-    target.receiver._listener._timeout_s = 60  # only crowding out may end a connection here
     reader, writer = await asyncio.open_connection(host, int(port), local_addr=("127.0.0.3", 0))
     with contextlib.closing(writer):
         async with silent(target.address, 200, source="127.0.0.2"):
-            assert target.receiver.refused["CrowdedOut"] >= 200 - HALF_OPEN_MAX
+            refused = target.receiver.refused
+            await until(lambda: refused["CrowdedOut"] >= 200 - HALF_OPEN_MAX, WAIT_S, "the crowd")
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(reader.read(), 0.2)
+            await target.is_unharmed()
 
 
 async def test_a_handshake_a_byte_a_time_ends_when_silence_would(
     target: Target, certificates: Certificates
 ) -> None:
-    tap = Tap(target.address)
-    async with tap.listening() as address:
-        await said_by(address, b"", trusting(certificates.files("fra")))
-    first = bytes(tap.said[0])
-    refused = target.receiver.refused.copy()
-    sent = await drip(target.address, first, PATIENT.silence_ms / 1_000 / 20)
+    said = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        trusting(certificates.files("fra")).wrap_bio(ssl.MemoryBIO(), said).do_handshake()
+    first = said.read()
+    await target.shorten_handshakes(1)
+    began_s = time.monotonic()
+    sent = await drip(target.address, first, 1 / 20)
 
-    assert 1 < sent < len(first)
-    assert target.receiver.refused - refused == {"PeerSilent": 1}
-    await target.is_unharmed()
+    assert time.monotonic() - began_s >= 1
+    assert sent < len(first)
+    await target.has_refused("PeerSilent")
+    assert target.receiver.refused == {"PeerSilent": 1}
 
 
 @pytest.mark.parametrize("is_certified", [False, True], ids=["stranger", "certified"])
@@ -292,6 +283,7 @@ async def test_random_bytes(
     """A short run of what `python -m tests.soak.fuzz.listener` does for long."""
     dice = random.Random(7)
     context = trusting(certificates.files("fra")) if is_certified else None
+    await target.shorten_handshakes(1)
     for _ in range(60):
         assert len(await said_by(target.address, garbage(dice), context)) < 5_000
     assert target.count() <= 2 + HALF_OPEN_MAX
@@ -318,7 +310,3 @@ def garbage(dice: random.Random) -> bytes:
     kind = dice.choice(list(FrameType))
     frame = Frame(kind, dice.randbytes(dice.randrange(500)), dice.randrange(1 << 32))
     return encode_frame(frame) * dice.randrange(1, 4)
-
-
-def hello(source: Region) -> bytes:
-    return OutboundSession(source.identity, "iad", SETTINGS, time.monotonic_ns()).control_to_send()

@@ -12,16 +12,25 @@ import pytest
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import PeerLinks
 from streams.links.shaping import Shape
-from tests.harness.links import Link, Region, Relay, assert_same, has_all, shipping
+from tests.harness.links import (
+    PATIENT_STREAMS,
+    WAIT_S,
+    Link,
+    Region,
+    Relay,
+    arrived,
+    assert_same,
+    has_all,
+    shipping,
+)
 from tests.harness.waiting import until
 from transport.aio import sending
 from transport.aio.options import SocketOptions, congestion_control, pace, tune
 from transport.aio.sending import SendStream
 from transport.aio.stream_pool import StreamSettings
+from transport.amst.limits import SchedulerLimits
 from transport.amst.traffic import DEFAULT_SHARES, Traffic
 from transport.frame import Frame, encode_frame
-
-WAIT_S = 10
 
 
 @pytest.fixture
@@ -40,11 +49,6 @@ async def receiver(iad: Region) -> AsyncIterator[LinkListener]:
         yield listening
 
 
-async def arrived(target: Region, source: Region) -> None:
-    await until(has_all(target, source), WAIT_S, "all records")
-    assert_same(target, source)
-
-
 def streams_of(link: Link) -> dict[int, SendStream]:
     return link.session.keeper.streams.streams
 
@@ -53,8 +57,14 @@ def has_streams(link: Link, count: int) -> Callable[[], bool]:
     return lambda: bool(link.sessions) and len(streams_of(link)) == count
 
 
-def with_streams(count: int, **more: Any) -> StreamSettings:
-    return StreamSettings(count=count, drain_ms=500, **more)
+def with_streams(count: int) -> StreamSettings:
+    return replace(PATIENT_STREAMS, count=count, drain_ms=500)
+
+
+def unhurried(count: int) -> StreamSettings:
+    """Nothing is sent again or given up only because it is late."""
+    limits = SchedulerLimits(overdue_ms=120_000)
+    return replace(PATIENT_STREAMS, count=count, drain_ms=120_000, limits=limits)
 
 
 def break_off(stream: SendStream) -> None:
@@ -65,7 +75,7 @@ def break_off(stream: SendStream) -> None:
 async def test_a_session_has_as_many_streams_as_it_is_told(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
-    async with shipping(ams, "iad", iad.address, streams=with_streams(4)) as link:
+    async with shipping(ams, "iad", iad.address, streams=unhurried(4)) as link:
         await until(has_streams(link, 4), WAIT_S, "4 streams")
         for count in (1, 16, 3):
             link.session.keeper.set_data_streams(count)
@@ -123,7 +133,7 @@ async def test_a_link_that_stops_lets_arrive_what_is_under_way(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
     await ams.produce(50, value_bytes=10_000)
-    async with shipping(ams, "iad", iad.address, streams=with_streams(2)) as link:
+    async with shipping(ams, "iad", iad.address, streams=unhurried(2)) as link:
         await until(lambda: link.status.units > 0, WAIT_S, "something under way")
         scheduler = link.session.keeper.streams.scheduler
         await link.cut()
@@ -137,7 +147,7 @@ async def test_a_link_that_stops_lets_arrive_what_is_under_way(
 async def two_paths(
     ams: Region, iad: Region, second: str, count: int
 ) -> AsyncIterator[tuple[Link, Link]]:
-    shared: dict[str, Any] = {"links": PeerLinks(), "streams": with_streams(count, connect_ms=500)}
+    shared: dict[str, Any] = {"links": PeerLinks(), "streams": with_streams(count)}
     async with (
         shipping(ams, "iad", iad.address, **shared) as first_link,
         shipping(ams, "iad", second, **shared) as second_link,

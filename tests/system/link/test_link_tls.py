@@ -9,10 +9,8 @@ import pytest
 from streams import topics
 from tests.harness.certs import Certificates
 from tests.harness.faults.relays import copy, hang_up, relaying, serving
-from tests.harness.links import Link, Region, assert_same, has_all, shipping
+from tests.harness.links import WAIT_S, Region, arrived, shipping
 from tests.harness.waiting import until
-
-WAIT_S = 10
 
 
 @pytest.fixture
@@ -34,15 +32,6 @@ def encrypted(name: str, certificates: Certificates) -> Region:
     region = Region(name)
     region.tls = certificates.tls(name)
     return region
-
-
-async def arrived(target: Region, source: Region) -> None:
-    await until(has_all(target, source), WAIT_S, "all records")
-    assert_same(target, source)
-
-
-async def up(link: Link) -> None:
-    await until(lambda: link.status.state == "up", WAIT_S, "the link")
 
 
 async def test_records_arrive_over_an_encrypted_link_once_and_in_order(
@@ -101,7 +90,7 @@ async def test_new_certificates_are_used_by_new_sessions_and_the_old_ones_go_on(
 
         await link.cut()
         async with shipping(ams, "iad", iad.address) as renewed:
-            await up(renewed)
+            await renewed.up()
             await ams.produce(1)  # so that its data stream is not cut off in the handshake
             await arrived(iad, ams)
         assert [tls.to_json()["reloads"] for tls in (ams.tls, iad.tls)] == [1, 1]
@@ -139,7 +128,7 @@ async def test_files_that_cannot_be_used_are_said_and_the_old_ones_stay(
         for broken in (b"", good[:100], (certificates.authority.folder / "iad.pem").read_bytes()):
             path.write_bytes(broken)
             async with shipping(ams, "iad", iad.address) as link:
-                await up(link)
+                await link.up()
             assert "link.tls.cert" in ams.tls.to_json()["error"]
         path.write_bytes(good)
         assert ams.tls.to_json()["error"] == ""
@@ -153,3 +142,10 @@ async def test_a_connection_that_ends_early_says_nothing_about_encryption(ams: R
         await until(lambda: bool(link.status.error), WAIT_S, "an error")
 
     assert link.status.error.startswith("LinkClosed: ")
+
+
+async def test_a_port_that_is_taken_is_an_error(iad):
+    async with iad.listening():
+        with pytest.raises(OSError, match=r"(?i)address already in use"):
+            async with iad.listening():
+                pass

@@ -1,6 +1,5 @@
 """Images between two nodes, over real sockets."""
 
-import contextlib
 import errno
 import hashlib
 import os
@@ -16,51 +15,19 @@ import pytest
 from schemas.errors import InvalidChangeError
 from streams.move import status
 from streams.move.io.files import HalfImage, SourceImage
-from streams.move.io.mover import Mover
 from streams.move.io.receiving import Halves
 from streams.move.pages import EXTENT_BYTES, PAGE_BYTES
-from streams.move.status import MoveOrder, MoveStatus
-from tests.harness.links import Region, shipping
+from streams.move.status import MoveOrder
+from tests.harness.links import WAIT_S
+from tests.harness.movers import NAME, Movers
 from tests.harness.waiting import until
-
-WAIT_S = 30
-NAME = "vm/web.img"
-
-
-class Ends:
-    """Movers of two regions and their folders."""
-
-    def __init__(self, folder: Path) -> None:
-        self.here, self.there = folder / "here", folder / "there"
-        self.source, self.target = Mover(self.here, ["iad"]), Mover(self.there, ["ams"])
-        self.ams, self.iad = Region("ams"), Region("iad")
-
-    @contextlib.asynccontextmanager
-    async def linked(self) -> AsyncIterator[None]:
-        self.iad.mover = self.target
-        address = self.iad.address
-        async with self.iad.listening(), shipping(self.ams, "iad", address, mover=self.source):
-            yield
-
-    async def move(self, name: str = NAME) -> MoveStatus:
-        """Move an image and wait for the end."""
-        move = self.source.start(MoveOrder(name, "iad"))
-        await self.ended(move)
-        return move
-
-    async def ended(self, move: MoveStatus, wait_s: float = WAIT_S) -> None:
-        await until(lambda: move.state in status.ENDED, wait_s, "the move's end")
-
-    def arrived(self) -> list[str]:
-        return sorted(path.name for path in self.there.rglob("*") if path.is_file())
 
 
 @pytest.fixture
-async def ends(tmp_path: Path) -> AsyncIterator[Ends]:
-    made = Ends(tmp_path)
+async def ends(tmp_path: Path) -> AsyncIterator[Movers]:
+    made = Movers(tmp_path)
     yield made
-    await made.source.close()
-    await made.target.close()
+    await made.close()
 
 
 @pytest.fixture
@@ -93,7 +60,7 @@ def image(extents: float = 3.3) -> bytes:
     return (part + bytes(EXTENT_BYTES // 2) + part * 10)[:size]
 
 
-async def test_an_image_arrives_and_its_next_version_costs_what_changed(ends: Ends) -> None:
+async def test_an_image_arrives_and_its_next_version_costs_what_changed(ends: Movers) -> None:
     content = write(ends.here / NAME, image())
     async with ends.linked():
         move = await ends.move()
@@ -116,7 +83,7 @@ async def test_an_image_arrives_and_its_next_version_costs_what_changed(ends: En
     assert ends.arrived() == ["web.img"]
 
 
-async def test_a_move_outlives_its_link(ends: Ends, gate: SimpleNamespace) -> None:
+async def test_a_move_outlives_its_link(ends: Movers, gate: SimpleNamespace) -> None:
     content = write(ends.here / NAME, os.urandom(12 * EXTENT_BYTES))
     move = ends.source.start(MoveOrder(NAME, "iad"))
     async with ends.linked():
@@ -133,7 +100,7 @@ async def test_a_move_outlives_its_link(ends: Ends, gate: SimpleNamespace) -> No
 
 
 async def test_after_a_restart_of_both_ends_only_the_rest_travels(
-    ends: Ends, gate: SimpleNamespace, tmp_path: Path
+    ends: Movers, gate: SimpleNamespace, tmp_path: Path
 ) -> None:
     content = write(ends.here / NAME, os.urandom(4 * EXTENT_BYTES))
     async with ends.linked():
@@ -142,7 +109,7 @@ async def test_after_a_restart_of_both_ends_only_the_rest_travels(
         gate.opened.set()
         assert (await ends.source.cancel(move.id)).state == status.CANCELLED
     await ends.target.close()
-    again = Ends(tmp_path)
+    again = Movers(tmp_path)
     async with again.linked():
         move = await again.move()
 
@@ -151,7 +118,7 @@ async def test_after_a_restart_of_both_ends_only_the_rest_travels(
 
 
 async def test_a_move_whose_disk_fails_ends_and_the_next_one_arrives(
-    ends: Ends, monkeypatch: pytest.MonkeyPatch
+    ends: Movers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     content = write(ends.here / NAME, image())
 
@@ -183,7 +150,7 @@ async def test_a_move_whose_disk_fails_ends_and_the_next_one_arrives(
 
 
 async def test_what_cannot_be_moved_is_said(
-    ends: Ends, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ends: Movers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write(ends.here / NAME, b"content")
     write(tmp_path / "secret", b"")

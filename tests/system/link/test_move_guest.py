@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from streams.move import status
-from tests.system.link.test_move import Ends
+from tests.harness.movers import Movers
 
 SOCKET_BYTES = 104  # of the 107 that a socket's path may have
 
@@ -35,16 +35,15 @@ class Monitor:
 
 
 @pytest.fixture
-async def ends() -> AsyncIterator[Ends]:
+async def ends() -> AsyncIterator[Movers]:
     with tempfile.TemporaryDirectory(prefix="guest-") as name:  # sockets have short paths
-        made = Ends(Path(name))
+        made = Movers(Path(name))
         made.here.mkdir()
         yield made
-        await made.source.close()
-        await made.target.close()
+        await made.close()
 
 
-async def test_only_raw_disks_travel_along(ends: Ends) -> None:
+async def test_only_raw_disks_travel_along(ends: Movers) -> None:
     socket, qemu = ends.here / "web.qmp", Monitor()
     disk = {"file": str(ends.here / "web.img"), "drv": "qcow2", "ro": False}
     qemu.answers["query-block"] = [{"device": "virtio0", "inserted": disk}]
@@ -55,7 +54,7 @@ async def test_only_raw_disks_travel_along(ends: Ends) -> None:
     assert qemu.told[-1] == "cont"
 
 
-async def test_an_error_of_the_system_ends_the_move(ends: Ends) -> None:
+async def test_an_error_of_the_system_ends_the_move(ends: Movers) -> None:
     socket = ends.here / "q".ljust(SOCKET_BYTES - len(f"{ends.here}/"), "q")
     qemu = Monitor()
     async with await asyncio.start_unix_server(qemu.serve, socket), ends.linked():

@@ -12,8 +12,8 @@ from streams.move.io.mover import Mover
 from streams.move.io.sending import MoveLink
 from streams.move.status import MoveOrder, MoveStatus
 from tests.harness.guest import Guest, why_missing
+from tests.harness.movers import Movers
 from tests.harness.waiting import until
-from tests.system.link.test_move import Ends
 
 pytestmark = [
     pytest.mark.timeout(300),  # software emulation is slow on a busy machine
@@ -22,10 +22,10 @@ pytestmark = [
 
 SOCKET = "web.qmp"
 BOOT_S = 120
-SILENT_S = 30
+SILENT_S = 90
 
 
-class Moving(Ends):
+class Moving(Movers):
     """A guest that counts here, and a QEMU that waits for it there."""
 
     def __init__(self, folder: Path) -> None:
@@ -56,8 +56,7 @@ async def moving() -> AsyncIterator[Moving]:
         finally:
             made.guest.kill()
             made.waiting.kill()
-            await made.source.close()
-            await made.target.close()
+            await made.close()
 
 
 async def test_a_guest_whose_link_breaks_goes_on_and_moves_later(moving: Moving) -> None:

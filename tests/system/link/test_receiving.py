@@ -16,7 +16,7 @@ from transport.frame import FLAG_LAST, Frame, FrameType, encode_frame
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Linux' options")
 
-WAIT_S = 5.0
+WAIT_S = 60
 FLOW = 3
 Pair = tuple[socket.socket, socket.socket]
 

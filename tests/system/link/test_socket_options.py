@@ -1,4 +1,4 @@
-"""The send buffer is asked for only where asking gives more than the kernel's own growing."""
+"""What is asked of the kernel: a send buffer only where that gives more, and early repetitions."""
 
 import socket
 import sys
@@ -7,9 +7,19 @@ from pathlib import Path
 import pytest
 
 from transport.aio import options
-from transport.aio.options import SocketOptions, send_buffer_bytes_max, tune
+from transport.aio.connection import dial
+from transport.aio.options import (
+    RTO_MAX_MS_LEAST,
+    SocketOptions,
+    keep_trying,
+    send_buffer_bytes_max,
+    tune,
+)
+from transport.aio.wire import Wire
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Linux' limits")
+
+RTO_MAX_MS = 44
 
 
 def tuned_buffer_bytes() -> tuple[int, int]:
@@ -74,3 +84,41 @@ def test_less_waits_in_the_kernel_on_a_near_path() -> None:
         socket.create_connection(server.getsockname()) as near,
     ):
         assert unsent_bytes(near) == 100_000
+
+
+async def test_both_ends_repeat_lost_bytes_each_second() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        if not _has_rto_max(server):
+            pytest.skip("this kernel is older than 6.15: no TCP_RTO_MAX_MS")
+        wire = await dial(f"127.0.0.1:{server.getsockname()[1]}", 60)
+        accepted = Wire(server.accept()[0])
+    found = [one.detach() for one in (wire, accepted)]
+    for one in found:
+        with one:
+            assert one.getsockopt(socket.IPPROTO_TCP, RTO_MAX_MS) == RTO_MAX_MS_LEAST
+
+
+def _has_rto_max(one: socket.socket) -> bool:
+    try:
+        one.setsockopt(socket.IPPROTO_TCP, RTO_MAX_MS, RTO_MAX_MS_LEAST)
+    except OSError:
+        return False
+    return True
+
+
+def test_where_the_kernel_cannot_nothing_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.socket() as one:
+        one.close()
+        keep_trying(one)
+    monkeypatch.setattr(options, "_RTO_MAX_MS", None)
+    with socket.socket() as one:
+        before = _rto_max(one)
+        keep_trying(one)
+        assert _rto_max(one) == before
+
+
+def _rto_max(one: socket.socket) -> int | None:
+    try:
+        return one.getsockopt(socket.IPPROTO_TCP, RTO_MAX_MS)
+    except OSError:
+        return None

@@ -1,20 +1,16 @@
 """A link steers itself: samples every so often, into the topic and for whoever asks."""
 
-import asyncio
 import json
-from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
 from connectors.log import NewRecord
 from schemas.registry import decode_event
 from streams import topics
-from streams.links.io.dialler import run_sender
-from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
+from streams.links.io.outbound_settings import PeerLinks
 from streams.links.io.stream_count import SAMPLES_MAX, LinkSteering, Steered
 from streams.links.shaping import Shape
-from streams.links.status import SenderStatus
-from tests.harness.links import SETTINGS, Region, has_all
+from tests.harness.links import WAIT_S, Region, has_all, shipping
 from tests.harness.waiting import until
 from transport.amst.stream_count import StreamLimits
 
@@ -22,27 +18,10 @@ OFTEN_NS = 20_000_000
 
 
 @asynccontextmanager
-async def steered(
-    source: Region,
-    address: str,
-    steering: LinkSteering,
-    links: PeerLinks | None = None,
-) -> AsyncIterator[SenderStatus]:
-    status = SenderStatus("us-east", address)
-    outgoing = OutboundSettings(
-        lambda: source.identity,
-        SETTINGS,
-        [source.state_sender()],
-        status,
-        links=links or PeerLinks(),
-        steer=steering.run,
-    )
-    running = asyncio.ensure_future(run_sender(outgoing))
-    try:
-        yield status
-    finally:
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
+async def steered(source, address, steering, links=None):
+    options = {"links": links or PeerLinks(), "steer": steering.run}
+    async with shipping(source, "us-east", address, **options) as link:
+        yield link.status
 
 
 def a_steering(source: Region, limits: StreamLimits) -> LinkSteering:
@@ -55,9 +34,9 @@ async def test_samples_stand_in_the_topic_with_their_classes() -> None:
     steering = a_steering(source, StreamLimits(most=4))
     async with target.listening(), steered(source, target.address, steering):
         await source.produce(50, value_bytes=1_000)
-        await until(has_all(target, source), 20, "the records to arrive")
-        await until(lambda: len(source.stored(topics.LINKS, 0)) >= 3, 20, "three samples")
-        await until(lambda: steering.samples[-1].is_app_limited, 20, "nothing more to send")
+        await until(has_all(target, source), WAIT_S, "the records to arrive")
+        await until(lambda: len(source.stored(topics.LINKS, 0)) >= 3, WAIT_S, "three samples")
+        await until(lambda: steering.samples[-1].is_app_limited, WAIT_S, "nothing more to send")
     events = [decode_event(record.value or b"") for record in source.stored(topics.LINKS, 0)]
     records = [record for name, record in events if name == "LinkSample"]
     classes = [traffic for record in records for traffic in record["class_bytes"]]
@@ -73,8 +52,8 @@ async def test_what_is_known_of_a_link_is_json() -> None:
     source, target = Region("eu-west"), Region("us-east")
     steering = a_steering(source, StreamLimits(least=3, most=4))
     async with target.listening(), steered(source, target.address, steering) as status:
-        await until(lambda: bool(steering.samples), 20, "a sample")
-        await until(lambda: steering.samples[-1].stream_count == 3, 20, "three data streams")
+        await until(lambda: bool(steering.samples), WAIT_S, "a sample")
+        await until(lambda: steering.samples[-1].stream_count == 3, WAIT_S, "three data streams")
     shown = json.loads(json.dumps(steering.to_json()))
 
     assert shown["node"] == status.node == "us-east-1"
@@ -89,11 +68,11 @@ async def test_the_next_session_goes_on_with_the_count_of_the_last() -> None:
     steering = a_steering(source, StreamLimits(least=3, most=4))
     async with steered(source, target.address, steering) as status:
         async with target.listening():
-            await until(lambda: bool(steering.samples), 20, "a sample")
+            await until(lambda: bool(steering.samples), WAIT_S, "a sample")
         steering.samples.clear()
         async with target.listening():
-            await until(lambda: status.sessions == 2, 20, "the second session")
-            await until(lambda: bool(steering.samples), 20, "its first sample")
+            await until(lambda: status.sessions == 2, WAIT_S, "the second session")
+            await until(lambda: bool(steering.samples), WAIT_S, "its first sample")
 
     assert steering.counting.count == 3
     assert not steering.counting.decisions
@@ -113,10 +92,10 @@ async def test_a_link_that_is_too_narrow_gets_typed_differences() -> None:
             await source.log.append(topics.STATE, 0, records)
             return "delta" in flow.encodings
 
-        await until(write_until_it_changes, 40, "the other encoding")
+        await until(write_until_it_changes, WAIT_S, "the other encoding")
         assert "window-3 needed" in status.to_json()["mode"]["reason"]
         links.keep_to(Shape())
-        await until(has_all(target, source), 20, "the records to arrive")
+        await until(has_all(target, source), WAIT_S, "the records to arrive")
         assert status.rewinds == 0
 
 
@@ -126,8 +105,8 @@ async def test_baseline_is_held_back_until_the_link_has_room():
     async with target.listening(), steered(source, target.address, steering, links) as status:
         status.control.has_room = lambda _: False
         links.offer_baseline(7, b"baseline")
-        await until(lambda: len(steering.samples) > 20, 20, "some samples")
+        await until(lambda: len(steering.samples) > 20, WAIT_S, "some samples")
         assert not links.taken
 
         del status.control.has_room
-        await until(lambda: links.taken == 7, 20, "the baseline to arrive")
+        await until(lambda: links.taken == 7, WAIT_S, "the baseline to arrive")

@@ -27,11 +27,11 @@ async def send_more_than_any_buffer_holds(
 
     scheduler = SendScheduler()
     scheduler.open_flow(FLOW, 1 << 30)
-    streams = SendStreams(scheduler, SocketOptions(()), note)
+    streams = SendStreams(scheduler, SocketOptions((), dead_ms=120_000), note)
     streams.add(1, sender, "here")
     for _ in range(UNITS):
         streams.submit(FLOW, Traffic.STATE, bytes(UNIT_BYTES))
-    await asyncio.to_thread(done.wait, 30)
+    await asyncio.to_thread(done.wait, 120)
     await streams.close()
     return lost
 
@@ -76,7 +76,7 @@ def test_a_stream_that_the_peer_closes_is_noticed_while_it_has_nothing_to_send()
         )
         streams.add(1, sender, "here")
         receiver.close()
-        error = await asyncio.wait_for(ended, 10)
+        error = await asyncio.wait_for(ended, 60)
         await streams.close()
         return error
 

@@ -9,8 +9,7 @@ from schemas.field_writes import add_to_field
 from schemas.partitioning import partition_of
 from streams.state.outcomes import Position
 from tests.harness.events import APPENDED_MS, batch, patch, put
-from tests.harness.links import PARTITION_COUNT, Region, shipping
-from tests.harness.waiting import until
+from tests.harness.links import PARTITION_COUNT, PATIENT, Region, shipping
 from transport.session.events import LinkSettings
 
 ENTITIES = 2_000
@@ -20,12 +19,12 @@ ENTITIES = 2_000
 async def regions() -> AsyncIterator[tuple[Region, Region]]:
     """Regions that hold the same entities; the second one ships to the first."""
     ams, iad = Region("ams"), Region("iad")
-    usual = LinkSettings()
+    usual = LinkSettings(silence_ms=PATIENT.silence_ms)
     async with ams.listening(usual), shipping(iad, "ams", ams.address, settings=usual) as link:
         await iad.replica.restore()
         for region in (ams, iad):
             fill(region)
-        await until(lambda: link.status.state == "up", 10, "the link")
+        await link.up()
         yield ams, iad
 
 

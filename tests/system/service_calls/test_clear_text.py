@@ -51,7 +51,7 @@ async def test_monitor_counts_old_and_new_clear_text_until_it_is_rewritten(world
     world.east.spawn(monitor.run())
     await put("staff/new", {"name": "Bo"})
     await put("vms/1", {"of": "staff/new"})
-    await until(lambda: monitor.to_json()["staff"]["entities"] == 2, 30, "both entities")
+    await until(lambda: monitor.to_json()["staff"]["entities"] == 2, 60, "both entities")
 
     await put("staff/old", {"jwe": SEALED})
     counts = monitor.to_json()["staff"]

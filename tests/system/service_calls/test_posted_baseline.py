@@ -10,8 +10,8 @@ from streams.links.io.baselines import Baselines
 from streams.links.io.outbound_settings import PeerLinks
 from streams.web.baselines import add_routes
 from streams.web.routes import errors_as_json
+from tests.harness.baselines import LIMITS, BaselineRegion
 from tests.harness.waiting import until
-from tests.system.link.test_baselines import LIMITS, Node
 
 DATA = '{"state":"on"}'
 
@@ -27,19 +27,19 @@ async def post(node, body):
 
 
 async def test_it_reaches_the_peer_and_outlives_the_timer_and_a_restart_until_withdrawn():
-    east, west = Node("east"), Node("west")
+    east, west = BaselineRegion("east"), BaselineRegion("west")
     await east.start()
     await west.start()
-    await east.write(1)
+    await east.change_all(1)
     async with west.listening(), east.shipping_to(west):
         name = (await post(east, {"id": "vms", "data": DATA}))["baseline"]
-        await until(lambda: east.baselines.baseline(east.senders[0]) == DATA.encode(), 30, "use")
+        await until(lambda: east.baselines.baseline(east.senders[0]) == DATA.encode(), 60, "use")
     assert [(row["name"], row["id"]) for row in west.baselines.to_json()["held"]] == [(name, "vms")]
 
     rejoined = replace(east.senders[0], links=PeerLinks())
     assert east.baselines.baseline(rejoined) == DATA.encode()
 
-    east.baselines = Baselines("east", "east-2", east.region.log, [], LIMITS)
+    east.baselines = Baselines("east", "east-2", east.log, [], LIMITS)
     await east.baselines.load()
     assert await east.baselines.make() == {"baseline": name}
     assert (await post(east, {}))["baseline"] not in (name, None)
@@ -56,4 +56,4 @@ async def test_it_reaches_the_peer_and_outlives_the_timer_and_a_restart_until_wi
     ],
 )
 async def test_what_cannot_be_used_is_refused(body, message):
-    assert message in (await post(Node("east"), body))["error"]["message"]
+    assert message in (await post(BaselineRegion("east"), body))["error"]["message"]

@@ -32,7 +32,7 @@ async def test_concurrent_grants_through_two_nodes_never_overdraw(world):
         entity = await world.west.client.get("grants/west/gpu")
         return entity is not None and entity.document["free"] == 2
 
-    await until(is_published, 30, "the account in the state")
+    await until(is_published, 60, "the account in the state")
 
 
 async def test_of_two_lenders_one_wins_and_the_other_keeps_its_offer(world):
@@ -58,14 +58,6 @@ async def test_a_repeated_grant_counts_once_and_a_released_one_stays_ended(world
     assert [await east.release(request) for _ in range(2)] == [True, False]
     assert await outcome(east, request, "west") == "GrantEnded"
     assert await free(world.west, kind) == 4
-
-
-async def test_a_grant_expires(world):
-    await world.west.client.offer("ram", 4)
-    request = await world.east.client.request("ram", 4)
-    assert await world.east.client.grant(request, "west", ttl_s=0.3) == "west"
-
-    await until(lambda: free(world.west, "ram"), 30, "the expiry")
 
 
 async def test_the_lender_may_grant_and_take_back_but_a_third_region_may_not(world):

@@ -3,13 +3,11 @@
 import asyncio
 import contextlib
 import itertools
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
-from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.kafka.log import KafkaLog
 from connectors.log import Log
@@ -21,9 +19,13 @@ from streams.consensus.io.topic import TopicLog
 from streams.consensus.log import GroupLog
 from streams.consensus.machine import Answer, Command
 from streams.topics import log_specs
-from tests.harness.waiting import until
+from tests.harness.memory_region import (
+    wall_ms,
+)
+from tests.harness.regions import new_broker, running
+from tests.harness.waiting import pause_s, until
 
-ANSWER_S = 10.0
+ANSWER_S = 60.0
 GROUPS = 16
 _groups = itertools.count()
 
@@ -66,7 +68,7 @@ class Nodes:
                 answers.extend([] if answer is None else [answer])
             return bool(answers)
 
-        await until(is_answered, 30, f"an answer to {operation} {key}")
+        await until(is_answered, 2 * ANSWER_S, f"an answer to {operation} {key}")
         return answers[0]
 
 
@@ -89,9 +91,9 @@ async def on_raft(folder: Path) -> AsyncIterator[list[GroupLog]]:
 
 
 @pytest.fixture(scope="module")
-async def own_broker(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[KafkaBroker]:
+def own_broker(tmp_path_factory):
     """Run a broker of our own: nodes of other tests make `dwcp.log` with one partition."""
-    async with KafkaBroker(tmp_path_factory.mktemp("groups"), port=free_port()) as broker:
+    with running(new_broker(tmp_path_factory.mktemp("groups"))) as broker:
         yield broker
 
 
@@ -111,7 +113,7 @@ async def nodes(place: str, tmp_path: Path) -> AsyncIterator[Nodes]:
     elif place != "memory":
         logs = on_topic(KafkaLog({"bootstrap_servers": place}), next(_groups))
     else:
-        logs = on_topic(MemoryLog(MemoryCluster(lambda: time.time_ns() // 1_000_000)), 0)
+        logs = on_topic(MemoryLog(MemoryCluster(wall_ms)), 0)
     async with logs as opened:
         made = Nodes(opened)
         for number in range(3):
@@ -140,11 +142,12 @@ async def test_a_command_that_is_sent_again_changes_nothing(nodes: Nodes) -> Non
 
 
 async def test_a_lock_goes_to_the_next_one_when_its_lease_ends(nodes: Nodes) -> None:
-    first = await nodes.ask("put", "lock", '"a"', expected=0, ttl_ms=1_500)
-    renewed = await nodes.ask("renew", "lock", expected=first.version, ttl_ms=1_500)
+    first = await nodes.ask("put", "lock", '"a"', expected=0, ttl_ms=600_000)
+    renewed = await nodes.ask("renew", "lock", expected=first.version, ttl_ms=500)
     second = Answer("Conflict")
     while second.refusal:
-        second = await nodes.ask("put", "lock", '"b"', expected=0, ttl_ms=60_000)
+        await pause_s(0.05)
+        second = await nodes.ask("put", "lock", '"b"', expected=0, ttl_ms=600_000)
 
     assert renewed == first
     assert second.version > first.version

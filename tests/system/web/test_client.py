@@ -6,18 +6,16 @@ from collections.abc import AsyncIterator
 import pytest
 from dwcp_client import Client, DwcpError, Entity, FakeClient
 
-from tests.system.web.test_web import Node, node
-
-__all__ = ["node"]  # the fixture
+from tests.harness.web_node import WebNode
 
 
 @pytest.fixture(params=["node", "fake"])
-async def dwcp(request: pytest.FixtureRequest, node: Node) -> AsyncIterator[Client | FakeClient]:
+async def dwcp(request: pytest.FixtureRequest, node: WebNode) -> AsyncIterator[Client | FakeClient]:
     """Return a client of a node, then the one for tests of services."""
     if request.param == "fake":
         yield FakeClient()
     else:
-        async with Client(str(node.client.make_url("/"))) as client:
+        async with Client(node.url) as client:
             yield client
 
 
@@ -69,8 +67,8 @@ async def test_counters_outlive_the_document(dwcp: Client | FakeClient) -> None:
     assert await read(dwcp, "vm", await dwcp.put("vm", {})) == {"n": 3}
 
 
-async def test_a_read_has_a_token_for_the_next_one_and_the_last_writes(node: Node) -> None:
-    async with Client(str(node.client.make_url("/"))) as dwcp:
+async def test_a_read_has_a_token_for_the_next_one_and_the_last_writes(node: WebNode) -> None:
+    async with Client(node.url) as dwcp:
         token = await dwcp.put("vm", {"n": 1})
         first = await dwcp.get("vm", token=token)
         assert first is not None
@@ -102,7 +100,7 @@ async def test_a_watch_shows_changes(dwcp: Client | FakeClient) -> None:
 
     watching = asyncio.ensure_future(watch())
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(60):
             number = 0
             while seen.empty():  # a change before the watch began is not shown
                 number += 1
@@ -114,17 +112,16 @@ async def test_a_watch_shows_changes(dwcp: Client | FakeClient) -> None:
         await asyncio.gather(watching, return_exceptions=True)
 
 
-async def test_a_refusal_says_why(node: Node) -> None:
-    async with Client(str(node.client.make_url("/"))) as dwcp:
+async def test_a_refusal_says_why(node: WebNode) -> None:
+    async with Client(node.url) as dwcp:
         with pytest.raises(DwcpError, match="JSON Pointer") as refused:
             await dwcp.patch("vm", {"starts": 1})
     assert refused.value.status == 400
 
 
-async def test_a_node_that_is_gone_is_named(node: Node) -> None:
-    url = str(node.client.make_url("/"))
+async def test_a_node_that_is_gone_is_named(node: WebNode) -> None:
     await node.client.close()
-    async with Client(url) as dwcp:
+    async with Client(node.url) as dwcp:
         with pytest.raises(DwcpError, match=r"127\.0\.0\.1") as gone:
             await dwcp.get("vm")
     assert (gone.value.reason, gone.value.status) == ("Unreachable", 0)

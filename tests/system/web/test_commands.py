@@ -8,38 +8,32 @@ from typing import Any
 
 import pytest
 from aiohttp import ClientSession, web
-from aiohttp.test_utils import TestClient, TestServer
+from aiohttp.test_utils import TestServer
 from click.testing import CliRunner
 
-from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.cli import main
 from dwcp.client import http
 from schemas.errors import NodeError
-from streams import topics
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.status import CopyStatus, topic_row
 from streams.web.mirror import add_routes
-from streams.web.routes import errors_as_json
-from streams.web.server.forwarding import FORWARDED, Forwarder, Neighbours
+from streams.web.server.forwarding import FORWARDED
+from tests.harness.memory_region import (
+    MemoryRegion,
+    in_background,
+    new_cluster,
+)
 from tests.harness.waiting import until
-from tests.system.web.test_web import Node, node
-
-__all__ = ["node"]  # the fixture
+from tests.harness.web_node import WebNode
 
 
 @pytest.fixture
 async def us_east() -> AsyncIterator[tuple[str, Mirror]]:
-    cluster = MemoryCluster(lambda: 0)
-    for spec in topics.topic_specs(topics.TopicSettings()):
-        cluster.create(spec)
-    mirror = Mirror(MirrorSettings("us-east", ("eu-west", "ap-south"), 4), MemoryLog(cluster))
-    app = web.Application(middlewares=[errors_as_json])
-    add_routes(app, mirror, "us-east", Forwarder(Neighbours()))
-    running = asyncio.ensure_future(mirror.run())
-    async with TestClient(TestServer(app)) as client:
-        yield str(client.make_url("/")), mirror
-    running.cancel()
-    await asyncio.gather(running, return_exceptions=True)
+    node = WebNode(MemoryRegion("us-east", new_cluster(clock=lambda: 0)))
+    mirror = Mirror(MirrorSettings("us-east", ("eu-west", "ap-south"), 4), node.log)
+    add_routes(node.app, mirror, "us-east", node.routes.forwarder)
+    async with node, in_background(mirror.run()):
+        yield f"{node.url}/", mirror
 
 
 async def run(*words: str) -> tuple[int, str]:
@@ -47,8 +41,8 @@ async def run(*words: str) -> tuple[int, str]:
     return found.exit_code, found.output
 
 
-async def test_entities_are_written_whole_and_by_field(node: Node) -> None:
-    url = str(node.client.make_url("/"))
+async def test_entities_are_written_whole_and_by_field(node: WebNode) -> None:
+    url = node.url
 
     async def then(*words: str) -> Any:
         """Write, and return what is there afterwards."""
@@ -72,7 +66,7 @@ async def test_a_node_of_another_region_changes_nothing(us_east: tuple[str, Mirr
         ("--from", "eu-west", "--to", to, "--url", url) for to in ("us-east", "ap-south")
     )
     assert (await run("mirror", "add", "orders", *here))[0] == 0
-    await until(lambda: len(mirror.to_json()) == 1, 5, "the rule")
+    await until(lambda: len(mirror.to_json()) == 1, 60, "the rule")
 
     for words in (
         ("add", "orders2"),
@@ -91,7 +85,7 @@ async def test_a_node_of_another_region_changes_nothing(us_east: tuple[str, Mirr
     assert (await run("mirror", "add", "payments", *here))[
         0
     ] == 0  # settings are read in their order
-    await until(lambda: len(mirror.to_json()) > 1, 5, "the second rule")
+    await until(lambda: len(mirror.to_json()) > 1, 60, "the second rule")
     assert {row["topic"] for row in mirror.to_json()} == {"orders", "payments"}
     assert not mirror.rule("eu-west", "orders").paused
 
@@ -102,16 +96,16 @@ async def test_what_was_added_is_listed_with_its_options(us_east: tuple[str, Mir
     assert "dwcp mirror add" in (await run("mirror", "list", "--url", url))[1]
     assert "dwcp mirror list" in (await run("mirror", "status", "--url", url))[1]
     await run("mirror", "add", "pay.*", *place, "--priority", "state", "--limit-mib-s", "2.5")
-    await until(lambda: len(mirror.all_rules()) == 1, 5, "the rule")
+    await until(lambda: len(mirror.all_rules()) == 1, 60, "the rule")
     await run("mirror", "pause", "pay.*", *place)
-    await until(lambda: mirror.rule("eu-west", "pay.*").paused, 5, "the pause")
+    await until(lambda: mirror.rule("eu-west", "pay.*").paused, 60, "the pause")
 
     row = (await run("mirror", "list", "--url", url))[1].splitlines()[1].split()
     assert row == ["pay.*", "eu-west", "us-east", "state", "paused,", "limit-mib-s", "2.5"]
     assert "pay.*: eu-west does not answer" in (await run("mirror", "status", "--url", url))[1]
 
     assert (await run("mirror", "resume", "pay.eu", *place))[0] == 0
-    await until(lambda: len(mirror.all_rules()) == 2, 5, "a rule of its own")
+    await until(lambda: len(mirror.all_rules()) == 2, 60, "a rule of its own")
     assert not mirror.rule("eu-west", "pay.eu").paused
 
 
@@ -135,7 +129,7 @@ async def test_a_copy_that_lost_its_place_is_resumed_only_with_a_new_one(
     url, mirror = us_east
     topic = ("orders", "--from", "eu-west", "--to", "us-east", "--url", url)
     assert (await run("mirror", "add", *topic))[0] == 0
-    await until(lambda: len(mirror.to_json()) == 1, 5, "the rule")
+    await until(lambda: len(mirror.to_json()) == 1, 60, "the rule")
     copy = CopyStatus("eu-west.orders", "stopped", "RetentionOverrun: it begins at 15")
     mirror.to_json = lambda: [topic_row("eu-west", "us-east", "orders", {0: copy})]
 

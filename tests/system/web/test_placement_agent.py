@@ -1,17 +1,14 @@
 """The agent `place_tasks` on a log in memory: graphs in, placements out."""
 
-import asyncio
-import contextlib
 import json
 from collections import Counter
-from collections.abc import AsyncIterator
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from connectors.log import LogRecord, NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
+from connectors.memory import MemoryLog
 from connectors.records import records_until
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
@@ -26,8 +23,11 @@ from streams.placement.agent import (
 from streams.placement.placements import Placements
 from streams.state.dead_letters import read_dead_letter
 from streams.state.io.dead_letter_writer import DeadLetterWriter
-from streams.topics import TopicSettings, topic_specs
 from streams.web.placements import add_routes
+from tests.harness.memory_region import (
+    in_background,
+    new_cluster,
+)
 from tests.harness.repository import ROOT
 from tests.harness.waiting import until
 
@@ -46,7 +46,7 @@ def task_graph(*, slow: str = "", state_bytes: int = 0) -> Record:
     return {"name": "shop", "tasks": tasks, "files": files}
 
 
-class Node:
+class Agent:
     """What a node runs of the agent, without Faust."""
 
     def __init__(self, log: MemoryLog) -> None:
@@ -64,14 +64,8 @@ class Node:
         await take_graph(self.placements, self.placing, record)
         await look_at_due(self.placements, self.placing)
 
-    @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        task = asyncio.ensure_future(follow(self.log, self.take))
-        try:
-            yield
-        finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+    def running(self):
+        return in_background(follow(self.log, self.take))
 
     async def write(self, graph: Record) -> None:
         value = encode_event("TaskGraph", graph)
@@ -83,16 +77,14 @@ class Node:
 
 
 @pytest.fixture
-async def node() -> Node:
-    log = MemoryLog(MemoryCluster(lambda: 1_790_000_000_000))
-    await log.create_topics(topic_specs(TopicSettings()))
-    return Node(log)
+async def node() -> Agent:
+    return Agent(MemoryLog(new_cluster(clock=lambda: 1_790_000_000_000)))
 
 
-async def test_a_graph_is_placed_and_a_few_tasks_move_when_the_load_changes(node: Node) -> None:
+async def test_a_graph_is_placed_and_a_few_tasks_move_when_the_load_changes(node: Agent) -> None:
     async with node.running():
         await node.write(task_graph())
-        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
+        await until(lambda: "shop" in node.placements.newest, 60, "a placement")
         first = await node.placed()
         region = first["assignment"]["a0"]
         slow = "".join({task[0] for task, at in first["assignment"].items() if at == region})
@@ -101,7 +93,7 @@ async def test_a_graph_is_placed_and_a_few_tasks_move_when_the_load_changes(node
         async def is_moved() -> bool:
             return bool((await node.placed())["moves"])
 
-        await until(is_moved, 30, "moves")
+        await until(is_moved, 60, "moves")
         second = await node.placed()
 
     assert (first["reason"], first["cross_bytes"], first["moves"]) == ("new", 0, [])
@@ -111,46 +103,46 @@ async def test_a_graph_is_placed_and_a_few_tasks_move_when_the_load_changes(node
     assert {move["from_region"] for move in second["moves"]} == {region}
 
 
-async def test_what_costs_more_to_move_than_it_saves_stays(node: Node) -> None:
+async def test_what_costs_more_to_move_than_it_saves_stays(node: Agent) -> None:
     await node.write(task_graph(state_bytes=10**13))
     async with node.running():
-        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
+        await until(lambda: "shop" in node.placements.newest, 60, "a placement")
         first = await node.placed()
         slow = "".join({task[0] for task, at in first["assignment"].items() if at == "eu"})
         await node.write(task_graph(slow=slow, state_bytes=10**13))
         await node.write(task_graph() | {"name": "next"})
-        await until(lambda: "next" in node.placements.newest, 30, "the graph behind it")
+        await until(lambda: "next" in node.placements.newest, 60, "the graph behind it")
 
         assert await node.placed() == first
 
 
-async def test_only_one_node_places_and_the_next_one_goes_on(node: Node) -> None:
-    other = Node(node.log)
+async def test_only_one_node_places_and_the_next_one_goes_on(node: Agent) -> None:
+    other = Agent(node.log)
     other.is_first = False
     async with node.running(), other.running():
         await node.write(task_graph())
-        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
-        await until(lambda: "shop" in other.placements.graphs, 30, "the graph at the other node")
+        await until(lambda: "shop" in node.placements.newest, 60, "a placement")
+        await until(lambda: "shop" in other.placements.graphs, 60, "the graph at the other node")
         assert not other.placements.newest
 
         placed = await node.placed()
         node.is_first, other.is_first = False, True
         await node.write(task_graph())  # as it was
-        await until(lambda: "shop" in other.placements.newest, 30, "a look by the other node")
+        await until(lambda: "shop" in other.placements.newest, 60, "a look by the other node")
         assert await node.placed() == placed
 
 
-async def test_what_is_no_graph_is_a_dead_letter_and_the_next_is_placed(node: Node) -> None:
+async def test_what_is_no_graph_is_a_dead_letter_and_the_next_is_placed(node: Agent) -> None:
     await node.log.append(topics.TASKS, 0, [NewRecord(b"x", b"{}")])
     async with node.running():
         await node.write(task_graph())
-        await until(lambda: "shop" in node.placements.newest, 30, "a placement")
+        await until(lambda: "shop" in node.placements.newest, 60, "a placement")
         (letter,) = (await node.log.read(topics.DEADLETTER, 0, 0, 1)).records
 
     assert read_dead_letter(letter.value or b"")["reason"] == "TaskGraph"
 
 
-async def test_a_graph_that_cannot_be_placed_is_a_dead_letter(node: Node) -> None:
+async def test_a_graph_that_cannot_be_placed_is_a_dead_letter(node: Agent) -> None:
     graph = task_graph()
     graph["tasks"][3]["region"] = "mars"
     await node.write(graph)
@@ -160,13 +152,13 @@ async def test_a_graph_that_cannot_be_placed_is_a_dead_letter(node: Node) -> Non
         async def is_written() -> bool:
             return (await node.log.end_offsets(letters))[0] > 0
 
-        await until(is_written, 30, "a dead letter")
+        await until(is_written, 60, "a dead letter")
         (letter,) = (await node.log.read(letters, 0, 0, 1)).records
 
     assert "task 'b1', region = 'mars'" in read_dead_letter(letter.value or b"")["detail"]
 
 
-async def test_links_are_judged_when_they_were_full(node: Node) -> None:
+async def test_links_are_judged_when_they_were_full(node: Agent) -> None:
     golden = ROOT / "tests/unit/formats/golden/LinkSample.1.hex"
     sample = decode_event(bytes.fromhex(golden.read_text()))[1] | {"goodput_bytes_per_s": 5e6}
     idle = sample | {"goodput_bytes_per_s": 7.0, "is_app_limited": True}

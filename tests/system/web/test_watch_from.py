@@ -10,18 +10,14 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 from click.testing import CliRunner
 from dwcp_client import Client, DwcpError, FakeClient
-from prometheus_client import CollectorRegistry
 
 from dwcp.cli.state import watch
 from streams import topics
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
 from streams.state.io.merged_topic import MergedTopic
-from streams.web.routes import Routes
 from streams.web.state import resuming, watching
 from tests.harness.waiting import until
-from tests.system.web.test_web import entity, node
-
-__all__ = ["node"]  # the fixture
+from tests.harness.web_node import WebNode, entity
 
 
 @pytest.fixture
@@ -32,17 +28,13 @@ async def publishing(node):
     await merged.start(topics.merged_spec(topics.TopicSettings()))
     merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
     merged.hold(range(4))
-    await until(lambda: not merged.to_json()["waiting"], 30, "the filled topic")
-    routes, app = (
-        Routes(node.replica, node.producer, dict, dict, CollectorRegistry()),
-        web.Application(),
+    await until(lambda: not merged.to_json()["waiting"], 60, "the filled topic")
+    second = WebNode(node.region, is_folding=False)
+    second.routes.resumable = resuming.ResumableWatches(
+        node.log, node.replica, second.routes.forwarder, merged.to_json
     )
-    routes.resumable = resuming.ResumableWatches(
-        node.log, node.replica, routes.forwarder, merged.to_json
-    )
-    routes.add_to(app)
-    async with TestClient(TestServer(app)) as client:
-        yield client
+    async with second:
+        yield second.client
     await merged.close()
     assert not failures
 
@@ -135,13 +127,13 @@ async def test_watches_are_limited_and_one_that_left_makes_room(publishing, monk
     publishing.server.runner.server.handler_cancellation = False  # as in a node
     async with publishing.get("/watch?from=now"):
         assert await status() == 503
-    await until(has_room, 30, "a free place")
+    await until(has_room, 60, "a free place")
 
 
 async def test_a_server_that_stops_ends_its_watches(publishing):
     async with publishing.get("/watch?from=now") as response:
         await publishing.app.shutdown()
-        await until(lambda: response.content.exception() is not None, 30, "the watch's end")
+        await until(lambda: response.content.exception() is not None, 60, "the watch's end")
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])

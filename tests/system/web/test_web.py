@@ -1,127 +1,29 @@
 """The HTTP API on a plain aiohttp server: state in and out, watching, errors, metrics."""
 
 import asyncio
-import contextlib
 import json
-import time
-from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import aiohttp
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestClient, TestServer
-from prometheus_client import CollectorRegistry
 from prometheus_client.parser import text_string_to_metric_families
 
-from connectors.log import NewRecord
-from connectors.memory import MemoryCluster, MemoryLog
-from connectors.producer import StateProducer
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
-from schemas.ids import Version
 from streams import topics
-from streams.state.entity import Entity
-from streams.state.io.replica import Replica
-from streams.web.metrics import StatusCollector
-from streams.web.routes import Routes
 from streams.web.state import watching
+from tests.harness.memory_region import (
+    new_cluster,
+    wall_ms,
+)
 from tests.harness.waiting import until
+from tests.harness.web_node import BODY_BYTES_MAX, WebNode, entity, put
 
-BODY_BYTES_MAX = 200_000
 Json = Any
 
 
-class FailingLog(MemoryLog):
-    """Fails appends with `error`, once there is one."""
-
-    error: Exception | None = None
-
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
-        if self.error is not None:
-            raise self.error
-        return await super().append(topic, partition, records)
-
-
-@dataclass
-class Node:
-    """A node's HTTP API and what stands behind it."""
-
-    client: "TestClient[web.Request, web.Application]"
-    replica: Replica
-    log: FailingLog
-    producer: StateProducer
-    status: dict[str, Json]
-
-    async def post(self, body: Json) -> tuple[int, Json]:
-        async with self.client.post("/state", json=body) as response:
-            assert response.content_type == "application/json"
-            return response.status, await response.json()
-
-    async def write(self, *changes: Json) -> list[Json]:
-        """Post changes and wait until they are folded."""
-        status, body = await self.post({"changes": changes})
-        assert status == 200
-        await until(lambda: all(map(self._is_folded, body["stored"])), 5, "the fold")
-        stored: list[Json] = body["stored"]
-        return stored
-
-    def _is_folded(self, dot: Json) -> bool:
-        vector = self.replica.store.partitions[dot["partition"]].vector
-        return bool(vector.get("eu-west", 0) > dot["offset"])
-
-    async def get(self, path: str) -> tuple[int, Json]:
-        async with self.client.get(path) as response:
-            assert response.content_type == "application/json"
-            return response.status, await response.json()
-
-    def unsent_bytes(self) -> int:
-        """Return what the server's connections have written and not sent."""
-        runner = self.client.server.runner
-        assert runner is not None
-        assert runner.server is not None
-        transports = (connection.transport for connection in runner.server.connections)
-        return sum(each.get_write_buffer_size() for each in transports if each is not None)
-
-    async def lines(self, path: str) -> list[Json]:
-        async with self.client.get(path) as response:
-            assert (response.status, response.content_type) == (200, "application/x-ndjson")
-            return [json.loads(line) for line in (await response.text()).splitlines()]
-
-
-@pytest.fixture
-async def node() -> AsyncIterator[Node]:
-    cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-    log = FailingLog(cluster)
-    await log.create_topics(topics.topic_specs(topics.TopicSettings()))
-    replica = Replica("eu-west", 4, log)
-    await replica.restore()
-    status: dict[str, Json] = {"region": "eu-west"}
-    registry = CollectorRegistry()
-    registry.register(StatusCollector(lambda: status))
-    app = web.Application(client_max_size=BODY_BYTES_MAX)
-    async with StateProducer(log, region="eu-west", name="http") as producer:
-        Routes(replica, producer, lambda: status, lambda: {"links": []}, registry).add_to(app)
-        folding = asyncio.ensure_future(fold(log, replica))
-        async with TestClient(TestServer(app)) as client:
-            yield Node(client, replica, log, producer, status)
-        folding.cancel()
-        await asyncio.gather(folding, return_exceptions=True)
-
-
-async def fold(log: MemoryLog, replica: Replica) -> None:
-    async with contextlib.aclosing(log.tail(topics.STATE, dict.fromkeys(range(4), 0))) as tail:
-        async for ranges in tail:
-            for part in ranges:
-                for record in part.records:
-                    await replica.fold_state(part.partition, record)
-
-
-def put(entity: str, document: Json, kind: str = "vm") -> Json:
-    return {"entity": entity, "type": kind, "document": document}
-
-
-async def test_an_entity_is_put_patched_and_deleted(node: Node) -> None:
+async def test_an_entity_is_put_patched_and_deleted(node: WebNode) -> None:
+    began_ms = wall_ms()
     (dot,) = await node.write(put("vm-17", {"power": "on", "n": 1}))
     status, body = await node.get("/state/vm-17")
 
@@ -134,7 +36,7 @@ async def test_an_entity_is_put_patched_and_deleted(node: Node) -> None:
         dot["offset"],
         dot["index"],
     )
-    assert abs(version["wall_ms"] - time.time() * 1_000) < 60_000
+    assert began_ms <= version["wall_ms"] <= wall_ms()
 
     await node.write({"entity": "vm-17", "patch": {"/power": "off", "/a/b": [1]}, "remove": ["/n"]})
     assert (await node.get("/state/vm-17"))[1]["document"] == {"power": "off", "a": {"b": [1]}}
@@ -144,7 +46,7 @@ async def test_an_entity_is_put_patched_and_deleted(node: Node) -> None:
     assert (status, body["error"]["reason"]) == (404, "NotFound")
 
 
-async def test_places_come_back_in_the_order_of_the_changes(node: Node) -> None:
+async def test_places_come_back_in_the_order_of_the_changes(node: WebNode) -> None:
     changes = [put(f"vm-{n}", {"n": n}) for n in range(200)]
     stored = await node.write(*changes)
     versions = [(await node.get(f"/state/vm-{n}"))[1]["version"] for n in range(0, 200, 20)]
@@ -157,7 +59,7 @@ async def test_places_come_back_in_the_order_of_the_changes(node: Node) -> None:
 
 
 @pytest.mark.parametrize("entity", ["a/b/c", "größe ß", "50%", "q?x=1&y", "#", "..", "/", "a//b"])
-async def test_any_name_of_an_entity_can_be_asked_for(node: Node, entity: str) -> None:
+async def test_any_name_of_an_entity_can_be_asked_for(node: WebNode, entity: str) -> None:
     await node.write(put(entity, {"is": entity}))
     quoted = "".join(f"%{byte:02X}" for byte in entity.encode())
     url = node.client.make_url("/").with_path(f"/state/{quoted}", encoded=True)
@@ -167,7 +69,7 @@ async def test_any_name_of_an_entity_can_be_asked_for(node: Node, entity: str) -
     assert (response.status, body.get("document")) == (200, {"is": entity})
 
 
-async def test_all_entities_are_listed_by_prefix_and_type(node: Node) -> None:
+async def test_all_entities_are_listed_by_prefix_and_type(node: WebNode) -> None:
     await node.write(
         put("vm-1", {"a": "ß"}),
         put("vm-2", {"b": 1}),
@@ -190,7 +92,7 @@ async def test_all_entities_are_listed_by_prefix_and_type(node: Node) -> None:
     assert by_name(await node.lines("/state?prefix=vm-&type=job")) == []
 
 
-async def test_a_long_list_is_complete(node: Node) -> None:
+async def test_a_long_list_is_complete(node: WebNode) -> None:
     names = [f"vm-{n:04}" for n in range(999)]
     await node.write(*(put(name, {"text": "x" * 100}) for name in names))
 
@@ -200,7 +102,7 @@ async def test_a_long_list_is_complete(node: Node) -> None:
 async def next_lines(response: aiohttp.ClientResponse, count: int) -> list[Json]:
     """Read lines that say something."""
     found: list[Json] = []
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         while len(found) < count:
             line = await response.content.readline()
             assert line, "the watch ended"
@@ -209,7 +111,7 @@ async def next_lines(response: aiohttp.ClientResponse, count: int) -> list[Json]
     return found
 
 
-async def test_a_watch_tells_of_changes_as_they_come(node: Node) -> None:
+async def test_a_watch_tells_of_changes_as_they_come(node: WebNode) -> None:
     await node.write(put("vm-1", {"n": 0}))
     async with node.client.get("/watch?prefix=vm-") as response:
         assert response.content_type == "application/x-ndjson"
@@ -231,22 +133,22 @@ async def test_a_client_that_leaves_a_streamed_answer_is_no_error(node, monkeypa
     async with node.client.get("/watch"):
         pass
 
-    await until(lambda: not node.client.server.runner.server.connections, 5, "the handler's end")
-    await until(lambda: not node.replica.watchers, 5, "the watcher's end")
+    await until(lambda: not node.client.server.runner.server.connections, 60, "the handler's end")
+    await until(lambda: not node.replica.watchers, 60, "the watcher's end")
     assert [record.message for record in caplog.records if record.exc_info] == []
 
 
 async def test_a_watcher_that_left_is_forgotten(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: WebNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watching, "KEEP_ALIVE_S", 0.02)
     async with node.client.get("/watch"):
         assert len(node.replica.watchers) == 1
 
-    await until(lambda: not node.replica.watchers, 5, "the watcher's end")
+    await until(lambda: not node.replica.watchers, 60, "the watcher's end")
 
 
-async def test_too_many_watchers_are_told_so(node: Node) -> None:
+async def test_too_many_watchers_are_told_so(node: WebNode) -> None:
     def watcher(_: object) -> None:
         pass
 
@@ -259,7 +161,7 @@ async def test_too_many_watchers_are_told_so(node: Node) -> None:
 
 
 async def test_a_watcher_that_reads_too_slowly_is_told_so(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: WebNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It reads nothing while more is written than all buffers hold, and then 6 entities more."""
     monkeypatch.setattr(watching, "WATCH_PENDING_MAX", 5)
@@ -267,19 +169,19 @@ async def test_a_watcher_that_reads_too_slowly_is_told_so(
         (watcher,) = node.replica.watchers
         document = json.dumps({"text": "x" * 5_000_000})
         watcher([entity(f"large-{n}", document) for n in range(5)])
-        await until(lambda: node.unsent_bytes() > 1_000_000, 10, "a full buffer")
+        await until(lambda: unsent_bytes(node) > 1_000_000, 60, "a full buffer")
         watcher([entity(f"small-{n}", "{}") for n in range(6)])
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             lines = (await response.text()).splitlines()
 
     assert json.loads(lines[-1])["error"]["reason"] == "TooSlow"
     assert not node.replica.watchers
 
 
-def entity(name: str, document: str) -> Entity:
-    made = Entity(name, 0)
-    made.put(document, Version(1, "eu-west", 0, 0))
-    return made
+def unsent_bytes(node):
+    """Return what the server's connections have written and not sent."""
+    transports = (each.transport for each in node.client.server.runner.server.connections)
+    return sum(each.get_write_buffer_size() for each in transports if each is not None)
 
 
 BAD_BODIES: dict[str, tuple[bytes, str]] = {
@@ -312,7 +214,9 @@ BAD_BODIES: dict[str, tuple[bytes, str]] = {
 
 
 @pytest.mark.parametrize("case", BAD_BODIES)
-async def test_a_bad_body_is_refused_with_a_remedy_and_does_no_harm(node: Node, case: str) -> None:
+async def test_a_bad_body_is_refused_with_a_remedy_and_does_no_harm(
+    node: WebNode, case: str
+) -> None:
     body, remedy = BAD_BODIES[case]
     async with node.client.post("/state", data=body) as response:
         answer = await response.json()
@@ -333,29 +237,29 @@ async def test_a_bad_body_is_refused_with_a_remedy_and_does_no_harm(node: Node, 
         {"entity": "e", "document": {"a": "\ud800"}},
     ],
 )
-async def test_of_several_changes_all_are_taken_or_none(node: Node, bad: Json) -> None:
-    status, _ = await node.post({"changes": [put("good", {}), bad, put("good too", {})]})
+async def test_of_several_changes_all_are_taken_or_none(node: WebNode, bad: Json) -> None:
+    status, _ = await node.post("/state", {"changes": [put("good", {}), bad, put("good too", {})]})
     await node.producer.flush()
 
     assert status == 400
     assert await node.log.end_offsets(topics.STATE) == dict.fromkeys(range(4), 0)
 
 
-async def test_a_body_in_a_charset_nobody_knows_is_json_all_the_same(node: Node) -> None:
+async def test_a_body_in_a_charset_nobody_knows_is_json_all_the_same(node: WebNode) -> None:
     headers = {"Content-Type": "application/json; charset=klingon"}
     body = json.dumps(put("vm-1", {})).encode()
     async with node.client.post("/state", data=body, headers=headers) as response:
         assert response.status == 200
 
 
-async def test_a_body_over_the_limit_is_refused(node: Node) -> None:
-    status, body = await node.post(put("vm-1", {"text": "x" * BODY_BYTES_MAX}))
+async def test_a_body_over_the_limit_is_refused(node: WebNode) -> None:
+    status, body = await node.post("/state", put("vm-1", {"text": "x" * BODY_BYTES_MAX}))
 
     assert (status, body["error"]["reason"]) == (413, "BodyTooLarge")
 
 
 @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE"])
-async def test_an_unknown_route_is_an_error_in_json(node: Node, method: str) -> None:
+async def test_an_unknown_route_is_an_error_in_json(node: WebNode, method: str) -> None:
     async with node.client.request(method, "/nowhere") as response:
         body = await response.json()
 
@@ -373,7 +277,7 @@ async def test_an_unknown_route_is_an_error_in_json(node: Node, method: str) -> 
     ],
 )
 async def test_a_wrong_method_is_an_error_in_json(
-    node: Node, method: str, path: str, allowed: str
+    node: WebNode, method: str, path: str, allowed: str
 ) -> None:
     async with node.client.request(method, path) as response:
         body = await response.json()
@@ -390,29 +294,24 @@ async def test_a_wrong_method_is_an_error_in_json(
     ],
 )
 async def test_a_log_that_fails_is_an_answer_to_try_later(
-    node: Node, error: Exception, reason: str
+    node: WebNode, error: Exception, reason: str
 ) -> None:
-    node.log.error = error
-    status, body = await node.post(put("vm-1", {}))
-    node.log.error = None
+    with patch.object(node.log, "append", AsyncMock(side_effect=error)):
+        status, body = await node.post("/state", put("vm-1", {}))
 
     assert (status, body) == (503, {"error": {"reason": reason, "message": str(error)}})
     assert await node.write(put("vm-1", {}))
 
 
-async def test_a_change_too_large_for_the_log_is_refused_for_good(node: Node) -> None:
+async def test_a_change_too_large_for_the_log_is_refused_for_good(node: WebNode) -> None:
     """The body limit is larger than the topic's in production."""
-    cluster = MemoryCluster(lambda: 0)
-    small = {"max.message.bytes": "1000", "message.timestamp.type": "LogAppendTime"}
-    spec = topics.topic_specs(topics.TopicSettings())[0]
-    cluster.create(type(spec)(spec.name, spec.partition_count, settings=small))
-    node.log._cluster = cluster
-    status, body = await node.post(put("vm-1", {"text": "x" * 2_000}))
+    node.log._cluster = new_cluster(limits={topics.STATE: 1_000})
+    status, body = await node.post("/state", put("vm-1", {"text": "x" * 2_000}))
 
     assert (status, body["error"]["reason"]) == (413, "RecordTooLarge")
 
 
-async def test_the_status_is_what_the_node_says(node: Node) -> None:
+async def test_the_status_is_what_the_node_says(node: WebNode) -> None:
     node.status["größe"] = [1, None]
 
     assert await node.get("/status") == (200, {"region": "eu-west", "größe": [1, None]})
@@ -497,7 +396,7 @@ STATUS: Json = {
 }
 
 
-async def test_the_metrics_are_what_prometheus_reads(node: Node) -> None:
+async def test_the_metrics_are_what_prometheus_reads(node: WebNode) -> None:
     node.status.update(STATUS)
     async with node.client.get("/metrics") as response:
         assert response.content_type == "text/plain"

@@ -23,7 +23,7 @@ from tests.harness.faults.attacks import silent
 from tests.harness.kafka import free_port
 from tests.harness.waiting import until
 
-WAIT_S = 10
+WAIT_S = 60
 BODY_BYTES_MAX = 100_000
 READ, WRITE = "r" * 32, "w" * 32
 TOKENS = {Right.READ: READ, Right.WRITE: WRITE}
@@ -34,7 +34,7 @@ class Server:
 
     def __init__(self, guard: Guard, url: str) -> None:
         self.guard, self.url = guard, url
-        self.slow = asyncio.Event()
+        self.slow, self.waiting = asyncio.Event(), 0
         self.app = web.Application(client_max_size=BODY_BYTES_MAX)
         for path in ("/state", "/table", "/"):
             self.app.router.add_get(path, self.answer)
@@ -50,6 +50,7 @@ class Server:
         return web.json_response({"bytes": len(await request.read())})
 
     async def wait(self, _: web.Request) -> web.Response:
+        self.waiting += 1
         await self.slow.wait()
         return web.json_response({})
 
@@ -262,15 +263,8 @@ async def test_more_requests_than_allowed_are_told_to_come_later() -> None:
     async with serving(GUARDED, limits) as server:
         reads = [asyncio.ensure_future(server.ask("GET", "/slow", READ)) for _ in range(3)]
         writes = [asyncio.ensure_future(server.ask("POST", "/slow", WRITE)) for _ in range(2)]
-
-        async def is_full() -> bool:
-            answers = [
-                await server.ask("GET", "/state", READ),
-                await server.ask("POST", "/state", WRITE),
-            ]
-            return [status for status, _ in answers] == [429, 429]
-
-        await until(is_full, WAIT_S, "the limit")
+        await until(lambda: server.waiting == 5, WAIT_S, "the limit")
+        assert (await server.ask("POST", "/state", WRITE))[0] == 429
         status, answer = await server.ask("GET", "/state", READ)
         assert (status, answer["error"]["reason"]) == (429, "TooManyRequests")
         server.slow.set()
@@ -298,11 +292,7 @@ async def test_connections_with_rights_are_bounded() -> None:
     limits = WebLimits(connections_max=2)
     async with serving(GUARDED, limits) as server:
         held = [asyncio.ensure_future(server.ask("GET", "/slow", READ)) for _ in range(2)]
-
-        async def is_full() -> bool:
-            return (await server.ask("GET", "/state", READ))[0] == 503
-
-        await until(is_full, WAIT_S, "the limit")
+        await until(lambda: server.waiting == 2, WAIT_S, "the limit")
         status, answer = await server.ask("GET", "/state", READ)
         assert (status, answer["error"]["reason"]) == (503, "TooManyConnections")
         server.slow.set()

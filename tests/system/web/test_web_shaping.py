@@ -2,68 +2,53 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestClient, TestServer
 from click.testing import CliRunner
 
 from dwcp.cli.link import link
 from dwcp.config.region import LinkConfig
 from dwcp.node.link_settings import link_shape
 from streams.links.io.outbound_settings import PeerLinks
-from streams.web.routes import errors_as_json
 from streams.web.shaping import add_routes
+from tests.harness.memory_region import (
+    MemoryRegion,
+)
+from tests.harness.web_node import WebNode
 from transport.amst.traffic import Traffic
 
 SHARES = {"state": 64, "catch_up": 32, "bulk": 1}
 AS_CONFIGURED = {"pacing_mbit_s": 20.0, "shares": SHARES}
 
 
-class Node:
-    """The routes over links to two peers."""
-
-    def __init__(
-        self, client: "TestClient[web.Request, web.Application]", links: dict[str, PeerLinks]
-    ) -> None:
-        self.client = client
-        self.links = links
-
-    async def post(self, body: bytes) -> tuple[int, Any]:
-        async with self.client.post("/links/shape", data=body) as answer:
-            return answer.status, await answer.json()
-
-    async def command(self, *arguments: str) -> tuple[int, Any]:
-        """Run `dwcp link shape`; returns exit code and what it says to machines."""
-        url = str(self.client.make_url("")).rstrip("/")
-        line = ["shape", "--url", url, "--json", *arguments]
-        done = await asyncio.to_thread(CliRunner().invoke, link, line)
-        return done.exit_code, json.loads(done.stdout.splitlines()[-1])
-
-
 @pytest.fixture
-async def node() -> AsyncIterator[Node]:
-    app = web.Application(middlewares=[errors_as_json])
-    shape = link_shape(LinkConfig(pacing_mbit_s=20))
-    links = {peer: PeerLinks(shape) for peer in ("iad", "fra")}
-    add_routes(app, links)
-    async with TestClient(TestServer(app)) as client:
-        yield Node(client, links)
+async def node():
+    """A node with links to two peers."""
+    node, shape = WebNode(MemoryRegion("ams")), link_shape(LinkConfig(pacing_mbit_s=20))
+    node.links = {peer: PeerLinks(shape) for peer in ("iad", "fra")}
+    add_routes(node.app, node.links)
+    async with node:
+        yield node
 
 
-async def test_a_link_begins_as_configured(node: Node) -> None:
-    code, found = await node.command()
+async def command(node, *arguments):
+    """Run `dwcp link shape`; returns exit code and what it says to machines."""
+    line = ["shape", "--url", node.url, "--json", *arguments]
+    done = await asyncio.to_thread(CliRunner().invoke, link, line)
+    return done.exit_code, json.loads(done.stdout.splitlines()[-1])
+
+
+async def test_a_link_begins_as_configured(node: WebNode) -> None:
+    code, found = await command(node)
 
     assert code == 0
     assert found == {"shapes": [{"peer": p, **AS_CONFIGURED} for p in ("fra", "iad")]}
-    _, found = await node.command("--peer", "iad")
+    _, found = await command(node, "--peer", "iad")
     assert [one["peer"] for one in found["shapes"]] == ["iad"]
 
 
-async def test_what_is_named_changes_and_the_rest_stays(node: Node) -> None:
-    code, found = await node.command("--peer", "iad", "--share", "bulk=3", "--share", "state=9")
+async def test_what_is_named_changes_and_the_rest_stays(node: WebNode) -> None:
+    code, found = await command(node, "--peer", "iad", "--share", "bulk=3", "--share", "state=9")
 
     assert code == 0
     shares = SHARES | {"bulk": 3, "state": 9}
@@ -72,7 +57,7 @@ async def test_what_is_named_changes_and_the_rest_stays(node: Node) -> None:
     assert node.links["iad"].shape.shares[Traffic.BULK] == 3
     assert node.links["fra"].shape.to_json() == AS_CONFIGURED
 
-    await node.command("--mbit-s", "0")
+    await command(node, "--mbit-s", "0")
     assert [one.shape.bytes_per_s for one in node.links.values()] == [None, None]
     assert node.links["iad"].shape.shares[Traffic.BULK] == 3
 
@@ -96,9 +81,10 @@ async def test_what_is_named_changes_and_the_rest_stays(node: Node) -> None:
     ],
 )
 async def test_what_cannot_be_is_refused_and_nothing_changes(
-    node: Node, body: bytes, what: str
+    node: WebNode, body: bytes, what: str
 ) -> None:
-    status, answer = await node.post(body)
+    async with node.client.post("/links/shape", data=body) as response:
+        status, answer = response.status, await response.json()
 
     assert status == 400
     assert what in answer["error"]["message"]
@@ -106,8 +92,10 @@ async def test_what_cannot_be_is_refused_and_nothing_changes(
 
 
 @pytest.mark.parametrize("arguments", [("--share", "bulk"), ("--share", "bulk=much")])
-async def test_a_share_that_is_no_number_is_refused(node: Node, arguments: tuple[str, ...]) -> None:
-    code, found = await node.command(*arguments)
+async def test_a_share_that_is_no_number_is_refused(
+    node: WebNode, arguments: tuple[str, ...]
+) -> None:
+    code, found = await command(node, *arguments)
 
     assert code != 0
     assert "write it as bulk=4" in found["error"]["message"]

@@ -7,37 +7,30 @@ from connectors.regions import claim_region
 from dwcp.config.region import parse_config
 from dwcp.node.fallbacks import Fallbacks
 from streams.federation.peers import Peer
-from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
+from streams.gossip.io.kafka_fallback import FallbackSettings
 from streams.mirror.io.fallback import copy_from_kafka
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.rules import Rule
-from tests.harness.links import PARTITION_COUNT, Region, assert_same, has_all, shipping
+from tests.harness.links import (
+    PARTITION_COUNT,
+    Region,
+    assert_same,
+    fallback,
+    fallback_refusal,
+    has_all,
+    shipping,
+)
+from tests.harness.memory_region import (
+    cancel,
+)
 from tests.harness.waiting import until
 
 WAIT_S = 20
 
 
-def fallback(target: Region, source: Region) -> tuple[KafkaFallback, Mirror]:
-    target.peers.known[source.name] = Peer()
-    mirror = Mirror(
-        MirrorSettings(target.name, (source.name,), PARTITION_COUNT),
-        target.log,
-        [Rule(source.name, "orders")],
-    )
-    settings = FallbackSettings(1, target.exchange, target.replica)
-    return KafkaFallback(settings, source.name, source.log), mirror
-
-
-async def refusal(target: Region, source: Region, wait_s: float) -> str:
-    """Run a fallback until it fails, and return why."""
-    async with target.listening():
-        one, _ = fallback(target, source)
-        running = asyncio.ensure_future(one.run())
-        await until(lambda: one.status.state == "failed", wait_s, "the refusal")
-        error = one.status.error
-        running.cancel()
-        await asyncio.gather(running, return_exceptions=True)
-    return error
+def mirror_of(target: Region) -> Mirror:
+    settings = MirrorSettings(target.name, ("ams",), PARTITION_COUNT)
+    return Mirror(settings, target.log, [Rule("ams", "orders")])
 
 
 async def test_it_takes_over_from_a_link_and_hands_back() -> None:
@@ -47,7 +40,7 @@ async def test_it_takes_over_from_a_link_and_hands_back() -> None:
     await ams.log.append("orders", 1, [NewRecord(b"k", b"%d" % n) for n in range(10)])
     await ams.produce(20)
     async with iad.listening():
-        one, mirror = fallback(iad, ams)
+        one, mirror = fallback(iad, ams), mirror_of(iad)
         tasks = [asyncio.ensure_future(one.run()), asyncio.ensure_future(mirror.run())]
         copying = copy_from_kafka(mirror, "ams", ams.log, 1, lambda: not iad.exchange.linked)
         tasks.append(asyncio.ensure_future(copying))
@@ -65,9 +58,7 @@ async def test_it_takes_over_from_a_link_and_hands_back() -> None:
 
         await ams.produce(20)
         await until(has_all(iad, ams), WAIT_S, "all records after the link was lost")
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel(*tasks)
 
     assert_same(iad, ams)
     assert (over_kafka, one.status.records) == (20 * PARTITION_COUNT, 40 * PARTITION_COUNT)
@@ -78,16 +69,16 @@ async def test_another_region_s_kafka_is_refused() -> None:
     await claim_region(ams.log, "fra")
     await ams.produce(1)
 
-    assert "belongs to region fra" in await refusal(iad, ams, WAIT_S)
+    assert "belongs to region fra" in await fallback_refusal(iad, ams)
     assert iad.count("dwcp.replica.state") == 0
 
 
 async def test_a_region_that_joins_later_is_reported_too() -> None:
-    ams, iad = Region("ams"), Region("iad")
+    iad = Region("iad")
     async with iad.listening():
-        _, mirror = fallback(iad, ams)
+        iad.peers.known["ams"] = Peer()
         settings = FallbackSettings(1, iad.exchange, iad.replica)
-        fallbacks = Fallbacks(parse_config({"region": "iad"}), settings, mirror)
+        fallbacks = Fallbacks(parse_config({"region": "iad"}), settings, mirror_of(iad))
         iad.peers.known["fra"] = Peer()
 
         found = fallbacks.to_json()

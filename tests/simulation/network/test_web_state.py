@@ -14,12 +14,10 @@ from schemas.tokens import read_token
 from streams import topics
 from streams.replication import Origin, origin_headers
 from tests.harness.events import event, patch
-from tests.system.web.test_web import Node, node, put
-
-__all__ = ["node"]  # the fixture
+from tests.harness.web_node import WebNode, put
 
 
-async def hear(node: Node, offset: int, change: StateChange, ago_s: float = 0.0) -> None:
+async def hear(node: WebNode, offset: int, change: StateChange, ago_s: float = 0.0) -> None:
     """Let a change of region `us-east` arrive."""
     partition = node.replica.store.partition_of(change["entity_id"])
     time_ms = round((time.time() - ago_s) * 1_000)
@@ -30,7 +28,7 @@ async def hear(node: Node, offset: int, change: StateChange, ago_s: float = 0.0)
     await node.replica.fold_replica(partition, LogRecord(at, time_ms, None, moved, headers))
 
 
-async def test_every_operation_writes_its_type_of_field(node: Node) -> None:
+async def test_every_operation_writes_its_type_of_field(node: WebNode) -> None:
     written = {
         "patch": {"/power": "on"},
         "add": {"/n": 2},
@@ -48,7 +46,9 @@ async def test_every_operation_writes_its_type_of_field(node: Node) -> None:
     assert body["type"] == "vm"
 
 
-async def test_a_discard_and_a_concurrent_write_change_what_this_region_shows(node: Node) -> None:
+async def test_a_discard_and_a_concurrent_write_change_what_this_region_shows(
+    node: WebNode,
+) -> None:
     theirs = patch("e", insert_member("/tags", "a"), write_concurrent("/owner", "bob"))
     await hear(node, 0, theirs)
 
@@ -57,7 +57,7 @@ async def test_a_discard_and_a_concurrent_write_change_what_this_region_shows(no
     assert (await node.get("/state/e"))[1]["document"] == {"tags": [], "owner": ["ann"]}
 
 
-async def test_with_the_token_of_a_read_they_leave_what_came_since(node: Node) -> None:
+async def test_with_the_token_of_a_read_they_leave_what_came_since(node: WebNode) -> None:
     await node.write({"entity": "e", "insert": {"/tags": ["a"]}})
     token = (await node.get("/state/e"))[1]["token"]
     theirs = patch("e", insert_member("/tags", "a"), write_concurrent("/owner", "bob"))
@@ -69,16 +69,16 @@ async def test_with_the_token_of_a_read_they_leave_what_came_since(node: Node) -
     assert (await node.get("/state/e"))[1]["document"] == {"tags": ["a"], "owner": ["ann", "bob"]}
 
 
-async def test_a_read_with_the_token_of_a_write_shows_the_write(node: Node) -> None:
+async def test_a_read_with_the_token_of_a_write_shows_the_write(node: WebNode) -> None:
     for number in range(20):
-        _, written = await node.post({"entity": "e", "add": {"/n": 1}})
+        _, written = await node.post("/state", {"entity": "e", "add": {"/n": 1}})
         _, body = await node.get(f"/state/e?token={written['token']}")
 
         assert body["document"] == {"n": number + 1}
         assert body["token"] == written["token"]
 
 
-async def test_a_read_waits_for_what_another_region_wrote(node: Node) -> None:
+async def test_a_read_waits_for_what_another_region_wrote(node: WebNode) -> None:
     partition = node.replica.store.partition_of("e")
     waiting = asyncio.ensure_future(node.get(f"/state/e?token={partition}.us-east.6"))
     await hear(node, 4, patch("e", add_to_field("/n", 1)))
@@ -91,7 +91,7 @@ async def test_a_read_waits_for_what_another_region_wrote(node: Node) -> None:
     assert read_token(body["token"]) == {partition: {"us-east": 6}}
 
 
-async def test_who_does_not_want_to_wait_is_told_or_served(node: Node) -> None:
+async def test_who_does_not_want_to_wait_is_told_or_served(node: WebNode) -> None:
     await node.write(put("e", {}))
     ahead = f"token={node.replica.store.partition_of('e')}.us-east.6"
 
@@ -102,7 +102,7 @@ async def test_who_does_not_want_to_wait_is_told_or_served(node: Node) -> None:
     assert "web.regions" in body["error"]["message"]
 
 
-async def test_an_answer_says_how_old_it_may_be_and_keeps_a_bound(node: Node) -> None:
+async def test_an_answer_says_how_old_it_may_be_and_keeps_a_bound(node: WebNode) -> None:
     node.replica.regions = frozenset({"eu-west", "us-east"})
     await node.write(put("e", {}))
     assert (await node.get("/state/e"))[1]["staleness_s"] is None
@@ -121,7 +121,7 @@ def put_change(entity: str) -> StateChange:
     return patch(entity, add_to_field("/n", 1))
 
 
-async def test_a_silent_log_says_that_it_goes_on(node: Node) -> None:
+async def test_a_silent_log_says_that_it_goes_on(node: WebNode) -> None:
     await node.replica.mark_time()
 
     async def answer() -> Any:
@@ -147,7 +147,7 @@ async def test_silent_partitions_are_marked_together_unless_the_last_marks_faile
         assert len(attempts) == expected
 
 
-async def test_the_last_writes_are_shown_with_writer_region_and_time(node: Node) -> None:
+async def test_the_last_writes_are_shown_with_writer_region_and_time(node: WebNode) -> None:
     await node.write(put("e", {"n": 1}))
     await hear(node, 0, patch("e", add_to_field("/hits", 3)), ago_s=60)
     await node.write({"entity": "e", "patch": {"/x": [1]}})
@@ -168,13 +168,13 @@ async def test_the_last_writes_are_shown_with_writer_region_and_time(node: Node)
 @pytest.mark.parametrize(
     "query", ["token=x", "token=1.eu-west", "on_stale=maybe", "max_staleness_s=-1", "versions=x"]
 )
-async def test_a_demand_that_cannot_be_is_refused(node: Node, query: str) -> None:
+async def test_a_demand_that_cannot_be_is_refused(node: WebNode, query: str) -> None:
     status, body = await node.get(f"/state/e?{query}")
 
     assert (status, body["error"]["reason"]) == (400, "InvalidChange")
 
 
-async def test_who_overwrites_what_he_read_wins_over_a_clock_ahead(node: Node) -> None:
+async def test_who_overwrites_what_he_read_wins_over_a_clock_ahead(node: WebNode) -> None:
     ahead = (round(time.time() * 1_000) + 300) << 16
     await hear(
         node,
@@ -187,7 +187,7 @@ async def test_who_overwrites_what_he_read_wins_over_a_clock_ahead(node: Node) -
     assert (await node.get("/state/e"))[1]["document"] == {"a": 2}
 
 
-async def test_who_overwrites_what_he_read_in_another_region_wins(node: Node) -> None:
+async def test_who_overwrites_what_he_read_in_another_region_wins(node: WebNode) -> None:
     token = f"{node.replica.store.partition_of('e')}.us-east.1"  # of a read there
     change = {"entity": "e", "patch": {"/a": "ours"}, "token": token}
     writing = asyncio.ensure_future(node.write(change))
@@ -200,7 +200,7 @@ async def test_who_overwrites_what_he_read_in_another_region_wins(node: Node) ->
     assert (await node.get("/state/e"))[1]["document"] == {"a": "ours"}
 
 
-async def test_the_last_writes_of_a_deleted_entity_say_who_deleted_it(node: Node) -> None:
+async def test_the_last_writes_of_a_deleted_entity_say_who_deleted_it(node: WebNode) -> None:
     await node.write({"entity": "e", "document": {"a": 1}})
     await node.write({"entity": "e", "document": None})
     status, body = await node.get("/state/e?versions=2")
@@ -209,7 +209,7 @@ async def test_the_last_writes_of_a_deleted_entity_say_who_deleted_it(node: Node
     assert [one["operation"] for one in body["versions"]] == ["delete", "put"]
 
 
-async def test_a_service_merges_concurrent_values_of_its_own_entities(node: Node) -> None:
+async def test_a_service_merges_concurrent_values_of_its_own_entities(node: WebNode) -> None:
     node.replica.merges = {"job": lambda path, values: {path: max(values)}}
     for kind in ("job", "vm"):
         await hear(

@@ -1,4 +1,4 @@
-"""Sender and receiver over real sockets: once, in order, whatever happens on the way."""
+"""Sender and receiver on the virtual network: once, in order, whatever happens on the way."""
 
 import asyncio
 import contextlib
@@ -18,54 +18,57 @@ from streams import topics
 from streams.links.io import listener as listener_module
 from streams.links.io.listener import LinkListener
 from streams.replication import encode_batch
+from tests.harness.faults.attacks import silent
 from tests.harness.faults.relays import serving
 from tests.harness.links import (
     PARTITION_COUNT,
     SETTINGS,
-    Link,
     Region,
     Relay,
+    arrived,
     assert_same,
     has_all,
+    hello,
     shipping,
 )
-from tests.harness.waiting import until
+from tests.harness.memory_region import (
+    new_cluster,
+)
+from tests.harness.waiting import pause_s, until
 from transport.aio import listener
+from transport.aio.stream_pool import StreamSettings
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
 from transport.frame import HEADER, LAYOUT_VERSION, MAGIC, Frame, FrameType, encode_frame
 from transport.messages import message_frame
 from transport.session.control import STATE_FLOW
+from transport.session.events import LinkSettings
 from transport.session.outbound import OutboundSession
 
 WAIT_S = 10
 
 
+def region(name, cluster=None):
+    """Return one with a node's own patience."""
+    made = Region(name, cluster)
+    made.settings = SETTINGS
+    return made
+
+
 @pytest.fixture
 def ams() -> Region:
-    return Region("ams")
+    return region("ams")
 
 
 @pytest.fixture
 def iad() -> Region:
-    return Region("iad")
+    return region("iad")
 
 
 @pytest.fixture
 async def receiver(iad: Region) -> AsyncIterator[LinkListener]:
     async with iad.listening() as listening:
         yield listening
-
-
-async def arrived(target: Region, source: Region) -> None:
-    await until(has_all(target, source), WAIT_S, "all records")
-    assert_same(target, source)
-
-
-async def up(link: Link, sessions: int = 1) -> None:
-    await until(
-        lambda: link.status.state == "up" and link.status.sessions >= sessions, WAIT_S, "the link"
-    )
 
 
 async def test_records_arrive_once_in_order_and_whole(
@@ -163,7 +166,7 @@ async def test_a_link_goes_on_from_the_cursor_when_the_listener_comes_back(
         await ams.produce(100)
         shipped = link.status.raw_bytes
         async with iad.listening() as again:
-            await up(link, sessions=2)
+            await link.up(sessions=2)
             await arrived(iad, ams)
 
             assert again.status["ams", "ams-1"].records == 100 * PARTITION_COUNT
@@ -203,10 +206,6 @@ async def settle() -> None:
     """Let everything run that can run."""
     for _ in range(50):
         await asyncio.sleep(0)
-
-
-def hello(source: Region, target: str = "iad") -> bytes:
-    return OutboundSession(source.identity, target, SETTINGS, time.monotonic_ns()).control_to_send()
 
 
 BAD_GREETINGS: dict[str, tuple[Callable[[Region], bytes], str]] = {
@@ -249,7 +248,7 @@ async def test_who_speaks_another_language_is_turned_away_and_named(
     greeting, reason = BAD_GREETINGS[case]
     other = Region("fra")
     async with shipping(ams, "iad", iad.address) as link:
-        await up(link)
+        await link.up()
         async with connected(iad) as (reader, writer):
             writer.write(greeting(other))
             async with asyncio.timeout(WAIT_S):
@@ -301,7 +300,7 @@ async def test_a_peer_that_breaks_a_rule_is_told_which(
     changed, target, text = REFUSED[rule]
     identity = replace(Region("fra").identity, **changed)  # type: ignore[arg-type]
     async with shipping(ams, "iad", iad.address) as good:
-        await up(good)
+        await good.up()
         async with shipping(ams, target, iad.address, identity=identity) as bad:
             await until(lambda: bad.status.state == "refused", WAIT_S, "the refusal")
         await ams.produce(10)
@@ -320,7 +319,7 @@ async def test_too_many_connections_are_turned_away_and_the_link_goes_on(
 ) -> None:
     monkeypatch.setattr(listener_module, "SESSIONS_MAX", 1)
     async with shipping(ams, "iad", iad.address) as link:
-        await up(link)
+        await link.up()
         await ams.produce(1)
         await arrived(iad, ams)
         async with shipping(Region("fra"), "iad", iad.address) as other:
@@ -331,7 +330,7 @@ async def test_too_many_connections_are_turned_away_and_the_link_goes_on(
             assert link.status.sessions == 1
 
             await link.cut()  # and when they are gone, others may come in
-            await up(other)
+            await other.up()
 
 
 async def test_who_says_nothing_is_pushed_out_by_who_comes_later(
@@ -343,10 +342,41 @@ async def test_who_says_nothing_is_pushed_out_by_who_comes_later(
             for _ in range(listener.HALF_OPEN_MAX + 3)
         ]
         async with shipping(ams, "iad", iad.address) as link:
-            await up(link)
+            await link.up()
             for reader in readers[:3]:
                 assert await asyncio.wait_for(reader.read(), WAIT_S) == b""
             await until(lambda: receiver.refused["CrowdedOut"] >= 3, WAIT_S, "the oldest's end")
+
+
+async def test_a_thousand_connections_that_say_nothing(ams, iad, receiver):
+    """They come from one address, and the honest peer comes in from the same one."""
+    door = receiver._listener
+    async with silent(iad.address, 1_000):
+        assert door.open_count <= listener.HALF_OPEN_MAX + listener.CONNECTIONS_MAX
+        async with shipping(ams, "iad", iad.address) as link:
+            await ams.produce(10)
+            await arrived(iad, ams)
+            assert (link.status.state, link.status.sessions) == ("up", 1)
+            assert set(receiver.status) == {("ams", "ams-1")}
+            assert door.half_open_count <= listener.HALF_OPEN_MAX
+        await until(lambda: door.half_open_count == 0, SETTINGS.silence_ms / 1_000, "silence's end")
+    assert set(receiver.refused) == {"CrowdedOut", "PeerSilent"}
+    assert receiver.refused.total() == 1_000
+
+
+@pytest.mark.parametrize("cut_s", [2.8, 4.4, 7.2, 30])
+async def test_a_session_is_back_within_two_seconds_of_its_path(cut_s, ams, iad, loopback):
+    ams.settings = iad.settings = LinkSettings()
+    loopback.path.delay_ms_min = 40
+    async with iad.listening(), shipping(ams, "iad", iad.address, streams=StreamSettings()):
+        await ams.produce(5)
+        await arrived(iad, ams)
+        loopback.cut()
+        await ams.produce(5)
+        await pause_s(cut_s)
+        assert not has_all(iad, ams)()
+        loopback.heal()
+        await until(has_all(iad, ams), 2, "the records")
 
 
 @contextlib.asynccontextmanager
@@ -460,7 +490,7 @@ async def test_what_ended_a_session_is_told_until_the_next_one(
         assert receiver.status["ams", "ams-1"].error.startswith("Checksum: ")
 
     async with shipping(ams, "iad", iad.address) as link:
-        await up(link)
+        await link.up()
         await arrived(iad, ams)
         assert (receiver.status["ams", "ams-1"].state, receiver.status["ams", "ams-1"].error) == (
             "up",
@@ -479,7 +509,7 @@ async def test_an_append_of_unknown_outcome_leaves_nothing_twice(
         iad.log.fail_before = error
     await ams.produce(30)
     async with shipping(ams, "iad", iad.address) as link:
-        await up(link, sessions=2)
+        await link.up(sessions=2)
         await arrived(iad, ams)
         await ams.produce(30)
         await arrived(iad, ams)
@@ -496,7 +526,7 @@ async def test_a_log_that_is_away_for_a_while_is_waited_for(
         for session in range(2, 5):
             iad.log.fail_before = LogUnavailableError("no broker")
             await ams.produce(5)
-            await up(link, sessions=session)
+            await link.up(sessions=session)
         await arrived(iad, ams)
 
     assert receiver.refused == {"LogUnavailable": 3}
@@ -541,7 +571,7 @@ async def test_a_new_session_waits_until_the_old_one_has_appended(
             assert new.status.sessions == 0
             assert iad.count(topics.REPLICA) == 0
             iad.log.gate.set()
-            await up(new)
+            await new.up()
             await arrived(iad, ams)
             await ams.produce(20)
             await arrived(iad, ams)
@@ -593,8 +623,8 @@ async def test_two_nodes_ship_their_own_partitions_and_a_newer_claim_ends_an_old
         await two.cut()
         moved = replace(ams.identity, node="ams-3", partitions=(1, 2, 3))
         async with shipping(ams, "iad", iad.address, identity=moved) as three:
-            await up(one, sessions=2)
-            await up(three, sessions=2)
+            await one.up(sessions=2)
+            await three.up(sessions=2)
             await ams.produce(20)
             await until(has_all(iad, ams), WAIT_S, "the records")
     assert_same(iad, ams)
@@ -616,7 +646,7 @@ async def test_stopping_waits_for_the_append_under_way(ams: Region, iad: Region)
 
 
 async def test_a_record_our_topic_does_not_take_ends_as_a_dead_letter(ams: Region) -> None:
-    iad = Region("iad", {topics.REPLICA: 10_000})
+    iad = region("iad", new_cluster(limits={topics.REPLICA: 10_000}))
     large = NewRecord(b"k", b"x" * 20_000, (("h", b"1"),))
     for partition in range(PARTITION_COUNT):
         await ams.log.append(topics.STATE, partition, [NewRecord(None, b"a"), large])
@@ -631,13 +661,6 @@ async def test_a_record_our_topic_does_not_take_ends_as_a_dead_letter(ams: Regio
     assert (letter["topic"], letter["offset"], letter["value"]) == (topics.STATE, 1, large.value)
     for partition in range(PARTITION_COUNT):
         assert [r.value for r in iad.stored(topics.REPLICA, partition)] == [b"a", b"b"]
-
-
-async def test_a_port_that_is_taken_is_an_error(iad: Region, receiver: LinkListener) -> None:
-    assert receiver.refused == {}
-    with pytest.raises(OSError, match=r"(?i)address already in use"):
-        async with iad.listening():
-            pass
 
 
 WRONG_ANSWERS = {

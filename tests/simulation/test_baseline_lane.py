@@ -13,7 +13,10 @@ from schemas.registry import encode_event
 from streams import topics
 from streams.links.baselines import Chain
 from streams.links.io.baselines import Baselines, BaselineSettings
-from tests.harness.links import Region
+from tests.harness.memory_region import (
+    MemoryRegion,
+    in_background,
+)
 from tests.harness.waiting import until
 
 WAIT_S = 20
@@ -22,7 +25,7 @@ WAIT_S = 20
 class FailingLog(MemoryLog):
     """A log whose next calls fail, one after the other."""
 
-    def __init__(self, region: Region, *failures: LogError | None) -> None:
+    def __init__(self, region: MemoryRegion, *failures: LogError | None) -> None:
         super().__init__(region.cluster)
         self.failures = list(failures)
 
@@ -55,20 +58,15 @@ class FailingLog(MemoryLog):
     ids=["it is away at the start", "it goes away later"],
 )
 async def test_a_log_that_cannot_be_read_is_tried_again(failures: tuple[LogError | None]) -> None:
-    region = Region("ams")
+    region = MemoryRegion("ams")
     log = FailingLog(region, *failures)
     baselines = Baselines("ams", "ams-1", log, [], BaselineSettings())
     record, _ = Chain("iad", "iad-1").add(b"what iad holds", 1)
     following = asyncio.ensure_future(follow(baselines, log, retry_s=0.0))
-    try:
-        await until(lambda: following.done() or not log.failures, WAIT_S, "all failures")
+    async with in_background(following):
+        await until(lambda: not log.failures, WAIT_S, "all failures")
         value = encode_event("Baseline", record)
         await region.log.append(topics.BASELINES, 0, [NewRecord(record["name"], value)])
-        await until(
-            lambda: following.done() or bool(baselines.directory.to_json()), WAIT_S, "the baseline"
-        )
+        await until(lambda: bool(baselines.directory.to_json()), WAIT_S, "the baseline")
         assert not following.done()
         assert [one["region"] for one in baselines.directory.to_json()] == ["iad"]
-    finally:
-        following.cancel()
-        await asyncio.gather(following, return_exceptions=True)

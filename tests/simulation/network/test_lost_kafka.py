@@ -8,10 +8,8 @@ from connectors.regions import claim_region
 from streams import topics
 from streams.state.io.offset_reset import accept
 from tests.harness.events import put
-from tests.harness.links import PARTITION_COUNT, Region, has_all, shipping
+from tests.harness.links import PARTITION_COUNT, Region, fallback_refusal, has_all, shipping
 from tests.harness.waiting import until
-from tests.system.link.test_kafka_fallback import refusal
-from tests.system.link.test_state_transfer import forget, restarted, shown, write
 
 WAIT_S = 10.0
 OLD, NEW = 20, 100  # the new log is the longer one: offsets alone say nothing
@@ -23,10 +21,10 @@ async def iad() -> Region:
     """A region that took the old log of ams, and whose node has started again since."""
     old, region = Region("ams"), Region("iad")
     await old.replica.restore()
-    await write(old, *(put(f"old-{n}") for n in range(OLD)))
+    await old.write(*(put(f"old-{n}") for n in range(OLD)))
     async with region.listening(), shipping(old, "iad", region.address):
         await until(has_all(region, old), WAIT_S, "the old log")
-    return await restarted(region)
+    return await region.restarted()
 
 
 @pytest.fixture
@@ -36,7 +34,7 @@ async def ams() -> Region:
     region.cluster.recreate(topics.STATE)  # all clusters in memory begin with the same ids
     await region.replica.restore()
     region.identity = replace(region.identity, log_id=region.replica.log_id)
-    await write(region, *(put(f"new-{n}") for n in range(NEW)))
+    await region.write(*(put(f"new-{n}") for n in range(NEW)))
     return region
 
 
@@ -49,19 +47,19 @@ async def test_its_log_is_not_taken_from_the_old_offsets(ams: Region, iad: Regio
 
 
 async def test_it_gets_no_state_that_would_remove_its_new_writes(ams: Region, iad: Region) -> None:
-    await write(iad, put("own"))
-    forget(iad)
+    await iad.write(put("own"))
+    iad.expire_log()
     async with ams.listening(), shipping(iad, "ams", ams.address, replica=iad.replica) as link:
         await until(lambda: link.status.state == "refused", WAIT_S, "the refusal")
 
     assert REMEDY in link.status.error
-    assert all(shown(ams, f"new-{n}") == {} for n in range(NEW))
+    assert all(ams.shown(f"new-{n}") == {} for n in range(NEW))
 
 
 async def test_its_kafka_is_not_read_directly(ams: Region, iad: Region) -> None:
     await claim_region(ams.log, "ams")
 
-    assert REMEDY in await refusal(iad, ams, WAIT_S)
+    assert REMEDY in await fallback_refusal(iad, ams)
     assert iad.count(topics.REPLICA) == OLD
 
 
@@ -69,9 +67,9 @@ async def test_an_operator_can_accept_the_new_log(ams: Region, iad: Region) -> N
     await iad.replica.snapshot()
     for partition in range(PARTITION_COUNT):
         await accept(iad.log, "iad", partition, {"ams": 0})
-    iad = await restarted(iad)
+    iad = await iad.restarted()
     async with iad.listening(), shipping(ams, "iad", iad.address):
         await until(lambda: iad.count(topics.REPLICA) == OLD + NEW, WAIT_S, "the new log")
-    iad = await restarted(iad)
+    iad = await iad.restarted()
 
     assert iad.replica.store.digest().entity_count == OLD + NEW

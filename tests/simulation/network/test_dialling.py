@@ -1,4 +1,4 @@
-"""Dialling while SYNs are lost, and connections that go on soon after a cut."""
+"""Dialling while SYNs are lost, and how long a connection waits after a cut."""
 
 import asyncio
 import socket
@@ -10,14 +10,12 @@ import pytest
 
 from schemas.errors import LinkClosedError, PeerSilentError
 from tests.harness.kafka import free_port
-from transport.aio import connection, options
+from transport.aio import connection
 from transport.aio.connection import dial, pump_control
-from transport.aio.options import RTO_MAX_MS_LEAST, keep_trying, rto_max_ms
-from transport.aio.wire import Wire
+from transport.aio.options import rto_max_ms
 from transport.session.control import ControlConnection
 from transport.session.events import Identity, LinkSettings
 
-RTO_MAX_MS = 44
 WAIT_S = 10
 
 
@@ -66,27 +64,6 @@ async def test_who_is_refused_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -
     assert len(attempts.sockets) == 1
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_CONGESTION"), reason="Linux's")
-async def test_both_ends_repeat_lost_bytes_each_second() -> None:
-    with listener() as server:
-        if not _has_rto_max(server):
-            pytest.skip("this kernel is older than 6.15: no TCP_RTO_MAX_MS")
-        wire = await dial(f"127.0.0.1:{server.getsockname()[1]}", WAIT_S)
-        accepted = Wire(server.accept()[0])
-    found = [one.detach() for one in (wire, accepted)]
-    for one in found:
-        with one:
-            assert one.getsockopt(socket.IPPROTO_TCP, RTO_MAX_MS) == RTO_MAX_MS_LEAST
-
-
-def _has_rto_max(one: socket.socket) -> bool:
-    try:
-        one.setsockopt(socket.IPPROTO_TCP, RTO_MAX_MS, RTO_MAX_MS_LEAST)
-    except OSError:
-        return False
-    return True
-
-
 @pytest.mark.parametrize(
     ("rtt_us", "deviation_us", "expected_ms"),
     [(0, 0, 1_000), (80_000, 10_000, 1_000), (900_000, 100_000, 2_600), (10_000_000, 0, 20_000)],
@@ -95,27 +72,7 @@ def test_long_round_trips_wait_for_two(rtt_us: int, deviation_us: int, expected_
     assert rto_max_ms(rtt_us, deviation_us) == expected_ms
 
 
-def test_where_the_kernel_cannot_nothing_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.socket() as one:
-        one.close()
-        keep_trying(one)
-    monkeypatch.setattr(options, "_RTO_MAX_MS", None)
-    with socket.socket() as one:
-        before = _rto_max(one)
-        keep_trying(one)
-        assert _rto_max(one) == before
-
-
-def _rto_max(one: socket.socket) -> int | None:
-    try:
-        return one.getsockopt(socket.IPPROTO_TCP, RTO_MAX_MS)
-    except OSError:
-        return None
-
-
 async def test_nobody_waits_to_say_goodbye_to_a_silent_peer() -> None:
-    ours, theirs = socket.socketpair()
-    wire = Wire(ours)
     settings = LinkSettings(heartbeat_ms=10, silence_ms=50)
     identity = Identity("test", "iad", "iad-1", "", 1)
     session = ControlConnection(identity, settings, time.monotonic_ns())
@@ -123,7 +80,8 @@ async def test_nobody_waits_to_say_goodbye_to_a_silent_peer() -> None:
     async def never(_: object) -> None:
         raise AssertionError("nothing came")
 
-    with theirs:
+    with listener() as server:
+        wire = await dial(f"127.0.0.1:{server.getsockname()[1]}", WAIT_S)
         with pytest.raises(PeerSilentError):
             await pump_control(session, wire, lambda *_: [], never)
         assert wire.is_closing

@@ -13,21 +13,17 @@ from dwcp.client.http import get_json, post_json
 from schemas.errors import NodeError
 from streams.web.console.routes import Console
 from tests.harness.console_nodes import Regions
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 ORDERS = "from=east&to=west&topic=orders"
 
 
 async def answer(node, path, predicate):
     """Return the first answer that satisfies a predicate."""
-    answers = []
-
-    async def holds():
-        answers[:] = [await get_json(node.url, path)]
-        return predicate(answers[0])
-
-    await until(holds, 40, path)
-    return answers[0]
+    async with asyncio.timeout(40):
+        while not predicate(body := await get_json(node.url, path)):
+            await pause_s(0.5)
+    return body
 
 
 async def cli(*nodes, as_json=True):
@@ -76,8 +72,8 @@ async def test_every_node_and_the_cli_agree_until_the_source_is_lost(regions):
     assert at_risk(12)(printed)
     assert "topic orders, east to west: paused, lag 12" in (await cli(west, as_json=False))[1]
 
-    await regions.link.running.aclose()
-    await regions.source.running.aclose()
+    await regions.link.aclose()
+    await regions.source.aclose()
     readiness = await answer(
         west, "/mirror/readiness", lambda r: at_risk(None)(r) and r["silent"] == ["east"]
     )
@@ -107,7 +103,7 @@ async def test_details_join_all_nodes_and_a_silent_one_makes_them_unknown(region
     with pytest.raises(NodeError, match="not mirrored from east to west"):
         await get_json(west.url, f"/mirror/topic?{ORDERS}-typo")
 
-    await other.running.aclose()
+    await other.aclose()
     readiness = await answer(west, "/mirror/readiness", at_risk(None))
     assert "west-2" in readiness["groups"][0]["standbys"][0]["reason"]
     assert (await get_json(west.url, f"/mirror/history?{ORDERS}"))["lag_records"][-1] is None

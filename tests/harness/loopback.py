@@ -1,0 +1,140 @@
+"""Loopback on the virtual network: links, asyncio's streams and aiohttp run on it unchanged.
+
+Its sockets take all that is written, and speak no TLS: tests of full buffers, of socket options and
+of encryption need real ones.
+"""
+
+import asyncio
+import errno
+import itertools
+import selectors
+import socket
+from collections import defaultdict
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from tests.harness.network import Network, Path, VirtualSocket, virtual_sockets
+from tests.harness.virtual_time import WALL_S, VirtualCondition, virtual_process
+from tests.harness.waiting import until
+
+
+class Loopback(Network):
+    """One path for all connections, in both directions; a place is `(host, port)`."""
+
+    def __init__(self, loop):
+        super().__init__(loop, Random(1), [])
+        self.path = Path(delay_ms_min=0.05, delay_ms_mean=0.01, jitter_ms=0, split_share=0.1)
+        self.paths = defaultdict(lambda: self.path)
+        self.ports = itertools.count(40_000)
+
+    def cut(self):
+        super().cut("", "")
+
+    def heal(self):
+        super().heal("", "")
+
+    async def connect(self, near, address):
+        self.dial(near, near.region or ("127.0.0.1", next(self.ports)), address[:2])
+        far = self.connections[-1][1]
+        near.peer, far.peer = far.region, near.region
+        await near.opened
+
+
+class _Socket(VirtualSocket):
+    family, type, proto = socket.AF_INET, socket.SOCK_STREAM, 0
+    network = peer = None
+
+    def __init__(self, *_, **__):
+        super().__init__()
+
+    def _find_network(self):
+        return self.network  # also for fixtures that run while the loop does not
+
+    def bind(self, address):
+        if address[:2] in self.network.doors:
+            raise OSError(errno.EADDRINUSE, "Address already in use")
+        self.region = (address[0], address[1] or next(self.network.ports))
+
+    def listen(self, backlog=0):
+        super().listen(backlog)
+
+    def accept(self):
+        connection, _ = super().accept()
+        return connection, connection.peer
+
+    def getsockname(self):
+        return self.region
+
+    def getpeername(self):
+        return self.peer
+
+    def getsockopt(self, level, option, *_):
+        is_buffer = (level, option) == (socket.SOL_SOCKET, socket.SO_RCVBUF)
+        return 0 if is_buffer else super().getsockopt()
+
+    def close(self):
+        while self.knocking:
+            self.knocking.pop().close()
+        super().close()
+
+
+class _Selector(selectors._BaseSelectorImpl):
+    """Tells the loop which sockets are ready; the clock goes on only when none is."""
+
+    def __init__(self, network, clock):
+        super().__init__()
+        self._sockets, self._clock = network.sockets, clock
+
+    def select(self, timeout=None):
+        ready = []
+        for descriptor, key in self._fd_to_key.items():
+            is_readable = descriptor in self._sockets and self._sockets[descriptor].is_readable
+            if events := key.events & (selectors.EVENT_WRITE | selectors.EVENT_READ * is_readable):
+                ready.append((key, events))
+        self._clock.select(0 if ready else timeout)
+        return ready
+
+
+class _Condition(VirtualCondition):
+    def wait(self, timeout_s=None):
+        if timeout_s is not None:  # it may wake others too early, which they have to expect
+            asyncio.get_running_loop().call_later(max(timeout_s, 1e-6), self.notify_all)
+        super().wait()
+
+
+async def _resolve(host, port, **_):
+    return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
+
+
+def _run_from_thread(coroutine):
+    """Stand in for `asyncio.run` in a command that `asyncio.to_thread` runs."""
+    task, ended = asyncio.ensure_future(coroutine), VirtualCondition()
+    task.add_done_callback(lambda _: ended.notify_all())
+    ended.wait()
+    return task.result()
+
+
+@pytest.fixture
+async def loopback():
+    """Give a test in `tests/simulation` sockets and threads; it must close its sockets."""
+    loop = asyncio.get_running_loop()
+    network = Loopback(loop)
+    with (
+        virtual_process(loop),
+        virtual_sockets(_Socket),
+        patch.object(_Socket, "network", network),
+        patch.multiple(
+            loop,
+            _selector=_Selector(network, loop._selector),
+            getaddrinfo=_resolve,
+            sock_connect=network.connect,
+        ),
+        patch("threading.Condition", _Condition),
+        patch("time.time", lambda: WALL_S + loop.time()),
+        patch("asyncio.run", _run_from_thread),
+        patch("connectors.embedded.host.require_free_port", lambda _: None),
+    ):
+        yield network
+        await until(lambda: not network.sockets, 1, "the test's sockets to be closed")

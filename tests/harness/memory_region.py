@@ -1,0 +1,159 @@
+"""The one region whose Kafka is in memory; `links.py` gives it links, and `web_node.py` HTTP."""
+
+import asyncio
+import contextlib
+import time
+from dataclasses import replace
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryCluster, MemoryLog
+from schemas.partitioning import partition_of
+from streams import topics
+from streams.state.io.ownership import PartitionOwnership
+from streams.state.io.replica import Replica
+from tests.harness.events import event
+
+PARTITION_COUNT = 4
+
+
+def wall_ms():
+    return time.time_ns() // 1_000_000
+
+
+def new_cluster(partition_count=PARTITION_COUNT, *, limits=None, clock=wall_ms):
+    """Return a Kafka with a node's topics; `limits` has the largest record of some of them."""
+    cluster = MemoryCluster(clock)
+    for spec in topics.topic_specs(topics.TopicSettings(partition_count)):
+        limit = {"max.message.bytes": str(limits[spec.name])} if spec.name in (limits or ()) else {}
+        cluster.create(replace(spec, settings={**spec.settings, **limit}))
+    return cluster
+
+
+async def cancel(*tasks):
+    """End tasks, and raise what one of them had failed with."""
+    for task in tasks:
+        task.cancel()
+    for outcome in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(outcome, Exception):
+            raise outcome
+
+
+@contextlib.asynccontextmanager
+async def in_background(*coroutines):
+    tasks = [asyncio.ensure_future(coroutine) for coroutine in coroutines]
+    try:
+        yield
+    finally:
+        await cancel(*tasks)
+
+
+class GatedLog(MemoryLog):
+    """Appends to the replica topic while its gate is open, and fails there as it is told.
+
+    Attributes:
+        waiting: Appends that stand before the gate.
+        fail_before: Raised once, before something is written.
+        fail_after: Raised once, after it was written: the answer is lost.
+    """
+
+    def __init__(self, cluster):
+        super().__init__(cluster)
+        self.gate = asyncio.Event()
+        self.gate.set()
+        self.waiting = 0
+        self.fail_before = self.fail_after = None
+
+    async def append(self, topic, partition, records):
+        if topic != topics.REPLICA:
+            return await super().append(topic, partition, records)
+        self.waiting += 1
+        try:
+            await self.gate.wait()
+        finally:
+            self.waiting -= 1
+        before, self.fail_before = self.fail_before, None
+        if before is not None:
+            raise before
+        offsets = await super().append(topic, partition, records)
+        after, self.fail_after = self.fail_after, None
+        if after is not None:
+            raise after
+        return offsets
+
+
+class MemoryRegion:
+    """A region's Kafka and the replica of one node, which holds nothing until it is restored."""
+
+    def __init__(self, name, cluster=None):
+        self.name, self.cluster = name, cluster or new_cluster()
+        self.partitions = range(len(self.cluster.offsets(topics.STATE)))
+        self.log = GatedLog(self.cluster)
+        self.replace_node()
+
+    def replace_node(self):
+        """The previous one is neither stopped nor asked for a snapshot."""
+        self.replica = Replica(self.name, len(self.partitions), self.log)
+
+    async def restart(self):
+        self.replace_node()
+        await self.replica.restore()
+        return self
+
+    def stored(self, topic, partition=0):
+        start, end = self.cluster.offsets(topic)[partition]
+        return self.cluster.read(topic, partition, start, end).records
+
+    def count(self, topic):
+        return sum(len(self.stored(topic, p)) for p in range(len(self.cluster.offsets(topic))))
+
+    def shown(self, name):
+        entity = self.replica.store.get(name)
+        return None if entity is None else entity.materialise()
+
+    async def write(self, *changes):
+        """Write changes into the log, and fold them."""
+        for change in changes:
+            partition = partition_of(change["entity_id"], len(self.partitions))
+            value = event(change | {"origin_region": self.name})
+            await self.log.append(topics.STATE, partition, [NewRecord(None, value)])
+        await self.fold()
+
+    async def fold(self):
+        """Fold both topics from their beginning; what is known is passed over."""
+        for partition in self.partitions:
+            for topic, fold in self._folds():
+                for record in self.stored(topic, partition):
+                    await fold(partition, record)
+
+    def folding(self):
+        """Fold what is appended during a block, as Faust's agents do."""
+        return in_background(*(self._follow(*pair) for pair in self._folds()))
+
+    def expire_log(self):
+        """Drop the whole state topic, as retention does."""
+        for partition, (_, end) in enumerate(self.cluster.offsets(topics.STATE)):
+            self.cluster.truncate(topics.STATE, partition, end)
+
+    def _folds(self):
+        return (topics.STATE, self.replica.fold_state), (topics.REPLICA, self.replica.fold_replica)
+
+    async def _follow(self, topic, fold):
+        starts = dict.fromkeys(self.partitions, 0)
+        async with contextlib.aclosing(self.log.tail(topic, starts)) as tail:
+            async for ranges in tail:
+                for part in ranges:
+                    for record in part.records:
+                        await fold(part.partition, record)
+
+
+class AssignedRegion(MemoryRegion):
+    """Its node holds what `steward` is assigned; `moves` and `failures` are what that has told."""
+
+    def replace_node(self):
+        super().replace_node()
+        self.moves, self.failures = [], []
+        self.steward = PartitionOwnership(
+            self.replica,
+            lambda: self.moves.append(sorted(self.steward.holds)),
+            self.failures.append,
+        )

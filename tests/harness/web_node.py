@@ -1,0 +1,156 @@
+"""The HTTP API of a node of a region in memory."""
+
+import asyncio
+import contextlib
+import json
+import socket
+from types import SimpleNamespace
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+from faust.sensors.monitor import Monitor
+from prometheus_client import CollectorRegistry
+
+from connectors.producer import StateProducer
+from schemas.ids import Version
+from streams import topics
+from streams.consensus.agent import GroupAgent
+from streams.consensus.io.topic import TopicLog
+from streams.consensus.scopes import KeySpaces, Scope
+from streams.node import Gossip
+from streams.state.entity import Entity
+from streams.web.consensus import KeyRoutes
+from streams.web.console import Console, ConsoleSettings, Sources
+from streams.web.metrics import StatusCollector
+from streams.web.routes import Routes
+from streams.web.server.forwarding import Neighbours
+from streams.web.state.global_keys import GlobalKeys
+from tests.harness.memory_region import MemoryRegion, cancel
+from tests.harness.waiting import until
+
+BODY_BYTES_MAX = 200_000
+
+
+class WebNode(contextlib.AsyncExitStack):
+    """Has the routes of the state; more are added to `app` before it is entered.
+
+    Args:
+        region: Whose log and replica it serves.
+        neighbours: The nodes that it forwards to.
+        is_folding: Whether it restores the replica and folds into it; one node of a replica does.
+        body_bytes_max: Of a request.
+        producer: Options of its `StateProducer`.
+    """
+
+    def __init__(
+        self, region, neighbours=None, *, is_folding=True, body_bytes_max=2 << 20, **producer
+    ):
+        super().__init__()
+        self.region, self.log, self.replica = region, region.log, region.replica
+        self.neighbours, self._is_folding = neighbours or Neighbours(), is_folding
+        self._socket = self.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
+        self.status = {"region": region.name}
+        self.producer = StateProducer(self.log, region=region.name, **{"name": "http"} | producer)
+        registry = CollectorRegistry()
+        registry.register(StatusCollector(lambda: self.status))
+        self.app = web.Application(client_max_size=body_bytes_max)
+        self.routes = Routes(
+            self.replica, self.producer, lambda: self.status, dict, registry, self.neighbours
+        )
+        self.routes.add_to(self.app)
+
+    async def __aenter__(self):
+        if self._is_folding:
+            await self.replica.restore()
+            await self.enter_async_context(self.region.folding())
+        await self.enter_async_context(self.producer)
+        self.push_async_callback(self.routes.close)
+        server = TestServer(self.app, socket_factory=lambda *_: self._socket)
+        self.client = await self.enter_async_context(TestClient(server))
+        return self
+
+    def spawn(self, work):
+        task = asyncio.ensure_future(work)
+        self.push_async_callback(cancel, task)
+        return task
+
+    def add_console(self, status, urls, *, mirror=None, kafka_ui=""):
+        faust, gossip = SimpleNamespace(monitor=Monitor(), agents={}), Gossip(self.replica.store)
+        sources = Sources(faust, self.replica, self.log, gossip, [], lambda: status, mirror)
+        Console(sources, self.neighbours, ConsoleSettings(urls, kafka_ui, 3_600)).add_to(self.app)
+
+    async def join_group(self, name, scopes, encrypted=()):
+        """Serve keys and locks, and wait until the region's group has a leader."""
+        await self.log.create_topics(topics.log_specs(1, 1))
+        self.agent = agent = GroupAgent("regional-0", TopicLog(self.log, 0), name, self.url)
+        self.keys = KeyRoutes(KeySpaces(scopes, 1), {Scope.REGIONAL: [agent]}, encrypted)
+        self.entities = GlobalKeys(self.replica, self.producer, self.routes.forwarder)
+        self.keys.add_to(self.app, self.entities)
+        self._leading = self.spawn(agent.run())
+        await until(lambda: agent.is_leader or bool(agent.leader_url), 60, "a leader")
+
+    async def leave_group(self):
+        await cancel(self._leading)
+
+    async def get(self, path):
+        async with self.client.get(path) as response:
+            return response.status, await _json_of(response)
+
+    async def read(self, path):
+        status, body = await self.get(path)
+        assert status == 200, body
+        return body
+
+    async def post(self, path, body=None):
+        async with self.client.post(path, json=body) as response:
+            return response.status, await _json_of(response)
+
+    async def lines(self, path):
+        async with self.client.get(path) as response:
+            assert (response.status, response.content_type) == (200, "application/x-ndjson")
+            return [json.loads(line) for line in (await response.text()).splitlines()]
+
+    async def write(self, *changes):
+        """Post changes and wait until they are folded."""
+        status, body = await self.post("/state", {"changes": changes})
+        assert status == 200
+        await until(lambda: all(map(self._is_folded, body["stored"])), 60, "the fold")
+        return body["stored"]
+
+    def _is_folded(self, dot):
+        vector = self.replica.store.partitions[dot["partition"]].vector
+        return vector.get(self.region.name, 0) > dot["offset"]
+
+
+async def _json_of(response):
+    assert response.content_type == "application/json"
+    return await response.json()
+
+
+def put(entity, document, kind="vm"):
+    return {"entity": entity, "type": kind, "document": document}
+
+
+def entity(name, document):
+    made = Entity(name, 0)
+    made.put(document, Version(1, "eu-west", 0, 0))
+    return made
+
+
+@pytest.fixture
+async def node():
+    async with WebNode(MemoryRegion("eu-west"), body_bytes_max=BODY_BYTES_MAX) as node:
+        yield node
+
+
+@pytest.fixture
+async def nodes():
+    """Two nodes that serve keys and locks; the first one leads."""
+    region, scopes = MemoryRegion("eu-west"), {"shared": Scope.GLOBAL, "host": Scope.LOCAL}
+    nodes = [WebNode(region), WebNode(region, is_folding=False)]
+    for number, node in enumerate(nodes):
+        await node.join_group(f"node-{number}", scopes, ["patients"])
+    async with nodes[0], nodes[1]:
+        yield nodes

@@ -1,0 +1,146 @@
+"""Keys and locks over HTTP: two nodes of a region, and a client."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from connectors.embedded.host import LOOPBACK, free_port
+from dwcp.client.keys import ConflictError, Found, Keys
+from schemas.consensus_errors import UnavailableError
+from schemas.errors import NodeError
+from tests.harness.waiting import pause_s, until
+from tests.harness.web_node import WebNode
+
+
+async def test_any_node_answers_and_the_leader_decides(nodes: list[WebNode]) -> None:
+    async with Keys(nodes[0].url) as ours, Keys(nodes[1].url) as theirs:
+        put = await theirs.put("jobs/a", {"n": 1}, expected=0)
+
+        assert await ours.get("jobs/a") == put == Found({"n": 1}, put.version)
+        assert (await ours.add("jobs/count", 2)).value == 2
+        assert (await theirs.add("jobs/count", -5)).value == -3
+        with pytest.raises(ConflictError) as refused:
+            await theirs.put("jobs/a", 2, expected=0)
+        assert refused.value.version == put.version
+        with pytest.raises(NodeError, match="whole number"):
+            await ours.add("jobs/a", 1)
+        assert await ours.put("jobs/a", None) == await theirs.get("jobs/a") == Found(None, 0)
+
+
+async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(nodes: list[WebNode]) -> None:
+    async with Keys(nodes[1].url) as keys:
+        for write in (keys.put("patients/17", "ill"), keys.add("patients/17", 1)):
+            with pytest.raises(NodeError, match=r"set consensus\.scopes\.patients to global"):
+                await write
+        assert await keys.put("patients/17", None) == Found(None, 0)
+
+
+async def test_a_client_goes_on_with_another_node(nodes: list[WebNode]) -> None:
+    gone = f"http://{LOOPBACK}:{free_port()}"
+    async with Keys(f"{gone},{nodes[0].url}, {nodes[1].url}") as keys:
+        assert (await keys.add("jobs/a", 1)).value == 1
+        await nodes[0].leave_group()
+        assert (await keys.add("jobs/a", 1)).value == 2
+
+
+async def test_what_cannot_be_promised_is_refused_or_says_its_age(nodes: list[WebNode]) -> None:
+    async with Keys(nodes[1].url) as keys:
+        await keys.put("jobs/a", 1)
+    for node in nodes:
+        await node.leave_group()
+    status, body = await nodes[1].get("/kv/jobs/a")
+    _, stale = await nodes[1].get("/kv/jobs/a?stale=true")
+
+    assert (status, body["error"]["reason"]) == (503, "Unavailable")
+    assert stale["value"] == 1
+    assert stale["age_s"] > 0
+    assert (await nodes[0].get("/kv/host/a"))[0] == 503
+
+
+async def test_one_holder_at_a_time_with_a_growing_fence(nodes: list[WebNode]) -> None:
+    async with Keys(nodes[0].url) as first, Keys(nodes[1].url) as second:
+        async with first.lock("scheduler", holder="first") as held:
+            with pytest.raises(UnavailableError, match="'first'"):
+                async with second.lock("scheduler", wait_s=0.1):
+                    pass
+            (shown,) = (await nodes[1].get("/consensus"))[1]["groups"]
+            waiting = asyncio.create_task(fence_of(second))
+        assert await waiting > held.fence
+
+    assert shown["leader"].startswith("node-0/")
+    assert [(lock["name"], lock["fence"]) for lock in shown["locks"]] == [
+        ("locks/scheduler", held.fence)
+    ]
+
+
+async def fence_of(keys: Keys) -> int:
+    async with keys.lock("scheduler") as held:
+        return held.fence
+
+
+async def test_who_waited_longer_than_the_lease_lasts_holds_the_lock_as_long(
+    nodes: list[WebNode],
+) -> None:
+    async with Keys(nodes[0].url) as first, Keys(nodes[1].url) as second:
+
+        async def hold() -> bool:
+            async with second.lock("scheduler", ttl_s=1) as held:
+                await pause_s(1.5)
+                return held.lost.is_set()
+
+        async with first.lock("scheduler"):
+            waiting = asyncio.create_task(hold())
+            await pause_s(1.5)
+        assert not await waiting
+
+
+async def test_a_forgotten_session_is_opened_anew(nodes: list[WebNode]) -> None:
+    async with Keys(nodes[0].url) as keys:
+        await keys.add("jobs/a", 1)
+        nodes[0].agent._group.machine.sessions.clear()
+
+        assert (await keys.add("jobs/a", 1)).value == 2
+
+
+async def test_a_holder_learns_that_its_lock_is_lost(nodes: list[WebNode]) -> None:
+    async with Keys(nodes[0].url) as keys, keys.lock("scheduler", ttl_s=0.6) as held:
+        for node in nodes:
+            await node.leave_group()
+        async with asyncio.timeout(5):
+            await held.lost.wait()
+
+
+async def test_global_keys_converge_and_promise_no_more(nodes: list[WebNode]) -> None:
+    for node in nodes:
+        await node.leave_group()
+    async with Keys(nodes[0].url) as keys:
+        await keys.put("shared/a", [1])
+
+        async def is_there() -> bool:
+            return await keys.get("shared/a") == Found([1], 0)
+
+        await until(is_there, 10, "the fold")
+        with pytest.raises(NodeError, match="make it regional"):
+            await keys.put("shared/a", 2, expected=7)
+        await keys.put("shared/a", None)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        [],
+        {},
+        {"value": 1, "add": 1},
+        {"value": 1, "ttl_ms": -1},
+        {"value": 1, "expected": 1 << 80},
+        {"value": "\ud800"},
+        {"add": 0.5},
+        {"add": 1 << 60},
+        {"unknown": 1},
+    ],
+)
+async def test_a_wrong_body_is_explained(nodes: list[WebNode], body: Any) -> None:
+    status, answer = await nodes[0].post("/kv/jobs/a", body)
+
+    assert (status, answer["error"]["reason"]) == (400, "InvalidChange")

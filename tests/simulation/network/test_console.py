@@ -1,0 +1,125 @@
+"""The console's routes over a log in memory: entities, versions, dead letters, description."""
+
+import time
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.regions import claim_region
+from schemas.clocks import pack_stamp
+from schemas.registry import encode_event
+from streams import topics
+from streams.replication import Origin, origin_headers
+from streams.web.server.access import Access, AccessSettings
+from streams.web.server.forwarding import Neighbours
+from tests.harness.console import status
+from tests.harness.memory_region import (
+    MemoryRegion,
+    new_cluster,
+)
+from tests.harness.waiting import until
+from tests.harness.web_node import WebNode, put
+
+REGION = "east"
+
+
+@pytest.fixture
+async def node():
+    node = WebNode(MemoryRegion(REGION, new_cluster(1)), Neighbours("east-1"))
+    await claim_region(node.log, REGION)
+    node.add_console(status(5, 5), {}, kafka_ui="http://127.0.0.1:1")
+    Access(AccessSettings("test", {}), lambda _: None).add_to(node.app)
+    async with node:
+        yield node
+
+
+async def test_the_frame_names_every_page_and_serves_no_other_file(node: WebNode) -> None:
+    async with node.client.get("/", headers={"Accept": "text/html"}) as answer:
+        text = await answer.text()
+    async with node.client.get("/console/pages/overview.js") as answer:
+        assert (answer.status, answer.content_type) == (200, "text/javascript")
+    for path in ("/console/routes.py", "/console/../access.py", "/console/%2e%2e/access.py"):
+        async with node.client.get(path) as answer:
+            assert answer.status == 404
+
+    pages = "agents consensus deadletters events groups links overview placement state topics"
+    assert f'data-pages="{pages}"' in text
+
+
+async def test_entities_are_found_page_by_page(node: WebNode) -> None:
+    for i in range(5):
+        await node.write(put(f"vm-{i}", {"i": i}))
+    await node.write(put("pod-1", {}))
+
+    first = await node.read("/entities?search=vm-&limit=3")
+    second = await node.read(f"/entities?search=vm-&limit=3&page={first['next']}")
+
+    found = [one["entity"] for one in first["entities"] + second["entities"]]
+    assert found == [f"vm-{i}" for i in range(5)]
+    assert second["next"] is None
+    assert first["entities"][0]["region"] == REGION
+    async with node.client.get("/entities?page=nonsense") as answer:
+        assert answer.status == 400
+
+
+async def test_a_dead_letter_is_shown_and_replayed_once_its_reason_is_gone(node: WebNode) -> None:
+    ahead = {
+        "change_id": "http/1",
+        "entity_id": "late",
+        "entity_type": "vm",
+        "operation": "put",
+        "document": '{"is":"well"}',
+        "deltas": [],
+        "hybrid_timestamp": pack_stamp(time.time_ns() // 1_000_000 + 1_500),
+        "origin_region": REGION,
+    }
+    batch = {"producer": "http", "changes": [ahead | {"hybrid_timestamp": None}, ahead]}
+    await node.log.append(topics.STATE, 0, [NewRecord(b"late", encode_event("StateBatch", batch))])
+    await until(lambda: bool(node.replica.letters.written), 5, "the dead letter")
+
+    (letter,) = (await node.read("/deadletters"))["letters"]
+    path = f"/deadletters/{letter['number']}"
+    whole = await node.read(path)
+    status_, plan = await node.post(f"{path}/replay?dry_run=true")
+    end = (await node.log.end_offsets(topics.STATE))[0]
+
+    assert (letter["reason"], letter["change_index"]) == ("ClockAhead", 1)
+    assert '{"is":"well"}' in str(whole["event"])
+    assert (status_, plan) == (200, {"changes": 1, "is_dry_run": True})
+    assert end == 1, "a dry run writes nothing"
+
+    assert await node.post(f"{path}/replay") == (200, {"changes": 1})
+    await until(lambda: node.replica.store.get("late") is not None, 5, "the change")
+    assert (await node.read("/deadletters"))["letters"] == []
+
+
+async def test_what_another_region_wrote_is_not_replayed_here(node: WebNode) -> None:
+    headers = origin_headers(Origin("west", 0, 0))
+    await node.log.append(topics.REPLICA, 0, [NewRecord(None, b"poison", headers)])
+    await until(lambda: bool(node.replica.letters.written), 5, "the dead letter")
+
+    code, answer = await node.post("/deadletters/0/replay")
+
+    assert code == 400
+    assert "replay it there" in answer["error"]["message"]
+
+
+async def test_a_dry_run_checks_a_change_and_stores_nothing(node: WebNode) -> None:
+    good = await node.post("/state?dry_run=true", {"entity": "a", "document": {}})
+    bad = await node.post("/state?dry_run=true", {"entity": "a", "document": 1})
+
+    assert good == (200, {"stored": [], "is_dry_run": True})
+    assert bad[0] == 400
+    assert (await node.log.end_offsets(topics.STATE))[0] == 0
+
+
+async def test_the_overview_and_the_agents_answer_alone(node: WebNode) -> None:
+    overview = await node.read("/overview")
+    (agents,) = (await node.read("/stats"))["nodes"]
+    history = await node.read("/history?from=east&to=west")
+
+    assert [link["to"] for link in overview["links"]] == ["west"]
+    assert agents["node"] == "east-1"
+    assert history["east"]["behind_records"] == [0]
+    async with node.client.get("/history?from=east&to=nowhere") as answer:
+        assert answer.status == 400
