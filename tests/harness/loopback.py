@@ -35,6 +35,9 @@ class Loopback(Network):
     def heal(self):
         super().heal("", "")
 
+    def _forget_closed(self):
+        """Keep them: a test is short, and may dial a thousand times."""
+
     async def connect(self, near, address):
         self.dial(near, near.region or ("127.0.0.1", next(self.ports)), address[:2])
         far = self.connections[-1][1]

@@ -332,10 +332,13 @@ class Network:
         near.out = Pipe(self._loop, self._dice, self.paths[source, target], knock)
         far.out = answer = Pipe(self._loop, self._dice, self.paths[target, source], near.arrive)
         near.out.send(Mark.OPEN)
+        self._forget_closed()
+        self.connections.append((near, far))
+
+    def _forget_closed(self) -> None:
         self.connections = [
             pair for pair in self.connections if any(one.fileno() >= 0 for one in pair)
         ]
-        self.connections.append((near, far))
 
     def kill(self, region: str) -> None:
         """Let the kernel reset whatever a region's node has open."""

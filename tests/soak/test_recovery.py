@@ -1,4 +1,4 @@
-"""A session is back within two seconds of its path, over the emulated WAN."""
+"""A session is back within two seconds of its path, over the emulated WAN, on a quiet machine."""
 
 from pathlib import Path
 
@@ -18,10 +18,8 @@ BACK_S = 2.0
 @pytest.mark.parametrize("cut_s", [2.8, 4.4, 7.2])  # outlived; between two silences; dialled anew
 def test_a_session_is_back_soon_after_its_path(tmp_path: Path, cut_s: float) -> None:
     make_certificates(tmp_path / "certs")
-    for _ in range(3):  # a backoff that is too long delays every attempt, a busy machine only some
-        found = measure_once(cut_s, 4.0, tmp_path / "certs")
-        assert found["back"] is not None, found
-        if found["back"] < BACK_S and found["before_mbit_s"] > 10:
-            break
+    found = measure_once(cut_s, 4.0, tmp_path / "certs")
+
+    assert found["back"] is not None, found
     assert found["before_mbit_s"] > 10, found
     assert found["back"] < BACK_S, found

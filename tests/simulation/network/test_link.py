@@ -37,6 +37,7 @@ from tests.harness.memory_region import (
 from tests.harness.waiting import pause_s, until
 from transport.aio import listener
 from transport.aio.stream_pool import StreamSettings
+from transport.aio.wire import FINISH_S
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
 from transport.frame import HEADER, LAYOUT_VERSION, MAGIC, Frame, FrameType, encode_frame
@@ -359,7 +360,7 @@ async def test_a_thousand_connections_that_say_nothing(ams, iad, receiver):
             assert (link.status.state, link.status.sessions) == ("up", 1)
             assert set(receiver.status) == {("ams", "ams-1")}
             assert door.half_open_count <= listener.HALF_OPEN_MAX
-        await until(lambda: door.half_open_count == 0, SETTINGS.silence_ms / 1_000, "silence's end")
+        await until(lambda: door.half_open_count == 0, 5 + FINISH_S, "silence's end")
     assert set(receiver.refused) == {"CrowdedOut", "PeerSilent"}
     assert receiver.refused.total() == 1_000
 

@@ -141,16 +141,21 @@ async def test_a_command_that_is_sent_again_changes_nothing(nodes: Nodes) -> Non
     assert (await nodes.ask("add", "a", "1", session=session, sequence=1)).refusal
 
 
+async def lock_when_free(nodes, holder, ttl_ms):
+    async with asyncio.timeout(ANSWER_S):
+        while (answer := await nodes.ask("put", "lock", holder, expected=0, ttl_ms=ttl_ms)).refusal:
+            await pause_s(0.05)
+    return answer
+
+
 async def test_a_lock_goes_to_the_next_one_when_its_lease_ends(nodes: Nodes) -> None:
     first = await nodes.ask("put", "lock", '"a"', expected=0, ttl_ms=600_000)
     renewed = await nodes.ask("renew", "lock", expected=first.version, ttl_ms=500)
-    second = Answer("Conflict")
-    while second.refusal:
-        await pause_s(0.05)
-        second = await nodes.ask("put", "lock", '"b"', expected=0, ttl_ms=600_000)
+    second = await lock_when_free(nodes, '"b"', 500)
+    third = await lock_when_free(nodes, '"c"', 600_000)
 
     assert renewed == first
-    assert second.version > first.version
+    assert third.version > second.version > first.version
     assert (await nodes.ask("renew", "lock", expected=first.version, ttl_ms=9)).refusal
 
 
