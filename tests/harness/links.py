@@ -105,13 +105,10 @@ class Region(MemoryRegion):
         await self.replica.take(partition)
 
     @contextlib.asynccontextmanager
-    async def listening(
-        self, settings: LinkSettings | None = None, relays: Sequence[str] = ()
-    ) -> AsyncIterator[LinkListener]:
-        """Listen for peers; `relays` may pass on what others wrote."""
+    async def listening(self, settings: LinkSettings | None = None) -> AsyncIterator[LinkListener]:
         if not self.replica.held:
             await self.replica.restore()
-        self.exchange = self.make_exchange(relays=relays)
+        self.exchange = self.make_exchange()
         channels = [partial(StateReceiver, self.exchange), partial(VerifyClient, self.verifier)]
         if self.mover is not None:
             channels.append(partial(ImageReceiver, self.mover))
