@@ -22,7 +22,8 @@ from dwcp.machine import machine
 from schemas.partitioning import partition_of
 from streams.state.outcomes import Position
 from tests.harness.events import APPENDED_MS, event, put
-from tests.harness.links import PARTITION_COUNT, Region, shipping
+from tests.harness.links import Region, shipping
+from tests.harness.memory_region import PARTITION_COUNT
 from tests.harness.waiting import until
 from transport.session.events import LinkSettings
 

@@ -22,7 +22,8 @@ from dwcp.node.link_settings import stream_limits, stream_settings
 from streams import topics
 from streams.links.io.listener import LinkListener
 from streams.links.io.stream_count import LinkSteering, Steered
-from tests.harness.links import PARTITION_COUNT, shipping
+from tests.harness.links import shipping
+from tests.harness.memory_region import PARTITION_COUNT
 from transport.aio.receiving import ReceiveStream
 from transport.hde.flow import FlowSettings
 from transport.session.events import LinkSettings
