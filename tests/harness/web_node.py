@@ -26,6 +26,7 @@ from streams.web.metrics import StatusCollector
 from streams.web.routes import Routes
 from streams.web.server.forwarding import Neighbours
 from streams.web.state.global_keys import GlobalKeys
+from streams.web.state.resuming import ResumableWatches
 from tests.harness.memory_region import MemoryRegion, cancel
 from tests.harness.waiting import until
 
@@ -39,12 +40,20 @@ class WebNode(contextlib.AsyncExitStack):
         region: Whose log and replica it serves.
         neighbours: The nodes that it forwards to.
         is_folding: Whether it restores the replica and folds into it; one node of a replica does.
+        merged: A `MergedTopic`, for watches with `from`.
         body_bytes_max: Of a request.
         producer: Options of its `StateProducer`.
     """
 
     def __init__(
-        self, region, neighbours=None, *, is_folding=True, body_bytes_max=2 << 20, **producer
+        self,
+        region,
+        neighbours=None,
+        *,
+        is_folding=True,
+        merged=None,
+        body_bytes_max=2 << 20,
+        **producer,
     ):
         super().__init__()
         self.region, self.log, self.replica = region, region.log, region.replica
@@ -59,6 +68,9 @@ class WebNode(contextlib.AsyncExitStack):
         self.routes = Routes(
             self.replica, self.producer, lambda: self.status, dict, registry, self.neighbours
         )
+        if merged is not None:
+            parts = self.log, self.replica, self.routes.forwarder, merged.to_json
+            self.routes.resumable = ResumableWatches(*parts)
         self.routes.add_to(self.app)
 
     async def __aenter__(self):

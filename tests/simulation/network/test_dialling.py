@@ -59,7 +59,7 @@ async def test_attempts_are_bounded_and_end_with_the_time(monkeypatch: pytest.Mo
 
 async def test_who_is_refused_is_told_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     attempts = Attempts(monkeypatch, lambda _: True)
-    with pytest.raises(LinkClosedError, match="failed"):
+    with pytest.raises(LinkClosedError, match="nobody listens there"):
         await dial(f"127.0.0.1:{free_port()}", WAIT_S)
     assert len(attempts.sockets) == 1
 

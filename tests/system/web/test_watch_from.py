@@ -29,11 +29,7 @@ async def publishing(node):
     merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
     merged.hold(range(4))
     await until(lambda: not merged.to_json()["waiting"], 60, "the filled topic")
-    second = WebNode(node.region, is_folding=False)
-    second.routes.resumable = resuming.ResumableWatches(
-        node.log, node.replica, second.routes.forwarder, merged.to_json
-    )
-    async with second:
+    async with WebNode(node.region, is_folding=False, merged=merged) as second:
         yield second.client
     await merged.close()
     assert not failures

@@ -243,18 +243,18 @@ async def test_a_body_over_the_limit_is_refused_also_when_it_is_packed() -> None
 
 async def test_a_body_that_takes_for_ever_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "BODY_S", 0.2)
-
-    async def drip() -> AsyncIterator[bytes]:
-        yield b"x"
-        await asyncio.Event().wait()
-
+    head = (
+        f"POST /state HTTP/1.1\r\nHost: iad\r\nAuthorization: Bearer {WRITE}\r\nContent-Length: 2"
+    )
     async with serving(GUARDED) as server:
-        try:
-            status, answer = await server.ask("POST", "/state", WRITE, data=drip())
-        except aiohttp.ClientError:
-            pass  # it was still sending when the connection was closed
-        else:
-            assert (status, answer["error"]["reason"]) == (408, "BodyTooSlow")
+        reader, writer = await asyncio.open_connection(*server.address.split(":"))
+        with contextlib.closing(writer):
+            writer.write(f"{head}\r\n\r\nx".encode())
+            answer = await asyncio.wait_for(reader.readuntil(b"}}"), WAIT_S)
+            writer.write(b"x")  # else aiohttp waits ten seconds for it, also after its end
+            assert await asyncio.wait_for(reader.read(), WAIT_S) == b""
+        assert answer.startswith(b"HTTP/1.1 408 ")
+        assert b'"BodyTooSlow"' in answer
         assert (await server.ask("POST", "/state", WRITE))[0] == 200
 
 
