@@ -92,8 +92,8 @@ def _break_streams(receiver: LinkListener, dice: Random, *, are_all: bool) -> No
 
 
 async def _next_record(iad: Region, timeout_s: float = WAIT_S) -> None:
-    before = iad.count(topics.REPLICA)
-    await until(lambda: iad.count(topics.REPLICA) > before, timeout_s, "the next record")
+    before = iad.cluster.offsets(topics.REPLICA)
+    await until(lambda: iad.cluster.offsets(topics.REPLICA) != before, timeout_s, "the next record")
 
 
 def _differences(iad: Region, count: int) -> list[str]:

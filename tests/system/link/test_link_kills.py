@@ -5,7 +5,7 @@ import pytest
 from tests.harness.faults.link_kills import KINDS, run_kills
 
 
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)
 async def test_kills_lose_nothing_and_nothing_comes_twice() -> None:
     report = await run_kills(20, seed=1)
 

@@ -16,12 +16,12 @@ from tests.harness.movers import Movers
 from tests.harness.waiting import until
 
 pytestmark = [
-    pytest.mark.timeout(300),  # software emulation is slow on a busy machine
+    pytest.mark.timeout(900),  # software emulation is slow on a busy machine
     pytest.mark.skipif(why_missing() is not None, reason=str(why_missing())),
 ]
 
 SOCKET = "web.qmp"
-BOOT_S = 120
+BOOT_S = 300
 SILENT_S = 90
 
 
