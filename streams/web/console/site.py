@@ -1,5 +1,6 @@
 """Serves the console's own files: the frame, one file for each page, and vendored libraries."""
 
+import asyncio
 import functools
 import json
 from pathlib import Path
@@ -46,10 +47,8 @@ def add_site(app: web.Application) -> None:
             raise web.HTTPNotFound
         return web.FileResponse(path, headers=_HEADERS | {"Content-Type": _TYPES[path.suffix]})
 
-    description = _description()
-
     async def describe(_: web.Request) -> web.Response:
-        return web.json_response(text=description)
+        return web.json_response(text=await asyncio.to_thread(_description))
 
     app.router.add_get("/openapi.json", describe)
     app.router.add_get("/", show_index)
@@ -58,4 +57,5 @@ def add_site(app: web.Application) -> None:
 
 @functools.cache
 def _description() -> str:
+    """Parse on demand: it takes half a second, which every start of a node would pay."""
     return json.dumps(yaml.safe_load((FOLDER.parent / "openapi.yaml").read_text()))
