@@ -40,13 +40,13 @@ def project(tmp_path):
     """Return a folder with our settings of pytest and the samples as its unit tests."""
     (tmp_path / "tests/unit").mkdir(parents=True)
     (tmp_path / "tests/unit/test_samples.py").write_text(SAMPLES)
-    (tmp_path / "tests/conftest.py").write_text("pytest_plugins = ['tests.harness.isolation']")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     return tmp_path
 
 
 def flakes(project, *arguments):
     command = [sys.executable, "-m", "tests.soak.flakes", "--json", *arguments]
+    command += ["-p", "tests.harness.isolation"]
     environment = os.environ | {"PYTHONPATH": str(ROOT), "TMPDIR": str(project)}
     return subprocess.run(command, cwd=project, env=environment, capture_output=True, check=False)
 
