@@ -120,6 +120,8 @@ class MemoryLog:
             ranges = []
             for partition, offset in at.items():
                 at[partition] = ends.get(partition, offset)
+                if (stable := self._cluster.open_transactions.get((topic, partition))) is not None:
+                    at[partition] = max(offset, stable)
                 corrupt_at = self._cluster.first_corrupt(
                     (topic, partition), range(offset, at[partition])
                 )

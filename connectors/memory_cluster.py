@@ -268,12 +268,21 @@ class MemoryCluster:
         part.end += 1
         return part.end - 1
 
-    def abort(self, tp: TopicPartition, from_offset: int) -> None:
-        """Hide the records from an offset on, which a transaction has only just appended."""
+    def abort(self, tp: TopicPartition, from_offset: int, to_offset: int | None = None) -> None:
+        """Hide the records that a transaction has appended; without `to_offset`, up to the end."""
         part = self._partition(*tp)
         first = bisect_left(part.records, from_offset, key=_OFFSET)
-        part.aborted += part.records[first:]
-        del part.records[first:]
+        last = bisect_left(part.records, part.end if to_offset is None else to_offset, key=_OFFSET)
+        part.aborted += part.records[first:last]
+        del part.records[first:last]
+
+    def compact(self, tp: TopicPartition) -> None:
+        """Keep only each key's last committed record, up to the last stable offset."""
+        part = self._partition(*tp)
+        stable = self.open_transactions.get(tp, part.end)
+        newest = {r.key: r.offset for r in part.records if r.offset < stable}
+        part.records = [r for r in part.records if r.offset >= newest.get(r.key, 0)]
+        part.aborted = [r for r in part.aborted if r.offset >= stable]
 
     def read_uncommitted(self, tp: TopicPartition) -> list[LogRecord]:
         """Return a partition's records, with those that `abort` has hidden."""

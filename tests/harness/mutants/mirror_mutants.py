@@ -52,4 +52,16 @@ MIRRORING: Final = (
         "async with self._turns.setdefault(partition, asyncio.Lock()):",
         "async with asyncio.Lock():",
     ),
+    Mutant(  # found in the real code
+        "mirror: a promotion waits two seconds, not for the transactions in flight",
+        "streams.mirror.io.cutover:promote",
+        "await settle()",
+        "await asyncio.sleep(2)",
+    ),
+    Mutant(  # found in the real code
+        "mirror: only a claim fences, although compaction may remove it",
+        "connectors.kafka.claims:Claim.forbids",
+        "if self.is_lost or not foreign:",
+        "if True:",
+    ),
 )

@@ -1,13 +1,15 @@
 """Copies topics between two regions in virtual time, while links, nodes and Kafka fail.
 
-It runs the product's own loops (`streams.mirror.io`). Only Kafka and the sockets are stood in for:
-logs are in memory, and a session is two queues with a delay.
+It runs the product's own loops (`streams.mirror.io`) and its own Kafka writer. Only Kafka and the
+sockets are stood in for: logs are in memory behind a `FakeBroker`, and a session is two queues with
+a delay.
 
-What goes wrong: transactions fail, before or after they are written, and their ids are blocked;
-sessions end at any moment, some after one of their directions has gone silent; partitions move
-between the nodes of both regions, and two nodes may both think that they own one; a broker tells an
-old end of its log; retention deletes records before they are copied, and an operator resumes the
-copy; the Schema Registries of both regions do not answer.
+What goes wrong: requests, answers and markers are lost or late, so that transactions time out and
+their ids are blocked; sessions end at any moment, some after one of their directions has gone
+silent; partitions move between the nodes of both regions, and nodes that have left their group go
+on; `dwcp.mirror` is compacted; a broker tells an old end of its log; retention deletes records
+before they are copied, and an operator resumes the copy; the Schema Registries of both regions do
+not answer; an operator forces a promotion, and producers start at once.
 """
 
 import asyncio
@@ -17,20 +19,19 @@ import random
 import struct
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 from structlog.testing import capture_logs
 
-from connectors.log import Append, LogRecord, NewRecord, TopicSpec
-from connectors.memory import MemoryCluster, MemoryLog, MemoryWriter
-from schemas.errors import (
-    DwcpError,
-    LogUnavailableError,
-    OutcomeUnknownError,
-    SchemaRegistryError,
-)
+from connectors.kafka.claims import Claim
+from connectors.log import LogRecord, NewRecord, TopicSpec
+from connectors.memory import MemoryCluster, MemoryLog
+from schemas.errors import DwcpError, InvalidChangeError, LogError, SchemaRegistryError
 from schemas.registry import Record, decode_bare, encode_bare
 from streams import topics
+from streams.mirror.io import cutover
 from streams.mirror.io.mirror import Mirror, MirrorSettings
 from streams.mirror.io.registry import Registry
 from streams.mirror.io.slots import Place
@@ -38,7 +39,8 @@ from streams.mirror.io.source import MirrorSource
 from streams.mirror.io.upstream import Upstream
 from streams.mirror.messages import SourceNode
 from streams.mirror.rules import Rule
-from streams.ownership.assignment import Assignment, Share
+from tests.harness.simulated.broker import FakeBroker
+from tests.harness.simulated.mirror_group import Group, deal
 from tests.harness.virtual_time import run
 from transport.amst.traffic import Traffic
 from transport.messages import supported_capabilities
@@ -48,70 +50,37 @@ SLOTS = 3
 CAPABILITIES = supported_capabilities()
 TOPICS = ("orders", "payments")
 FRAMED = "orders"  # its keys name schemas
+PROMOTED = "payments"  # in schedules with a promotion; it keeps its name there
+NEW = b"written after the promotion"
 OTHER_ID = 1_000  # between a schema's ids in the two registries
 PARTITIONS = 4
-
-
-class FailingWriter(MemoryWriter):
-    """Fails now and then: before it writes, or after, when only the answer is lost."""
-
-    dice = random.Random(0)
-    failures = 0.0
-
-    async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
-        await asyncio.sleep(self.dice.random() * 0.1)
-        chance = self.dice.random()
-        if chance < self.failures / 2:
-            for one in appends:  # what a transaction wrote before it failed stays, and is not read
-                self._cluster.append(
-                    one.topic, one.partition, NewRecord(None, b""), is_aborted=True
-                )
-            self._failure = LogUnavailableError("no broker")
-            raise self._failure
-        found = await super().append_all(appends)
-        await asyncio.sleep(self.dice.random() * 0.1)
-        if chance < self.failures:
-            self._failure = OutcomeUnknownError("no answer")
-            raise self._failure
-        return found
-
-    def _is_overtaken(self, *_: object) -> bool:
-        """Nothing is compacted here, so claims must do alone: else keys would hide their faults."""
-        return False
+WRITING_S = 10
+CALM_S = 60  # for the copies to be complete, once nothing fails
 
 
 class FailingLog(MemoryLog):
-    """A log whose writers fail now and then."""
+    """Tells an old end now and then, as a broker that was paused does when it wakes."""
 
-    def __init__(self, cluster: MemoryCluster, dice: random.Random, failures: float) -> None:
+    def __init__(self, cluster: MemoryCluster, world: "World") -> None:
         super().__init__(cluster)
-        self._own = cluster
-        self._kind: type[FailingWriter] = type(
-            "Writer", (FailingWriter,), {"dice": dice, "failures": failures}
-        )
-
-    async def open_writer(self, name: str, *spare_names: str) -> MemoryWriter:
-        await asyncio.sleep(0.01)
-        is_blocked = spare_names and self._kind.dice.random() < 2 * self._kind.failures
-        return self._kind(self, self._own, spare_names[0] if is_blocked else name)
+        self._world = world
 
     async def end_offsets(
         self, topic: str, partitions: Collection[int] | None = None
     ) -> dict[int, int]:
-        """Tell an old end now and then, as a broker that was paused does when it wakes."""
         ends = await super().end_offsets(topic, partitions)
-        if self._kind.dice.random() >= self._kind.failures:
+        if not self._world.fails():
             return ends
         starts = await self.start_offsets(topic, partitions)
-        return {p: self._kind.dice.randint(starts[p], end) for p, end in ends.items()}
+        return {p: self._world.dice.randint(starts[p], end) for p, end in ends.items()}
 
 
 class FailingRegistry(Registry):
     """A Schema Registry that does not answer now and then."""
 
-    def __init__(self, log: FailingLog) -> None:
+    def __init__(self, world: "World") -> None:
         super().__init__("")
-        self._kind = log._kind
+        self._world = world
 
     async def read(self, subject: str, number: int) -> list[str] | None:
         await self._wait()
@@ -123,8 +92,8 @@ class FailingRegistry(Registry):
         return int([*versions][-1]) + OTHER_ID
 
     async def _wait(self) -> None:
-        await asyncio.sleep(self._kind.dice.random() * 0.1)
-        if self._kind.dice.random() < self._kind.failures:
+        await asyncio.sleep(self._world.dice.random() * 0.1)
+        if self._world.fails():
             raise SchemaRegistryError("no answer")
 
 
@@ -139,17 +108,25 @@ class Schedule:
 
     Attributes:
         seed: Of all that is left to chance.
-        failures: Share of transactions that fail.
+        failures: Share of answers that are wrong or missing; see also `FakeBroker`.
         session_s: How long a session lasts, on average.
-        records: Written in all.
+        records: Written in all, within about `WRITING_S`.
+        partitions: Of each topic.
         retention: Share of writes after which old records of a partition are deleted.
+        rebalances: Share of the ends of sessions at which the target's group changes.
+        compacts: Whether `dwcp.mirror` is compacted.
+        promotes: Whether a promotion is forced.
     """
 
     seed: int
     failures: float = 0.1
-    session_s: float = 1.0
-    records: int = 400
+    session_s: float = 1.5
+    records: int = 200
+    partitions: int = PARTITIONS
     retention: float = 0.02
+    rebalances: float = 0.8
+    compacts: bool = False
+    promotes: bool = False
 
 
 class MirrorReport(NamedTuple):
@@ -172,7 +149,7 @@ class MirrorReport(NamedTuple):
 
 @dataclass
 class World:
-    """Two regions with two nodes each; `west` copies topics of `east`.
+    """Two regions; `west` copies topics of `east`.
 
     Attributes:
         written: Committed records of each partition, also those that retention has deleted.
@@ -188,29 +165,39 @@ class World:
     dice: random.Random = field(init=False)
     east: MemoryCluster = field(init=False)
     west: MemoryCluster = field(init=False)
+    broker: FakeBroker = field(init=False)
 
     def __post_init__(self) -> None:
         self.dice = random.Random(self.schedule.seed)
         self.east, self.west = (MemoryCluster(lambda: 0) for _ in range(2))
+        self.broker = FakeBroker(self.west, self.dice, self.schedule.failures)
         for cluster in (self.east, self.west):
             for spec in topics.topic_specs(topics.TopicSettings(SLOTS)):
                 cluster.create(spec)
         for topic in TOPICS:
-            self.east.create(TopicSpec(topic, PARTITIONS))
-            self.written |= {(topic, partition): [] for partition in range(PARTITIONS)}
+            self.east.create(TopicSpec(topic, self.schedule.partitions))
+            self.written |= {
+                (topic, partition): [] for partition in range(self.schedule.partitions)
+            }
+
+    def fails(self) -> bool:
+        """Tell whether something goes wrong now."""
+        return self.dice.random() < self.broker.failures
 
     def node(self, region: str, peer: str, cluster: MemoryCluster) -> Mirror:
-        """Start a node's mirror."""
-        rules = [Rule("east", topic, schema_ids=topic == FRAMED) for topic in TOPICS]
-        log = FailingLog(cluster, self.dice, self.schedule.failures)
-        registry = FailingRegistry(log)
+        """Start a node's mirror; it has a `MemoryWriter` until `broker` is attached to its log."""
+        rules = [
+            Rule("east", topic, schema_ids=topic == FRAMED, same_name=self._is_promoted(topic))
+            for topic in TOPICS
+        ]
+        registry = FailingRegistry(self)
         settings = MirrorSettings(region, (peer,), SLOTS, window_bytes=2_000, registry=registry)
-        return Mirror(settings, log, rules if region == "west" else [])
+        return Mirror(settings, FailingLog(cluster, self), rules if region == "west" else [])
 
     async def write(self) -> None:
         """Write records, some of them in transactions that are aborted; old ones are deleted."""
         for number in range(self.schedule.records):
-            place = (self.dice.choice(TOPICS), self.dice.randrange(PARTITIONS))
+            place = (self.dice.choice(TOPICS), self.dice.randrange(self.schedule.partitions))
             record = NewRecord(framed(number // 20 + 1), b"%d" % number, (), number)
             is_aborted = self.dice.random() < 0.1
             offset = self.east.append(*place, record, is_aborted=is_aborted)
@@ -222,7 +209,7 @@ class World:
                 gone = {record.value for record in kept.records} - {*_values(self.east, *place)}
                 self.lost |= {value for value in gone - {*self.copied(place)} if value is not None}
             self.east.appended.set()
-            await asyncio.sleep(self.dice.expovariate(100))
+            await asyncio.sleep(self.dice.expovariate(self.schedule.records / WRITING_S))
 
     async def operate(self, node: Mirror) -> None:
         """Resume what was stopped because records are gone, as an operator does; for ever."""
@@ -234,10 +221,43 @@ class World:
                     rule = replace(node.rule("east", row["topic"]), resume_at="earliest")
                     await node.change("east", rule.topic, replace(rule, resumed_ms=decision))
 
+    async def compact(self) -> None:
+        """Compact `dwcp.mirror` again and again; for ever."""
+        while self.schedule.compacts:
+            await asyncio.sleep(self.dice.expovariate(4))
+            for slot in range(SLOTS):
+                self.west.compact((topics.MIRROR, slot))
+
+    async def promote(self, group: Group) -> None:
+        """Force a promotion, on any node and until it succeeds; then write to each partition."""
+
+        async def status() -> list[Any]:
+            return [row for node in group.members for row in node.to_json()]
+
+        await asyncio.sleep(self.dice.uniform(1, 6))
+        while self.schedule.promotes:
+            self.broker.produce_stalls = self.dice.uniform(0, 3)  # a failover comes at a bad time
+            node = self.dice.choice(group.nodes)
+            settle = partial(
+                node.settler.settle_region, "east", partial(group.settle, node, "east")
+            )
+            with contextlib.suppress(LogError, InvalidChangeError):
+                if self.west.has(PROMOTED, 0):
+                    order = cutover.Order("east", PROMOTED, force=True)
+                    await cutover.promote(node, order, status, settle)
+                    for partition in range(self.schedule.partitions):
+                        await node.log.append(PROMOTED, partition, [NewRecord(None, NEW)])
+                    return
+            await asyncio.sleep(1)
+
     def copied(self, place: Place) -> list[bytes | None]:
-        """Return what a copy holds."""
-        name = f"east.{place[0]}"
-        return _values(self.west, name, place[1]) if name in self.west.topics() else []
+        """Return what a consumer of committed records reads in a copy."""
+        return [record.value for record in self._copy(place)]
+
+    def overwritten(self) -> list[str]:
+        """Return where a mirrored record stands behind one that was written after the promotion."""
+        copies = {place: self.copied(place) for place in self.written}
+        return [f"{place}: {copy}" for place, copy in copies.items() if NEW in copy[:-1]]
 
     def differences(self) -> list[str]:
         """Return in what copies differ from all that was written; each record once, in order."""
@@ -245,13 +265,16 @@ class World:
         for place, written in self.written.items():
             copy = self.copied(place)
             wanted = [value for value in written if value in copy or value not in self.lost]
+            if self._is_promoted(place[0]):  # by force, so its end may be missing
+                wanted = [*wanted[: len(copy) - 1], NEW]
             if wanted != copy:
                 found.append(f"{place[0]}/{place[1]}: {wanted} became {copy}")
             added = OTHER_ID if place[0] == FRAMED else 0
             found += [
                 f"{place[0]}/{place[1]}: {record} names another schema"
-                for record in (_records(self.west, f"east.{place[0]}", place[1]) if copy else ())
-                if record.key != framed(int(record.value or b"") // 20 + 1 + added)
+                for record in (self._copy(place))
+                if record.value != NEW
+                and record.key != framed(int(record.value or b"") // 20 + 1 + added)
             ]
         return found
 
@@ -259,14 +282,25 @@ class World:
         """Return where a reader that changes region would miss a record, by the offset maps."""
         found = []
         for topic, partition in self.written:
+            if self._is_promoted(topic):
+                continue
             map_ = node._slots.get("east", partition % SLOTS).map((topic, partition))
-            copy = _records(self.west, f"east.{topic}", partition)
-            at = {record.value: record.offset for record in copy}
+            at = {record.value: record.offset for record in self._copy((topic, partition))}
             for record in _records(self.east, topic, partition):
                 here = at[record.value]
                 if map_.to_target(record.offset) > here or map_.to_source(here) > record.offset:
                     found.append(f"{topic}/{partition}: {record.offset} is {here}")
         return found
+
+    def _is_promoted(self, topic: str) -> bool:
+        return self.schedule.promotes and topic == PROMOTED
+
+    def _copy(self, place: Place) -> list[LogRecord]:
+        tp = (place[0] if self._is_promoted(place[0]) else f"east.{place[0]}", place[1])
+        if not self.west.has(*tp):
+            return []
+        start, end = self.west.offsets(tp[0])[tp[1]]
+        return self.west.read(*tp, start, self.west.open_transactions.get(tp, end)).records
 
 
 def _values(cluster: MemoryCluster, topic: str, partition: int) -> list[bytes | None]:
@@ -342,33 +376,33 @@ async def simulate(schedule: Schedule) -> MirrorReport:
     """Run a schedule and say what went wrong."""
     world = World(schedule)
     sources = [world.node("east", "west", world.east) for _ in range(2)]
-    targets = [world.node("west", "east", world.west) for _ in range(2)]
-    running = [asyncio.ensure_future(target.run()) for target in targets]
+    targets = [world.node("west", "east", world.west) for _ in range(3)]
+    for target in targets:
+        world.broker.attach(target.log)
+    group = Group(world.dice, targets, is_unruly=not schedule.compacts)
+    writing, promoting = map(asyncio.ensure_future, (world.write(), world.promote(group)))
+    running = [writing, promoting, asyncio.ensure_future(world.compact())]
+    running += [asyncio.ensure_future(target.run()) for target in targets]
     running += [asyncio.ensure_future(world.operate(target)) for target in targets]
-    writing = asyncio.ensure_future(world.write())
-    everything = frozenset(range(SLOTS))
+    group.rebalance()
     while not writing.done():
-        _rebalance(world.dice, targets)
-        lasting_s = world.dice.expovariate(1 / schedule.session_s)
-        ends = itertools.product(zip(sources, _shares(world.dice), strict=True), targets)
-        await _link(world, lasting_s, [(source, target, slots) for (source, slots), target in ends])
-    for mirror in (*sources, *targets):
-        assert isinstance(mirror._log, FailingLog)
-        mirror._log._kind.failures = 0.0
-    targets[1].hold(frozenset())
-    targets[0].hold(everything)
-    await _link(world, 60, [(sources[0], targets[0], everything)], is_calm=True)
-    wrong = world.differences()
-    check = "each record once, in order" if wrong else ""
-    if not wrong:
-        rows = targets[0].to_json()
-        wrong = [
-            f"{row['topic']}: {row['state']}, {row['reason']}" for row in rows if row["reason"]
-        ]
-        check = "all copies are up again" if wrong else ""
-    if not wrong:
-        wrong = world.skipped(targets[0])
-        check = "who changes region skips nothing" if wrong else ""
+        linked = group.reachable()
+        ends = itertools.product(zip(sources, deal(world.dice, SLOTS, 2), strict=True), linked)
+        pairs = [(source, target, slots) for (source, slots), target in ends]
+        await _link(world, world.dice.expovariate(1 / schedule.session_s), pairs)
+        if world.dice.random() < schedule.rebalances:
+            group.rebalance()
+    world.broker.failures = 0.0
+    group.shrink_to_first()
+    pair = (sources[0], targets[0], frozenset(range(SLOTS)))
+    running.append(asyncio.ensure_future(_link(world, 2 * CALM_S, [pair], is_calm=True)))
+    good_s = 0
+    for _ in range(CALM_S):
+        await asyncio.sleep(1)
+        check, wrong = _broken_promise(world, targets[0])
+        good_s = good_s + 1 if world.broker.is_idle and not check else 0
+        if good_s == 3:
+            break
     for task in running:
         task.cancel()
     await asyncio.wait(running)
@@ -379,26 +413,43 @@ async def simulate(schedule: Schedule) -> MirrorReport:
     return MirrorReport(schedule.seed, check, "; ".join(wrong), *numbers)
 
 
+def _broken_promise(world: World, node: Mirror) -> tuple[str, list[str]]:
+    if wrong := world.overwritten():
+        return "nothing is mirrored after a promotion", wrong
+    if wrong := world.differences():
+        return "each record once, in order", wrong
+    rows = [row for row in node.to_json() if not world._is_promoted(row["topic"])]
+    if wrong := [f"{r['topic']}: {r['state']}, {r['reason']}" for r in rows if r["reason"]]:
+        return "all copies are up again", wrong
+    if wrong := world.skipped(node):
+        return "who changes region skips nothing", wrong
+    return "", []
+
+
 def run_mirror(seed: int) -> MirrorReport:
     """Run the schedule of a seed."""
     random.seed(seed)  # the audit log waits a random time before it tries again
-    with capture_logs():  # each fault is logged, and stdout is for results
-        # Frequent overruns make an operator's decision coincide with a rebalance.
-        return run(simulate(Schedule(seed, retention=0.15) if seed % 2 else Schedule(seed)))
-
-
-def _rebalance(dice, nodes):
-    """Assign shares, or whole slots as during an upgrade; a zombie keeps what it had."""
-    generation = dice.randbytes(8).hex() if dice.random() < 0.5 else ""
-    for number, (node, slots) in enumerate(zip(dice.sample(nodes, 2), _shares(dice), strict=True)):
-        if dice.random() >= 0.2:
-            node.assign(Assignment(slots, Share(number, 2, generation) if generation else None))
-
-
-def _shares(dice: random.Random) -> list[frozenset[int]]:
-    """Deal the slots to two nodes."""
-    cut, order = dice.randrange(SLOTS + 1), dice.sample(range(SLOTS), SLOTS)
-    return [frozenset(order[:cut]), frozenset(order[cut:])]
+    schedule = (
+        Schedule(seed),
+        # A stale owner does harm where a generation and its writers last.
+        Schedule(
+            seed,
+            failures=0.02,
+            session_s=2,
+            records=120,
+            partitions=6,
+            rebalances=0.1,
+            compacts=True,
+        ),
+        Schedule(seed, rebalances=0.3, compacts=True, promotes=True),
+    )[seed % 3]
+    if seed % 2:  # frequent overruns make an operator's decision coincide with a rebalance
+        schedule.retention = 0.15
+    # Without compaction, claims must do alone: the fence by keys would hide their faults.
+    forbids = Claim.forbids if schedule.compacts else lambda claim, _: claim.is_lost
+    # Each fault is logged, and stdout is for results.
+    with capture_logs(), patch.object(Claim, "forbids", forbids):
+        return run(simulate(schedule))
 
 
 async def _link(
@@ -420,10 +471,12 @@ async def _link(
             await asyncio.sleep(0.1)
 
     tasks = [asyncio.ensure_future(again(*pair)) for pair in pairs if pair[2]]
-    await asyncio.sleep(lasting_s)
-    is_over.set()
-    for task in tasks:
-        task.cancel()
-    for found in await asyncio.gather(*tasks, return_exceptions=True):
-        if isinstance(found, Exception):
-            raise found
+    try:
+        await asyncio.sleep(lasting_s)
+    finally:
+        is_over.set()
+        for task in tasks:
+            task.cancel()
+        for found in await asyncio.gather(*tasks, return_exceptions=True):
+            if isinstance(found, Exception):
+                raise found
