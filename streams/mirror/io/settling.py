@@ -3,8 +3,8 @@
 A rule that stops a topic takes effect on each node when that node reads it, and a transaction in
 flight then still commits, perhaps much later: after a quota, or when a lost Produce is retried.
 Producers that start meanwhile would see older records land behind theirs. So after storing such a
-rule, a command asks each node to *settle*: to read the rule, finish its transaction, and hold its
-claims, which fences the nodes that have left the group.
+rule, a command asks each node to *settle*: to read the rule, finish its transaction, and claim its
+slots anew, which fences the nodes that have left the group.
 
 If a node does not confirm that, the command fences all writers of the source region. A writer
 reads the rules after each claim, so the one that claims after the fence knows the new rule. The
@@ -51,7 +51,10 @@ class Settler:
         await self._read_rules()
         slots = self._slots
         numbers = [n for n in range(slots.count) if slots.share or slots.owns(source, "", n)]
-        await _open_all([slots.get(source, number) for number in numbers])
+        own = [slots.get(source, number) for number in numbers]
+        # A node that writes nothing has not noticed if a stale one has claimed after it.
+        await asyncio.gather(*map(Slot.close, own))
+        await _open_all(own)
         # An expelled node does not know all who write now.
         await slots.get(source, 0).shared.membership.confirm()
 

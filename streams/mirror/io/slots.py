@@ -243,7 +243,7 @@ class Slot:
 
     async def _settle(self) -> None:
         """Wait for the transaction in flight, whose caller may be gone."""
-        if self.transaction is not None and self._is_writing:
+        while self.transaction is not None and self._is_writing:
             await asyncio.wait({self.transaction})
 
     async def _read_positions(self, writer: AtomicWriter) -> None:
