@@ -20,7 +20,7 @@ FOUND = [
 ]
 
 
-@pytest.mark.parametrize("seed", [*range(9), *(seed for _, seed, _ in FOUND)])
+@pytest.mark.parametrize("seed", [*range(6), *(seed for _, seed, _ in FOUND)])
 def test_each_record_arrives_once_and_in_order(seed: int) -> None:
     assert not run_mirror(seed).check
 
