@@ -15,7 +15,6 @@ HANDFUL = (
     "delta: a unit that would come back otherwise is taken",
     "duplicates are applied again",
     "heartbeats carry an old digest",
-    "mirror: an operator's decision is carried out by each node",
 )
 
 
