@@ -26,9 +26,10 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
-from tests.harness.waiting import wait_until
+from tests.harness.waiting import POLL_S, wait_until
 
 TIMEOUT_S = 90
+_QUERY_S = 10
 _GONE = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_PARTITION, KafkaError._UNKNOWN_TOPIC)
 
 
@@ -96,6 +97,20 @@ class StockKafka:
         producer = Producer({**self.config, "linger.ms": 1_000, **(config or {})})
         return _produce(producer, topic, records, partition)
 
+    def write_numbered(self, topic, numbers, config=None):
+        """Spread records over three partitions, in a transaction if `config` names one."""
+        producer = Producer({**self.config, "linger.ms": 5, **(config or {})})
+        producer.list_topics(topic, TIMEOUT_S)
+        if is_transactional := "transactional.id" in (config or {}):
+            producer.init_transactions(TIMEOUT_S)
+            producer.begin_transaction()
+        for number in numbers:
+            text = b"%d" % number
+            producer.produce(topic, text * 20, text, number % 3, headers=[("n", text)])
+        if is_transactional:
+            producer.commit_transaction(TIMEOUT_S)
+        assert producer.flush(TIMEOUT_S) == 0
+
     @contextlib.contextmanager
     def transaction(self, topic, records, partition=0, *, commit=True):
         """Write records in a transaction that stays open during the block."""
@@ -108,34 +123,56 @@ class StockKafka:
         finally:
             (producer.commit_transaction if commit else producer.abort_transaction)(TIMEOUT_S)
 
-    def read(self, topic, *, committed=True):
-        """Return {partition: {offset: Content}}; empty if the topic does not exist."""
-        records = {partition: {} for partition in range(self.partition_count(topic))}
-        unfinished, deadline = set(records), time.monotonic() + TIMEOUT_S
+    def read(self, topic, *, committed=True, is_live=False):
+        """Return {partition: {offset: Content}}; empty if the topic does not exist.
+
+        Leaders may move meanwhile. Of a topic that `is_live`, about the records that it holds now,
+        as a reader seldom meets its end; such a read hardly waits for a leader.
+        """
+        deadline = time.monotonic() + (patience_s := _QUERY_S if is_live else TIMEOUT_S)
         isolation = "read_committed" if committed else "read_uncommitted"
-        with self._consumer("oracle", {"isolation.level": isolation}) as consumer:
-            consumer.assign([TopicPartition(topic, p, OFFSET_BEGINNING) for p in records])
-            while unfinished:
-                assert time.monotonic() < deadline, f"cannot read {topic} {unfinished}"
+        with self.consumer("oracle", {"isolation.level": isolation}) as consumer:
+            ends = _end_offsets(consumer, topic, deadline)
+            records, reached = {p: {} for p in sorted(ends)}, dict.fromkeys(ends, -1)
+            consumer.assign([TopicPartition(topic, p, OFFSET_BEGINNING) for p in ends])
+            # A new leader reports EOF too early, until its high watermark has caught up.
+            while any(reached[partition] < end for partition, end in ends.items()):
                 if (message := consumer.poll(1)) is None:
-                    continue
-                if message.error() is None:
+                    if time.monotonic() > deadline:
+                        raise KafkaException(f"{topic} is read up to {reached}, not {ends}")
+                    latest = _end_offsets(consumer, topic, deadline)  # it may be a new topic now
+                    ends = {p: min(end, latest[p]) for p, end in ends.items() if p in latest}
+                elif (error := message.error()) is None:
+                    deadline = time.monotonic() + patience_s
                     headers = tuple(message.headers() or ())
                     records[message.partition()][message.offset()] = Content(
                         message.key(), message.value(), message.timestamp()[1], headers
                     )
-                elif message.error().code() in (KafkaError._PARTITION_EOF, *_GONE):
-                    unfinished.discard(message.partition())
+                    if is_live:
+                        reached[message.partition()] = message.offset()
+                elif error.code() == KafkaError._PARTITION_EOF:
+                    reached[message.partition()] = message.offset()
+                elif error.code() in _GONE:
+                    ends.pop(message.partition(), None)
                 else:
-                    raise KafkaException(message.error())
+                    raise KafkaException(error)
         return records
+
+    def records(self, topic):
+        """Return {partition: [Content]}: what a copy shares with its source."""
+        return {partition: [*held.values()] for partition, held in self.read(topic).items()}
+
+    def until_same(self, topic, target, copy):
+        """Wait until `copy` in the `StockKafka` `target` is the same as `topic` is now."""
+        records = self.records(topic)
+        wait_until(lambda: target.records(copy) == records, TIMEOUT_S, f"the copy of {topic}")
 
     def values(self, topic, partition=0):
         return [record.value for record in self.read(topic).get(partition, {}).values()]
 
     def commit(self, group, topic, offset, partition=0, metadata=""):
         position = TopicPartition(topic, partition, offset, metadata)
-        with self._consumer(group) as consumer:
+        with self.consumer(group) as consumer:
             consumer.commit(offsets=[position], asynchronous=False)
 
     def committed(self, group, topic):
@@ -152,7 +189,7 @@ class StockKafka:
             for partition, records in self.read(topic).items()
         }
 
-    def _consumer(self, group, config=None):
+    def consumer(self, group, config=None):
         defaults = {
             "group.id": group,
             "enable.auto.commit": False,
@@ -172,6 +209,22 @@ def unless_deleted():
     except KafkaException as error:
         if error.args[0].code() not in _GONE:
             raise
+
+
+def _end_offsets(consumer, topic, deadline):
+    """Ask again while a leader changes: librdkafka does not retry a query of watermarks."""
+    while True:
+        try:
+            return {
+                partition: consumer.get_watermark_offsets(
+                    TopicPartition(topic, partition), _QUERY_S
+                )[1]
+                for partition in consumer.list_topics(topic, _QUERY_S).topics[topic].partitions
+            }
+        except KafkaException:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(POLL_S)
 
 
 def _wait(futures):

@@ -12,7 +12,6 @@ from connectors.kafka.cluster import Cluster
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.harness.three_brokers import ThreeBrokers
 from tests.harness.waiting import pause_s
-from tests.soak.kills.topics import read_all
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -24,8 +23,8 @@ READER_DELAYS_S = (0.0, 0.05, 0.1, 0.2)
 
 async def read_after(delay_s, bootstrap):
     await pause_s(delay_s)
-    records = await asyncio.to_thread(list, read_all(bootstrap, TOPIC))
-    return {(record.partition(), record.value()) for record in records}
+    partitions = await asyncio.to_thread(StockKafka(bootstrap).records, TOPIC)
+    return {(p, record.value) for p, records in partitions.items() for record in records}
 
 
 async def test_acknowledged_records_are_read_right_after_an_election(tmp_path):

@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from confluent_kafka import KafkaException, Producer
-from confluent_kafka.admin import AdminClient, NewTopic
 
 from tests.harness.oracles.copied import Logs, Numbered, Place
+from tests.harness.stock import StockKafka
 from tests.soak.kills import topics
 
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
@@ -35,13 +35,9 @@ _TIMEOUT_S: Final = 30.0
 
 def create(bootstrap: str, replication_factor: int = 1) -> None:
     """Create the topics."""
-    admin = AdminClient({"bootstrap.servers": bootstrap})
-    new = [
-        NewTopic(name, count, replication_factor, config=_COMPACTION if name == COMPACTED else {})
-        for name, count in TOPICS.items()
-    ]
-    for made in admin.create_topics(new).values():
-        made.result(_TIMEOUT_S)
+    kafka = StockKafka(bootstrap)
+    for name, count in TOPICS.items():
+        kafka.create(name, count, _COMPACTION if name == COMPACTED else {}, replication_factor)
 
 
 class Writer(threading.Thread):
@@ -138,23 +134,22 @@ def read(bootstrap: str, prefix: str = "", isolation: str = "read_committed") ->
     found: dict[Place, list[Numbered]] = {
         (topic, partition): [] for topic, count in TOPICS.items() for partition in range(count)
     }
+    kafka = StockKafka(bootstrap)
     for topic in TOPICS:
-        for message in topics.read_all(bootstrap, prefix + topic, isolation):
-            found[topic, message.partition()].append(_numbered(message))
+        partitions = kafka.read(prefix + topic, committed=isolation == "read_committed")
+        for partition, records in partitions.items():
+            found[topic, partition] = [*map(_numbered, records.values())]
     return found
 
 
 def count_copied(bootstrap: str, prefix: str) -> int:
     """Count what is copied, but for what may be compacted, as far as it can be read now."""
-    count = 0
+    count, kafka = 0, StockKafka(bootstrap)
     with contextlib.suppress(KafkaException, KeyError):  # no copies yet, or a broker is away
         for topic in (COMPRESSED, TRANSACTIONAL):
-            for _ in topics.read_all(bootstrap, prefix + topic, is_live=True):
-                count += 1
+            count += sum(map(len, kafka.read(prefix + topic, is_live=True).values()))
     return count
 
 
-def _numbered(message: Any) -> Numbered:
-    headers = topics.headers_of(message)
-    number = int(dict(headers)["number"])
-    return Numbered(number, message.key(), topics.digest_of(message, headers))
+def _numbered(record: Any) -> Numbered:
+    return Numbered(int(dict(record.headers)["number"]), record.key, topics.digest_of(record))

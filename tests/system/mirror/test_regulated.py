@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import sys
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
@@ -19,6 +18,7 @@ from dwcp.demo.ends import End
 from dwcp.demo.shaper import ShapedLink
 from schemas.errors import NodeError
 from streams import topics
+from tests.harness.cli import dwcp
 from tests.harness.waiting import until
 from tests.system.mirror.test_mirror import create, produce, row
 
@@ -220,12 +220,3 @@ async def holds(bootstrap: str, word: bytes, topic: str) -> bool:
         starts, ends = await log.start_offsets(topic), await log.end_offsets(topic)
         records = [r async for _, r in records_until(log, topic, starts, ends)]
         return any(word in (record.value or b"") for record in records)
-
-
-async def dwcp(*words: str) -> tuple[int | None, str]:
-    """Run a command and return its exit code and what it wrote."""
-    running = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "dwcp", *words, stdout=asyncio.subprocess.PIPE
-    )
-    output, _ = await running.communicate()
-    return running.returncode, output.decode()
