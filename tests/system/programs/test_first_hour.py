@@ -17,8 +17,8 @@ import pytest
 from dwcp.client.http import post_json
 from tests.harness.markdown import fenced, transcript
 from tests.harness.repository import PACKAGES, ROOT
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until, wait_until
-from tests.system.mirror.test_mirror import produce, until_same
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -117,22 +117,23 @@ def regions(stranger):
 async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger, regions) -> None:
     assert "loopback" in stranger.types("python -m dwcp link bench --list")
     here, there = regions
+    source, target = StockKafka(here["bootstrap"]), StockKafka(there["bootstrap"])
 
     stranger.types("dwcp state patch vm-17 /power=running")
     seen = f"dwcp state get vm-17 --url {there['url']}"
     await until(lambda: stranger.shows(seen, "running"), 30, "the write in us-east")
 
-    produce(here["bootstrap"], "orders", range(300))
-    await until_same(here["bootstrap"], "orders", there["bootstrap"], "eu-west.orders")
+    source.write_numbered("orders", range(300))
+    source.until_same("orders", target, "eu-west.orders")
 
     cut = {"from": "eu-west", "to": "us-east"}  # the console's button
     await post_json(here["url"], "/demo/links", {**cut, "is_cut": True})
     stranger.types("dwcp state patch vm-17 /power=stopped")
-    produce(here["bootstrap"], "orders", range(300, 400))
+    source.write_numbered("orders", range(300, 400))
     assert not stranger.shows(seen, "stopped")
     await post_json(here["url"], "/demo/links", {**cut, "is_cut": False})
     await until(lambda: stranger.shows(seen, "stopped"), 60, "the write after the cut")
-    await until_same(here["bootstrap"], "orders", there["bootstrap"], "eu-west.orders")
+    source.until_same("orders", target, "eu-west.orders")
     assert "orders" in stranger.types("dwcp mirror status")
 
 

@@ -15,8 +15,8 @@ from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from schemas.errors import NodeError
 from streams import topics
 from streams.replication import read_origin
+from tests.harness.cli import dwcp
 from tests.harness.waiting import until
-from tests.system.mirror.test_regulated import dwcp
 from tests.system.state.test_fallback import values
 
 pytestmark = pytest.mark.timeout(600)

@@ -16,9 +16,9 @@ from connectors.producer import StateProducer
 from dwcp.client.http import get_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from schemas.errors import NodeError
+from tests.harness.cli import dwcp
 from tests.harness.repository import ROOT
 from tests.harness.waiting import until
-from tests.system.mirror.test_regulated import dwcp
 from tests.system.state.test_gossip import WAIT_S, route_becomes
 
 pytestmark = pytest.mark.timeout(900)
