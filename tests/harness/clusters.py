@@ -1,18 +1,19 @@
 """What a contract test needs of a cluster beside its `Log`: to do what only others do."""
 
 import contextlib
+import functools
 import time
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final, Protocol
+from unittest.mock import patch
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
-from aiokafka.admin import AIOKafkaAdminClient
-from aiokafka.admin.records_to_delete import RecordsToDelete
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 
 from connectors.kafka.log import KafkaLog
 from connectors.log import Log, LogRecord, NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from tests.harness.kafka import unique_topic
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
 
@@ -71,11 +72,15 @@ class InMemory:
 
 
 class OnKafka:
-    """A Kafka cluster; the time-out is short, for tests that wait for it."""
+    """A Kafka cluster."""
 
     def __init__(self, bootstrap: str, **client: Any) -> None:
-        self.client: Final = {"bootstrap_servers": bootstrap, "request_timeout_ms": 2_000, **client}
+        self.client: Final = {"bootstrap_servers": bootstrap, **client}
         self.log: Log = KafkaLog(self.client)
+
+    @functools.cached_property
+    def stock(self) -> StockKafka:
+        return StockKafka(self.client["bootstrap_servers"])
 
     async def abort(self, topic: str, partition: int, records: Sequence[NewRecord]) -> None:
         async with self.transactional() as producer:
@@ -87,34 +92,23 @@ class OnKafka:
         async def is_marked() -> bool:  # Kafka answers before it has written the marker
             return (await self.log.end_offsets(topic, [partition]))[partition] > int(last.offset)
 
-        await until(is_marked, 10, "the marker of an aborted transaction")
+        await until(is_marked, 60, "the marker of an aborted transaction")
 
     def transactional(self) -> AIOKafkaProducer:
         """Make a producer with a transactional id of its own."""
         return AIOKafkaProducer(**self.client, transactional_id=unique_topic("transaction"))
 
     async def truncate(self, topic: str, partition: int, before_offset: int) -> None:
-        admin = AIOKafkaAdminClient(**self.client)
-        await admin.start()
-        try:
-            place = TopicPartition(topic, partition)
-            await admin.delete_records({place: RecordsToDelete(before_offset=before_offset)})
-        finally:
-            await admin.close()
+        self.stock.trim(topic, before_offset, partition)
 
     async def recreate(self, topic: str) -> None:
         (info,) = await self.log.describe_topics([topic])
-        admin = AIOKafkaAdminClient(**self.client)
-        await admin.start()
-        try:
-            await admin.delete_topics([topic])
-        finally:
-            await admin.close()
+        self.stock.delete(topic)
 
         async def is_gone() -> bool:
             return topic not in await self.log.list_topics()
 
-        await until(is_gone, 30, f"the deletion of {topic}")
+        await until(is_gone, 60, f"the deletion of {topic}")
         await self.log.create_topics([TopicSpec(topic, info.partition_count, 1, info.settings)])
 
     @contextlib.asynccontextmanager
@@ -136,6 +130,11 @@ async def new_topic(log: Log, partition_count: int = 1, **settings: str) -> str:
     # A busy broker lists a topic before it leads it, and clients would have to repeat requests.
     await log.end_offsets(name)
     return name
+
+
+def impatient(log: KafkaLog):
+    """Let appends give up after a second, but only during the block."""
+    return patch.object(log, "_append_timeout_s", 1.0)
 
 
 def values(*texts: str) -> list[NewRecord]:

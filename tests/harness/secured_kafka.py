@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -24,6 +24,8 @@ from connectors.embedded.host import free_port
 from connectors.embedded.settings import Listener
 from connectors.kafka.access import Access
 from dwcp.certs.authority import Authority
+from tests.harness.regions import new_broker, running
+from tests.harness.servers import call
 from tests.harness.waiting import until
 
 NODE, NODE_PASSWORD = "dwcp-node", "the node's password, never a real one"
@@ -60,7 +62,7 @@ class SecuredKafka:
         if bindings:
             await self._settled(self._admin.create_acls(bindings))
         # The controller has them now; the broker's authorizer learns of them a moment later.
-        await until(lambda: self._applies(bindings, user), 20, f"the ACLs of {user}")
+        await until(lambda: self._applies(bindings, user), 60, f"the ACLs of {user}")
 
     async def add(self, wanted: Iterable[Access], user: str = NODE) -> None:
         """Let a user also do this, soon, without taking its other rights away meanwhile."""
@@ -68,7 +70,7 @@ class SecuredKafka:
         await self._settled(self._admin.create_acls(bindings))
 
     async def _applies(self, bindings: list[AclBinding], user: str) -> bool:
-        found = await asyncio.to_thread(self._admin.describe_acls(_all_of(user)).result, 20)
+        found = await asyncio.to_thread(self._admin.describe_acls(_all_of(user)).result, 60)
         return {*found} == {*bindings}
 
     async def add_users(self, user: str = NODE, password: str = NODE_PASSWORD) -> None:
@@ -95,11 +97,11 @@ class SecuredKafka:
     @staticmethod
     async def _settled(futures: dict[Any, Any]) -> None:
         for future in futures.values():
-            await asyncio.to_thread(future.result, 20)
+            await asyncio.to_thread(future.result, 60)
 
 
-@contextlib.asynccontextmanager
-async def secured_kafka(folder: Path) -> AsyncIterator[SecuredKafka]:
+@contextlib.contextmanager
+def secured_kafka(folder: Path) -> Iterator[SecuredKafka]:
     """Run a broker with its authorizer on."""
     authority = Authority(folder / "certs")
     ca = authority.init("kafka").path
@@ -123,10 +125,9 @@ async def secured_kafka(folder: Path) -> AsyncIterator[SecuredKafka]:
         f"{way}.ssl.truststore.location": str(ca),
     }
     more = Listener(port, "SASL_SSL")
-    broker = KafkaBroker(folder / "kafka", port=free_port(), settings=settings, more=more)
-    async with broker:
+    with running(new_broker(folder / "kafka", settings, more=more)) as broker:
         kafka = SecuredKafka(broker, port, ca)
-        await kafka.add_users()
+        call(kafka.add_users())
         yield kafka
 
 

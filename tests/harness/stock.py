@@ -26,6 +26,7 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
+from tests.harness.polling import eventually
 from tests.harness.waiting import POLL_S, wait_until
 
 TIMEOUT_S = 90
@@ -53,6 +54,9 @@ class StockKafka:
             **(config or {}),
         }
         self.admin = AdminClient(self.config)
+
+    def topics(self):
+        return {*self.admin.list_topics(timeout=TIMEOUT_S).topics}
 
     def partition_count(self, topic):
         """Return 0 for a topic that does not exist."""
@@ -165,7 +169,7 @@ class StockKafka:
     def until_same(self, topic, target, copy):
         """Wait until `copy` in the `StockKafka` `target` is the same as `topic` is now."""
         records = self.records(topic)
-        wait_until(lambda: target.records(copy) == records, TIMEOUT_S, f"the copy of {topic}")
+        eventually(lambda: target.records(copy) == records, f"the copy of {topic}")
 
     def values(self, topic, partition=0):
         return [record.value for record in self.read(topic).get(partition, {}).values()]

@@ -1,40 +1,35 @@
-"""A broker with a faulty link before it: clients that come by the link meet its faults."""
+"""A broker behind the fault proxy: clients that come by the proxy meet its faults."""
 
-import contextlib
-from collections.abc import AsyncIterator
-from dataclasses import dataclass
-from pathlib import Path
-
-from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.host import free_port
+from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.settings import front
-from tests.harness.faults.proxy import FaultyLink
+from tests.harness.faults.kafka_proxy import KafkaProxy
+from tests.harness.regions import new_broker
+from tests.harness.servers import pinned
+
+_LINK_FAULTS = ("cut", "heal", "reset", "reset_after", "half_open", "swallow", "swallow_no_more")
 
 
-@dataclass(frozen=True, slots=True)
 class FrontedBroker:
-    """A running broker and the link before it.
+    """For `running`, or as a region's broker. Each start advertises a new `proxy`.
 
     Attributes:
-        broker: Its `bootstrap` passes the link by: for whoever checks.
-        link: The faults.
-        bootstrap: Kafka's address by the link: for whoever is tested.
+        bootstrap: The proxy's address: for whoever is tested.
+        lasting_bootstrap: Leads on to the proxy, and stays the same over restarts.
+        direct_bootstrap: Passes the proxy by: for whoever checks.
     """
 
-    broker: KafkaBroker
-    link: FaultyLink
-    bootstrap: str
+    def __init__(self, folder, settings=None):
+        self.folder, self._settings, self._port = folder, settings or {}, free_port()
+        self.lasting_bootstrap = f"{LOOPBACK}:{self._port}"
+        self.proxy = self.broker = None
 
+    async def start(self):
+        self.proxy = pinned(KafkaProxy(self._port), *_LINK_FAULTS)
+        port = await self.proxy.start()
+        self.broker = new_broker(self.folder, front(self._port, port) | self._settings)
+        self.bootstrap, self.direct_bootstrap = f"{LOOPBACK}:{port}", self.broker.bootstrap
+        await self.broker.start()
 
-@contextlib.asynccontextmanager
-async def fronted_broker(data_dir: Path) -> AsyncIterator[FrontedBroker]:
-    """Run a broker that clients reach by a faulty link, also after its metadata's answer."""
-    port = free_port()
-    link = FaultyLink("127.0.0.1", port)
-    proxy_port = await link.start()
-    try:
-        settings = front(port, proxy_port)
-        async with KafkaBroker(data_dir, port=free_port(), settings=settings) as broker:
-            yield FrontedBroker(broker, link, f"127.0.0.1:{proxy_port}")
-    finally:
-        await link.stop()
+    async def stop(self):
+        for server in filter(None, (self.proxy, self.broker)):
+            await server.stop()

@@ -1,6 +1,6 @@
-"""A loopback proxy for one broker that delays, drops and cuts single requests.
+"""The layer of the fault proxy that delays, drops and cuts single requests of Kafka's.
 
-The broker has to advertise the proxy's port. Faults may be injected from any thread.
+The broker has to advertise the proxy's port. Any thread may inject a `Fault`.
 """
 
 import asyncio
@@ -9,6 +9,7 @@ import enum
 from dataclasses import dataclass
 
 from connectors.embedded.host import LOOPBACK, free_port
+from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.relays import serving
 from tests.harness.waiting import pause_s, until
 
@@ -65,21 +66,27 @@ class Fault:
         return self.skip < 0
 
 
-class KafkaProxy:
+class KafkaProxy(FaultyLink):
+    """A faulty link whose far end reads whole requests, and passes them on to the broker."""
+
     def __init__(self, broker_port):
-        self.port = free_port()
-        self.connection_count = 0
+        port = free_port()
+        super().__init__(LOOPBACK, port)
+        self.accepted_count = 0
+        self._far_end = f"{LOOPBACK}:{port}"
         self._broker_port = broker_port
         self._faults = []
         self._held = []
         self._transactions = {}  # the last AddPartitionsToTxn of each transactional id
-        self._server = contextlib.AsyncExitStack()
+        self._serving = contextlib.AsyncExitStack()
 
     async def start(self):
-        await self._server.enter_async_context(serving(self._serve, f"{LOOPBACK}:{self.port}"))
+        await self._serving.enter_async_context(serving(self._serve, self._far_end))
+        return await super().start()
 
     async def stop(self):
-        await self._server.aclose()
+        await super().stop()
+        await self._serving.aclose()
 
     @contextlib.contextmanager
     def fault(self, *args, **fields):
@@ -92,7 +99,7 @@ class KafkaProxy:
 
     async def _serve(self, reader, writer):
         """Handle one request at a time, as a broker does."""
-        self.connection_count += 1
+        self.accepted_count += 1
         with contextlib.suppress(OSError, asyncio.IncompleteReadError):
             async with self._upstream() as exchange:
                 while True:

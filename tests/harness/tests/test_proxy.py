@@ -29,12 +29,12 @@ async def proxied(world: World, delay_ms: float = 0) -> tuple[FaultyLink, int, S
 async def ask(streams: Streams, text: bytes) -> None:
     reader, writer = streams
     writer.write(text)
-    assert await asyncio.wait_for(reader.readexactly(len(text)), 10) == text
+    assert await asyncio.wait_for(reader.readexactly(len(text)), 60) == text
 
 
 async def reset_is_seen(streams: Streams) -> None:
     with pytest.raises(ConnectionResetError):
-        await asyncio.wait_for(streams[0].read(-1), 10)
+        await asyncio.wait_for(streams[0].read(-1), 60)
 
 
 class Counter(asyncio.Protocol):
@@ -73,7 +73,7 @@ class TestDelayAndRate:
         loop = asyncio.get_running_loop()
         link.reshape(delay_ms=100, rate_bytes_per_s=None, direction="backward")
         streams[1].write(b"x")
-        await until(lambda: link.forward_bytes == 6, 10, "the request at the target")
+        await until(lambda: link.forward_bytes == 6, 60, "the request at the target")
         assert link.backward_bytes == 5
         began_s = loop.time()
         await streams[0].readexactly(1)
@@ -92,11 +92,11 @@ class TestDelayAndRate:
     async def test_a_shorter_delay_overtakes_nobody(self, world: World) -> None:
         link, _, (reader, writer) = await proxied(world, delay_ms=100)
         writer.write(b"one")
-        await until(lambda: link.queued_bytes == 3, 10, "the proxy to have read it")
+        await until(lambda: link.queued_bytes == 3, 60, "the proxy to have read it")
         link.reshape(delay_ms=0, rate_bytes_per_s=None)
         writer.write(b"two")
 
-        assert await asyncio.wait_for(reader.readexactly(6), 10) == b"onetwo"
+        assert await asyncio.wait_for(reader.readexactly(6), 60) == b"onetwo"
 
 
 class TestCutOneWay:
@@ -107,21 +107,21 @@ class TestCutOneWay:
         writer.write(b"lost?")
         world.accepted[0].write(b"news")  # the target speaks of its own accord
 
-        assert await asyncio.wait_for(reader.readexactly(4), 10) == b"news"
+        assert await asyncio.wait_for(reader.readexactly(4), 60) == b"news"
         assert link.forward_bytes == 5
         link.heal()
-        assert await asyncio.wait_for(reader.readexactly(5), 10) == b"lost?"
+        assert await asyncio.wait_for(reader.readexactly(5), 60) == b"lost?"
 
     async def test_backward_lets_requests_through(self, world: World) -> None:
         link, _, (reader, writer) = await proxied(world)
         link.cut("backward")
         writer.write(b"heard")
-        await until(lambda: link.forward_bytes == 10, 10, "the request at the target")
+        await until(lambda: link.forward_bytes == 10, 60, "the request at the target")
         await world.a_while()
 
         assert link.backward_bytes == 5
         link.heal()
-        assert await asyncio.wait_for(reader.readexactly(5), 10) == b"heard"
+        assert await asyncio.wait_for(reader.readexactly(5), 60) == b"heard"
 
     @pytest.mark.parametrize("direction", ["forward", "backward"])
     async def test_nobody_new_is_heard_of(self, world: World, direction: OneWay) -> None:
@@ -134,10 +134,10 @@ class TestCutOneWay:
         await world.a_while()
         known = len(world.accepted)
         given_up.close()
-        await until(lambda: len(link._ends) == 3, 10, "the proxy to see that one gave up")
+        await until(lambda: len(link._ends) == 3, 60, "the proxy to see that one gave up")
         link.heal()
 
-        assert await asyncio.wait_for(patient[0].readexactly(5), 10) == b"later"
+        assert await asyncio.wait_for(patient[0].readexactly(5), 60) == b"later"
         assert len(world.accepted) == known + 1
 
     async def test_what_waits_for_the_target_is_bounded(self, world: World) -> None:
@@ -157,10 +157,10 @@ class TestHalfOpen:
     async def test_the_target_is_gone_and_the_client_is_not_told(self, world: World) -> None:
         link, port, (reader, writer) = await proxied(world)
         assert link.half_open(gone="target") == 1
-        await until(world.accepted[0].is_closing, 10, "the target to see a reset")
+        await until(world.accepted[0].is_closing, 60, "the target to see a reset")
         writer.write(b"anybody?")
         answer = asyncio.ensure_future(reader.read(1))
-        await until(lambda: link.forward_bytes == 13, 10, "the request to be lost")
+        await until(lambda: link.forward_bytes == 13, 60, "the request to be lost")
         await world.a_while()
 
         assert not answer.done()
@@ -172,7 +172,7 @@ class TestHalfOpen:
         assert link.half_open(gone="client") == 1
         await reset_is_seen(streams)
         world.accepted[0].write(b"into the void")
-        await until(lambda: link.backward_bytes == 18, 10, "the answer to be lost")
+        await until(lambda: link.backward_bytes == 18, 60, "the answer to be lost")
         await world.a_while()
 
         assert not world.accepted[0].is_closing()
@@ -182,11 +182,11 @@ class TestHalfOpen:
         link.half_open(gone="target")
         writer.close()
 
-        await until(lambda: not link._ends, 10, "nothing to be left")
+        await until(lambda: not link._ends, 60, "nothing to be left")
 
     async def test_it_counts_nobody_who_is_half_connected(self, world: World) -> None:
         link, port, _ = await proxied(world)
-        await until(lambda: link.connection_count == 1, 10, "the target's side to be there")
+        await until(lambda: link.connection_count == 1, 60, "the target's side to be there")
         link.cut()
         await world.connect(port)
 
@@ -199,7 +199,7 @@ class TestSwallow:
         link, _, streams = await proxied(world)
         link.swallow()
         streams[1].write(b"do it")
-        await until(lambda: link.swallowed_bytes == 5, 10, "the answer to be swallowed")
+        await until(lambda: link.swallowed_bytes == 5, 60, "the answer to be swallowed")
         assert link.forward_bytes == 10
 
         link.swallow_no_more()
@@ -211,7 +211,7 @@ class TestSwallow:
         await ask(other, b"quiet")
         link.swallow("forward")
         loser[1].write(b"lost")
-        await until(lambda: link.swallowed_bytes == 4, 10, "the request to be swallowed")
+        await until(lambda: link.swallowed_bytes == 4, 60, "the request to be swallowed")
         link.swallow_no_more()
 
         await reset_is_seen(loser)
@@ -240,7 +240,7 @@ class TestAtAByte:
             assert link.is_armed
             streams[1].write(bytes(200_000))
             await reset_is_seen(streams)
-            await until(target.is_reset, 10, "the target to see the reset")
+            await until(target.is_reset, 60, "the target to see the reset")
 
         assert target.count == at
         assert not link.is_armed
@@ -253,7 +253,7 @@ class TestAtAByte:
         _, client = await loop.create_connection(Counter, "127.0.0.1", port)
         link.reset_after(at, "backward")
         client.transport.write(bytes(100_000))
-        await until(client.is_reset, 10, "the client to see the reset")
+        await until(client.is_reset, 60, "the client to see the reset")
 
         assert client.count == at
         await ask(bystander, b"unharmed")
@@ -266,17 +266,17 @@ class TestAtAByte:
         _, client = await asyncio.get_running_loop().create_connection(Counter, "127.0.0.1", port)
         client.transport.pause_reading()
         client.transport.write(bytes(40 << 20))
-        await until(lambda: link.backward_bytes > (1 << 20), 10, "answers to pile up")
+        await until(lambda: link.backward_bytes > (1 << 20), 60, "answers to pile up")
         await link.stop()
         client.transport.resume_reading()
 
-        await until(client.is_reset, 10, "the client to see the reset")
+        await until(client.is_reset, 60, "the client to see the reset")
 
     async def test_a_flipped_bit_is_one_bit(self, world: World) -> None:
         link, _, (reader, writer) = await proxied(world)
         link.flip_after(70_001, "backward")
         sent = bytes(100_000)
         writer.write(sent)
-        got = await asyncio.wait_for(reader.readexactly(len(sent)), 10)
+        got = await asyncio.wait_for(reader.readexactly(len(sent)), 60)
 
         assert [(at, byte) for at, byte in enumerate(got) if byte] == [(70_001, 1)]

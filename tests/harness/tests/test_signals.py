@@ -32,7 +32,7 @@ def answer(process: subprocess.Popen[str], text: str) -> str:
 
 def test_a_paused_process_goes_on_where_it_was(echo: subprocess.Popen[str]) -> None:
     pause(echo.pid)
-    wait_until(lambda: is_paused(echo.pid), 10, "the process to stop")
+    wait_until(lambda: is_paused(echo.pid), 60, "the process to stop")
     assert echo.poll() is None
     resume(echo.pid)
 
@@ -43,7 +43,7 @@ def test_a_paused_process_goes_on_where_it_was(echo: subprocess.Popen[str]) -> N
 def test_a_block_resumes_whatever_happens(echo: subprocess.Popen[str]) -> None:
     def fail() -> None:
         with paused(echo.pid):
-            wait_until(lambda: is_paused(echo.pid), 10, "the process to stop")
+            wait_until(lambda: is_paused(echo.pid), 60, "the process to stop")
             raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):

@@ -9,6 +9,7 @@ from aiokafka.protocol.admin import AlterPartitionReassignmentsRequest
 from confluent_kafka import ElectionType, Producer, TopicPartition
 
 from connectors.kafka.cluster import Cluster
+from tests.harness.regions import running
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.harness.three_brokers import ThreeBrokers
 from tests.harness.waiting import pause_s
@@ -34,9 +35,8 @@ async def test_acknowledged_records_are_read_right_after_an_election(tmp_path):
     orders = itertools.cycle([[1, 2, 3], [2, 3, 1], [3, 1, 2]])
     written = set()
     async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(brokers.stop)
+        stack.enter_context(running(brokers))
         stack.push_async_callback(cluster.close)
-        await brokers.start()
         kafka = StockKafka(brokers.bootstrap)
         await asyncio.to_thread(kafka.create, TOPIC, len(PARTITIONS), replication_factor=3)
         producer = Producer(kafka.config)

@@ -48,8 +48,7 @@ async def shaper():
 async def kafka_proxy():
     with socket.create_server(("127.0.0.1", 0)) as broker:
         proxy = KafkaProxy(broker.getsockname()[1])
-        await proxy.start()
-        yield f"127.0.0.1:{proxy.port}"
+        yield f"127.0.0.1:{await proxy.start()}"
         await proxy.stop()
 
 

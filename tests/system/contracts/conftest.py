@@ -16,7 +16,7 @@ def bootstrap(request: pytest.FixtureRequest) -> str | None:
     return str(request.getfixturevalue("kafka_broker").bootstrap)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 async def cluster(bootstrap: str | None) -> AsyncIterator[Cluster]:
     made: Cluster = InMemory() if bootstrap is None else OnKafka(bootstrap)
     yield made

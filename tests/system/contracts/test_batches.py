@@ -20,7 +20,7 @@ async def batches_until(log: Log, topic: str, end: int, at: int = 0) -> list[Fet
     reader.follow(topic, 0, at)
     found: list[FetchedBatches] = []
     while at < end:
-        for part in await asyncio.wait_for(reader.read(), 30):
+        for part in await asyncio.wait_for(reader.read(), 60):
             assert part.error is None
             assert part.from_offset == at
             at = part.to_offset

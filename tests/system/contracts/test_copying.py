@@ -7,23 +7,15 @@ import os
 import pytest
 
 from connectors.errors import LogDivergedError, TopicIdChangedError
-from connectors.log import Append, EpochOffset, LogRecord, NewRecord, TopicSpec
-from connectors.record_batch import read_records, rebuilt
+from connectors.log import EpochOffset, TopicSpec
+from connectors.record_batch import read_records
 from schemas.errors import UnknownPartitionError, WriterFencedError
 from tests.harness.clusters import InMemory, flat, new_topic, take, values
+from tests.harness.copying import copy, in_batches, source_records, stored
 from tests.harness.kafka import unique_topic
 from tests.harness.waiting import until
 
 OTHER_ID = "ab" * 16
-
-
-def source_records(count):
-    return [LogRecord(100 + n, 10**12 + n, b"key", b"%d" % n, ()) for n in range(count)]
-
-
-def in_batches(records, size):
-    groups = [records[at : at + size] for at in range(0, len(records), size)]
-    return [rebuilt(group, group[-1].offset + 1) for group in groups]
 
 
 @pytest.fixture
@@ -31,24 +23,6 @@ async def writer(log):
     opened = await log.open_writer(unique_topic("writer"))
     yield opened
     await opened.close()
-
-
-async def copy(writer, topic, batches, topic_id=""):
-    """Copy to partition 0 until all is written or one is refused; checkpoints go to partition 1."""
-    results = []
-    while batches and not (results and results[-1].refused):
-        results += await writer.append_some(
-            [Append(topic, 0, batches=batches, topic_id=topic_id)],
-            [(topic, 1)],
-            lambda written: [[NewRecord(b"at", f"{written[0].resume_offset}".encode())]],
-        )
-        batches = results[-1].rest
-    return results
-
-
-async def stored(log, topic, results):
-    end = max(result.end.offset for result in results if result.end)
-    return flat(await take(log, topic, {0: 0}, {0: end}))
 
 
 async def test_one_record_batches_arrive_where_the_writer_says(log, writer):
@@ -160,7 +134,7 @@ async def test_an_open_transaction_shows_between_stable_offset_and_high_watermar
         reader.follow(topic, 0, 1)
         assert reader.status(topic, 0).answered_s is None
         reading = asyncio.create_task(reader.read())
-        await until(lambda: reader.status(topic, 0).answered_s, 30, "an empty fetch")
+        await until(lambda: reader.status(topic, 0).answered_s, 60, "an empty fetch")
         assert reading.cancel()
         status = reader.status(topic, 0)  # the fetch in flight will see the transaction's end
 

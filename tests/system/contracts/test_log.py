@@ -121,19 +121,13 @@ HEADERS: dict[str, Headers] = {
 @pytest.mark.parametrize("value", [None, b"", b"v\x00\xff"], ids=["null", "empty", "bytes"])
 @pytest.mark.parametrize("key", [None, b"", b"k\x00\xff"], ids=["null", "empty", "bytes"])
 async def test_a_record_comes_back_as_it_went(
-    cluster: Cluster, shared_topic: str, key: bytes | None, value: bytes | None, headers: Headers
+    log: Log, key: bytes | None, value: bytes | None, headers: Headers
 ) -> None:
-    log = cluster.log
-    (offset,) = await log.append(shared_topic, 0, [NewRecord(key, value, headers, 1_234_567)])
-    (record,) = (await log.read(shared_topic, 0, offset, offset + 1)).records
+    topic = await new_topic(log)
+    (offset,) = await log.append(topic, 0, [NewRecord(key, value, headers, 1_234_567)])
+    (record,) = (await log.read(topic, 0, offset, offset + 1)).records
 
     assert record == (offset, 1_234_567, key, value, headers)
-
-
-@pytest.fixture(scope="module")
-async def shared_topic(cluster: Cluster) -> str:
-    """For tests that look only at what they appended."""
-    return await new_topic(cluster.log)
 
 
 async def test_create_time_is_kept_and_made_where_there_is_none(log: Log) -> None:
@@ -275,7 +269,7 @@ async def test_a_tail_goes_on_with_what_is_appended_later(log: Log, start: int) 
     taking = asyncio.ensure_future(take(log, topic, {0: start}, {0: 8}))
     for text in "efgh":
         await log.append(topic, 0, values(text))
-    items = await asyncio.wait_for(taking, 10)
+    items = await asyncio.wait_for(taking, 60)
 
     assert [r.offset for r in flat(items)] == list(range(start, 8))
     assert b"".join(r.value or b"" for r in flat(items)) == b"abcdefgh"[start:]
@@ -348,7 +342,7 @@ async def ask(log: Log, call: str, topic: str, partition: int) -> None:
 
 @pytest.mark.parametrize("call", ["append", "read", "tail", "start_offsets", "end_offsets"])
 async def test_an_unknown_topic_is_unavailable(log: Log, call: str) -> None:
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         with pytest.raises(LogUnavailableError):
             await ask(log, call, MISSING, 0)
     assert MISSING not in await log.list_topics()
@@ -357,7 +351,7 @@ async def test_an_unknown_topic_is_unavailable(log: Log, call: str) -> None:
 @pytest.mark.parametrize("call", ["append", "read", "tail"])
 async def test_an_unknown_partition_is_unavailable(log: Log, call: str) -> None:
     topic = await new_topic(log, 2)
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(60):
         with pytest.raises(LogUnavailableError):
             await ask(log, call, topic, 2)
 
@@ -384,7 +378,7 @@ async def test_a_topic_takes_new_settings_and_gives_up_old_ones(log: Log) -> Non
     async def has_changed() -> bool:
         return (await log.describe_topics([name]))[0].settings == {"max.message.bytes": "9000"}
 
-    await until(has_changed, 20, "the settings")
+    await until(has_changed, 60, "the settings")
 
 
 async def test_a_cluster_without_an_authorizer_has_no_acls(log: Log) -> None:

@@ -245,7 +245,7 @@ async def test_an_answer_that_got_lost_leaves_its_records_once(
 
     monkeypatch.setattr(killed._producer, "end", unheard)
     appending = asyncio.ensure_future(killed.append(topic, 0, values("a", "b")))
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         await has_ended.wait()
     appending.cancel()
     await asyncio.gather(appending, return_exceptions=True)

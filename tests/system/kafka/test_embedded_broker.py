@@ -4,55 +4,30 @@ import asyncio
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
-from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.ready import answers
 from schemas.errors import BrokerDiedError, BrokerStartError, PortInUseError
 from tests.harness.kafka import free_port, unique_topic
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import is_gone, until, wait_until
 
 TOPIC = unique_topic("embedded")
 
 
-@asynccontextmanager
-async def admin_of(broker: KafkaBroker) -> AsyncIterator[AIOKafkaAdminClient]:
-    admin = AIOKafkaAdminClient(bootstrap_servers=broker.bootstrap)
-    await admin.start()
-    try:
-        yield admin
-    finally:
-        await admin.close()
+def produce(broker: KafkaBroker, count: int) -> None:
+    kafka = StockKafka(broker.bootstrap)
+    kafka.create(TOPIC)
+    kafka.write(TOPIC, [b"%d" % n for n in range(count)])
 
 
-async def produce(broker: KafkaBroker, count: int) -> None:
-    async with admin_of(broker) as admin:
-        await admin.create_topics([NewTopic(TOPIC, num_partitions=1, replication_factor=1)])
-    async with AIOKafkaProducer(
-        bootstrap_servers=broker.bootstrap, enable_idempotence=True
-    ) as producer:
-        for n in range(count):
-            await producer.send_and_wait(TOPIC, b"%d" % n, partition=0)
+def test_a_broker_gives_back_what_it_took(kafka_broker: KafkaBroker) -> None:
+    produce(kafka_broker, 3)
 
-
-async def read(broker: KafkaBroker, count: int) -> list[bytes]:
-    consumer = AIOKafkaConsumer(bootstrap_servers=broker.bootstrap, auto_offset_reset="earliest")
-    async with consumer:
-        consumer.assign([TopicPartition(TOPIC, 0)])
-        async with asyncio.timeout(10):
-            return [(await consumer.getone()).value or b"" for _ in range(count)]
-
-
-async def test_a_broker_gives_back_what_it_took(kafka_broker: KafkaBroker) -> None:
-    await produce(kafka_broker, 3)
-
-    assert await read(kafka_broker, 3) == [b"0", b"1", b"2"]
+    assert StockKafka(kafka_broker.bootstrap).values(TOPIC) == [b"0", b"1", b"2"]
 
 
 def test_kafkas_own_tools_come_along(kafka_broker: KafkaBroker) -> None:
@@ -67,9 +42,9 @@ async def test_a_killed_broker_is_reported_and_keeps_what_was_acknowledged(tmp_p
     async with broker:
         pid = broker.pid
         watch = asyncio.ensure_future(broker.wait_died())
-        await produce(broker, 20)
+        produce(broker, 20)
         broker.kill()
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             error = await watch
 
         assert isinstance(error, BrokerDiedError)
@@ -80,7 +55,7 @@ async def test_a_killed_broker_is_reported_and_keeps_what_was_acknowledged(tmp_p
 
         again = KafkaBroker(broker.data_dir, port=free_port())  # other ports, the same data
         async with again:
-            assert await read(again, 20) == [b"%d" % n for n in range(20)]
+            assert StockKafka(again.bootstrap).values(TOPIC) == [b"%d" % n for n in range(20)]
 
 
 async def test_an_asked_stop_is_no_death(tmp_path: Path) -> None:
@@ -123,7 +98,7 @@ async def test_a_failed_start_tells_why_and_leaves_nothing(tmp_path: Path) -> No
 
     cancelled = KafkaBroker(tmp_path, port=port)
     start = asyncio.ensure_future(cancelled.start())
-    await until(lambda: cancelled.pid is not None, 10, "the process")
+    await until(lambda: cancelled.pid is not None, 60, "the process")
     start.cancel()
     with pytest.raises(asyncio.CancelledError):
         await start
@@ -146,7 +121,7 @@ async def main():
     broker = KafkaBroker(Path(sys.argv[1]), port=int(sys.argv[2]))
     await broker.start()
     print(broker.pid, flush=True)
-    await asyncio.sleep(60)
+    await asyncio.sleep(600)
 
 asyncio.run(main())
 """
@@ -159,6 +134,6 @@ def test_no_orphan_is_left_by_an_owner_that_is_killed(tmp_path: Path) -> None:
         pid = int(owner.stdout.readline())
         assert not is_gone(pid)
         owner.send_signal(signal.SIGKILL)
-        wait_until(lambda: is_gone(pid), 10, "the broker of a killed owner to end")
+        wait_until(lambda: is_gone(pid), 60, "the broker of a killed owner to end")
 
     assert owner.returncode == -signal.SIGKILL

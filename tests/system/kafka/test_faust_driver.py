@@ -15,8 +15,8 @@ COUNT = 3_000
 SLOW_COUNT = 200  # the first records take a turn each
 
 
-async def test_a_backlog_takes_few_turns_of_the_loop_and_stays_in_kafka(east, tmp_path):
-    bootstrap, offsets, errors = east.broker.bootstrap, [], []
+async def test_a_backlog_takes_few_turns_of_the_loop_and_stays_in_kafka(kafka_broker, tmp_path):
+    bootstrap, offsets, errors = kafka_broker.bootstrap, [], []
     turns = queued = 0
     async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
         await log.create_topics([TopicSpec("backlog", 1, 1, {})])
@@ -50,8 +50,9 @@ async def test_a_backlog_takes_few_turns_of_the_loop_and_stays_in_kafka(east, tm
         while not offsets:
             await pause_s(0.001)
         while len(offsets) < COUNT:
-            turns += 1
+            folded = len(offsets)
             await asyncio.sleep(0)
+            turns += len(offsets) > folded  # how many pass idle depends on the machine
     finally:
         await app.stop()
 

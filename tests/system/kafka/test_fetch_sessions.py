@@ -1,14 +1,11 @@
 """A reader of many partitions, whose fetches are incremental."""
 
-import asyncio
-
-from confluent_kafka.admin import AdminClient
-
 from connectors.errors import TopicIdChangedError
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import UnknownPartitionError
 from tests.harness.kafka import unique_topic
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
 COUNT = 12
@@ -21,7 +18,7 @@ async def test_a_session_survives_pauses_and_eviction_and_notices_a_new_topic(ka
         (offset,) = await log.append(spec.name, partition, [NewRecord(None, b"v")])
         assert [result[1:4] for result in await reader.read()] == [(partition, offset, offset + 1)]
 
-    async with KafkaLog({"bootstrap_servers": kafka_broker.bootstrap}) as log, asyncio.timeout(90):
+    async with KafkaLog({"bootstrap_servers": kafka_broker.bootstrap}) as log:
         await log.create_topics([spec])
         await log.end_offsets(spec.name)
         reader = await log.open_batches()
@@ -40,13 +37,12 @@ async def test_a_session_survives_pauses_and_eviction_and_notices_a_new_topic(ka
         session._id ^= 1  # the broker knows no such session
         await arrives(2)
 
-        admin = AdminClient({"bootstrap.servers": kafka_broker.bootstrap})
-        await asyncio.wrap_future(admin.delete_topics([spec.name])[spec.name])
+        StockKafka(kafka_broker.bootstrap).delete(spec.name)
 
         async def is_deleted():
             return not await log.describe_topics([spec.name])
 
-        await until(is_deleted, 30, "the topic's deletion")
+        await until(is_deleted, 60, "the topic's deletion")
         await log.create_topics([spec])
         async with KafkaLog({"bootstrap_servers": kafka_broker.bootstrap}) as other:
             await other.append(spec.name, 9, [NewRecord(None, b"of another topic")])

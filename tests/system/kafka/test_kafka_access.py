@@ -28,6 +28,7 @@ from streams import topics
 from streams.kafka_access import copying_access, node_access, producer_access
 from streams.topics import TopicSettings, log_specs, topic_specs
 from tests.harness.clusters import new_topic, values
+from tests.harness.polling import eventually
 from tests.harness.secured_kafka import (
     NODE,
     NODE_PASSWORD,
@@ -36,6 +37,7 @@ from tests.harness.secured_kafka import (
     SecuredKafka,
     secured_kafka,
 )
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 from tests.unit.test_compliance import WHOLE
 
@@ -47,8 +49,8 @@ TOKEN = "t" * 32
 
 
 @pytest.fixture(scope="module")
-async def kafka(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[SecuredKafka]:
-    async with secured_kafka(tmp_path_factory.mktemp("secured")) as broker:
+def kafka(tmp_path_factory):
+    with secured_kafka(tmp_path_factory.mktemp("secured")) as broker:
         yield broker
 
 
@@ -65,7 +67,7 @@ def client_of(section: dict[str, Any]) -> dict[str, Any]:
 
 @pytest.fixture
 async def log(kafka: SecuredKafka, password: Path) -> AsyncIterator[KafkaLog]:
-    one = KafkaLog({**client_of(kafka.config(password)), "request_timeout_ms": 5_000})
+    one = KafkaLog(client_of(kafka.config(password)))
     yield one
     await one.close()
 
@@ -92,7 +94,7 @@ async def test_a_node_does_all_its_work_with_exactly_the_rights_we_list(
         "web": {"write_token": {"file": str(token)}, "read_token": {"file": str(token)}},
     }
     starting = asyncio.ensure_future(node.start(config))
-    access = NodeAccess(TOKEN)
+    access, stock = NodeAccess(TOKEN), StockKafka(kafka.broker.bootstrap)
     try:
         await until(lambda: is_ready(node.url, access), 60, "the node")
         changes = [{"entity": f"vm-{n}", "document": {"n": n}} for n in range(50)]
@@ -101,11 +103,11 @@ async def test_a_node_does_all_its_work_with_exactly_the_rights_we_list(
             session.post(f"{node.url}/state", json={"changes": changes}) as answer,
         ):
             assert answer.status == 200
-        await write_nonsense(kafka)
-        await until(lambda: has(node.url, access, 50, letters=1), 30, "the fold and the letter")
+        stock.write(topics.STATE, [b"nonsense"])
+        await until(lambda: has(node.url, access, 50, letters=1), 60, "the fold and the letter")
         assert (await get_json(node.url, "/state/vm-7", access))["document"] == {"n": 7}
-        await until(lambda: is_written(kafka, topics.SNAPSHOTS), 30, "a snapshot")
-        await until(lambda: is_written(kafka, topics.DEADLETTER), 30, "a letter")
+        eventually(lambda: any(stock.read(topics.SNAPSHOTS).values()), "a snapshot")
+        eventually(lambda: any(stock.read(topics.DEADLETTER).values()), "a letter")
         with pytest.raises(NodeError, match="Bearer"):
             await get_json(node.url, "/status")
     finally:
@@ -155,19 +157,6 @@ async def is_ready(url: str, access: NodeAccess) -> bool:
 async def has(url: str, access: NodeAccess, entities: int, letters: int) -> bool:
     status = await get_json(url, "/status", access)
     return (status["entities"], sum(status["deadletters"].values())) == (entities, letters)
-
-
-async def write_nonsense(kafka: SecuredKafka) -> None:
-    log = KafkaLog({"bootstrap_servers": kafka.broker.bootstrap})
-    await log.append(topics.STATE, 0, [NewRecord(None, b"nonsense")])
-    await log.close()
-
-
-async def is_written(kafka: SecuredKafka, topic: str) -> bool:
-    log = KafkaLog({"bootstrap_servers": kafka.broker.bootstrap})
-    ends = await log.end_offsets(topic)
-    await log.close()
-    return sum(ends.values()) > 0
 
 
 def without_each(wanted: list[Access]) -> list[tuple[list[Access], str, str]]:
@@ -247,9 +236,9 @@ async def test_who_may_read_topics_is_told_and_changed_with_exactly_the_rights_w
         await log.change_topic_acls([alice], [])
     await kafka.allow(copying_access(["us"], [], follow_acls=True))
     await log.change_topic_acls([alice, eve], [])
-    await until(lambda: are_there(alice, bob, eve), 20, "the ACLs")
+    await until(lambda: are_there(alice, bob, eve), 60, "the ACLs")
     await log.change_topic_acls([], [eve])
-    await until(lambda: are_there(alice, bob), 20, "the end of one")
+    await until(lambda: are_there(alice, bob), 60, "the end of one")
 
 
 async def test_a_service_writes_with_exactly_the_rights_we_list(

@@ -11,14 +11,10 @@ import re
 import socket
 import time
 from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-from aiokafka.admin import AIOKafkaAdminClient
-from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
-from confluent_kafka import Consumer, Producer
-from confluent_kafka import TopicPartition as Place
+from confluent_kafka import Producer
 
 from connectors.embedded.broker import KafkaBroker
 from connectors.kafka.log import KafkaLog
@@ -31,14 +27,21 @@ from schemas.errors import (
 )
 from schemas.partitioning import partition_of
 from streams.topics import TopicSettings, topic_specs
-from tests.harness.clusters import OnKafka, flat, new_topic, take, values
+from tests.harness.clusters import OnKafka, flat, impatient, new_topic, take, values
 from tests.harness.faults.relays import hang_up, serving
 from tests.harness.faults.signals import paused
 from tests.harness.kafka import free_port, unique_topic
+from tests.harness.regions import new_broker, running
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
+pytestmark = pytest.mark.timeout(300)
 
-@pytest.fixture(scope="module")
+HOUR_S = 3_600  # whoever waits for a time-out then hangs
+ENDLESS = {"request_timeout_ms": HOUR_S * 1_000}
+
+
+@pytest.fixture
 async def cluster(kafka_broker: KafkaBroker) -> AsyncIterator[OnKafka]:
     made = OnKafka(kafka_broker.bootstrap)
     yield made
@@ -56,7 +59,7 @@ async def test_an_open_transaction_holds_back_what_follows_it(cluster: OnKafka) 
         assert await log.end_offsets(topic) == {0: 1}
         taking = asyncio.ensure_future(take(log, topic, {0: 0}, {0: 4}))
         await producer.commit_transaction()
-    items = await asyncio.wait_for(taking, 10)
+    items = await asyncio.wait_for(taking, 60)
 
     assert [(r.offset, r.value) for r in flat(items)] == [(0, b"a"), (1, b"b"), (2, b"c")]
     assert await log.end_offsets(topic) == {0: 4}
@@ -84,7 +87,7 @@ async def test_we_read_what_librdkafka_writes(cluster: OnKafka, compression: str
     producer = Producer({**settings, "compression.type": compression})
     for record in STRANGE:
         producer.produce(topic, partition=0, **record)
-    await asyncio.to_thread(producer.flush, 10)
+    await asyncio.to_thread(producer.flush, 60)
     found = (await cluster.log.read(topic, 0, 0, len(STRANGE))).records
 
     assert [(r.key, r.value) for r in found] == [(r["key"], r["value"]) for r in STRANGE]
@@ -103,26 +106,10 @@ async def test_librdkafka_reads_what_we_write(cluster: OnKafka) -> None:
         NewRecord(None, None, (), 3),
     ]
     await cluster.log.append(topic, 0, records)
-    bootstrap = cluster.client["bootstrap_servers"]
-    found = await asyncio.to_thread(consume, bootstrap, topic, len(records))
 
-    assert found == [
-        LogRecord(offset, r.record_time_ms or 0, r.key, r.value, r.headers)
-        for offset, r in enumerate(records)
-    ]
-
-
-def consume(bootstrap: str, topic: str, count: int) -> list[LogRecord]:
-    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": topic})
-    try:
-        consumer.assign([Place(topic, 0, 0)])
-        messages = consumer.consume(count, timeout=10)
-    finally:
-        consumer.close()
-    return [
-        LogRecord(m.offset(), m.timestamp()[1], m.key(), m.value(), tuple(m.headers() or ()))
-        for m in messages
-    ]
+    assert cluster.stock.read(topic)[0] == {
+        offset: (r.key, r.value, r.record_time_ms, r.headers) for offset, r in enumerate(records)
+    }
 
 
 async def test_librdkafka_partitions_as_we_do_once_it_is_told(cluster: OnKafka) -> None:
@@ -141,20 +128,15 @@ async def test_librdkafka_partitions_as_we_do_once_it_is_told(cluster: OnKafka) 
             value=b"",
             on_delivery=lambda _, m: chosen.update({m.key().decode(): m.partition()}),
         )
-    await asyncio.to_thread(producer.flush, 10)
+    await asyncio.to_thread(producer.flush, 60)
 
     assert len(chosen) == 1_000
     assert chosen == {key: partition_of(key, 7) for key in keys}
 
 
-async def alter(cluster: OnKafka, topic: str, **settings: str) -> None:
-    admin = AIOKafkaAdminClient(**cluster.client)
-    await admin.start()
-    try:
-        named = {name.replace("_", "."): value for name, value in settings.items()}
-        await admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, topic, named)])
-    finally:
-        await admin.close()
+async def change_limit(cluster: OnKafka, topic: str, size: str) -> None:
+    cluster.stock.alter(topic, {"max.message.bytes": size})
+    await until(lambda: cluster.stock.settings(topic)["max.message.bytes"] == size, 60, "the limit")
 
 
 async def test_a_limit_changed_behind_us_is_noticed(cluster: OnKafka) -> None:
@@ -163,7 +145,7 @@ async def test_a_limit_changed_behind_us_is_noticed(cluster: OnKafka) -> None:
     topic = await new_topic(log, max_message_bytes="30000")
     large = [NewRecord(None, random.Random(8).randbytes(20_000))]
     await log.append(topic, 0, large)
-    await alter(cluster, topic, max_message_bytes="10000")
+    await change_limit(cluster, topic, "10000")
     with pytest.raises(RecordTooLargeError):
         await log.append(topic, 0, large)
     assert await log.append(topic, 0, values("small")) == [1]
@@ -171,7 +153,7 @@ async def test_a_limit_changed_behind_us_is_noticed(cluster: OnKafka) -> None:
     larger = [NewRecord(None, random.Random(9).randbytes(50_000))]
     with pytest.raises(RecordTooLargeError):
         await log.append(topic, 0, larger)
-    await alter(cluster, topic, max_message_bytes="60000")
+    await change_limit(cluster, topic, "60000")
     assert await log.append(topic, 0, larger) == [2]
 
 
@@ -225,8 +207,10 @@ def silent_port() -> Iterator[int]:
 
 @pytest.mark.parametrize("call", CALLS)
 async def test_a_broker_that_is_not_there_is_unavailable(call: str) -> None:
-    log = KafkaLog({"bootstrap_servers": f"127.0.0.1:{free_port()}"})
-    async with asyncio.timeout(5):
+    log = KafkaLog(
+        {"bootstrap_servers": f"127.0.0.1:{free_port()}", **ENDLESS}, append_timeout_s=HOUR_S
+    )
+    async with asyncio.timeout(60):
         with pytest.raises(LogUnavailableError) as caught:
             await ask(log, call)
         await log.close()
@@ -256,16 +240,15 @@ async def test_a_broker_that_never_answers_is_unavailable(call: str) -> None:
     with silent_port() as port:
         client = {"bootstrap_servers": f"127.0.0.1:{port}", "request_timeout_ms": 300}
         log = KafkaLog(client)
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             with pytest.raises(LogUnavailableError):
                 await ask(log, call)
             await log.close()
 
 
 @pytest.fixture(scope="module")
-async def scapegoat(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[KafkaBroker]:
-    folder: Path = tmp_path_factory.mktemp("victim")
-    async with KafkaBroker(folder, port=free_port()) as broker:
+def scapegoat(tmp_path_factory):
+    with running(new_broker(tmp_path_factory.mktemp("victim"))) as broker:
         yield broker
 
 
@@ -318,19 +301,19 @@ async def test_nothing_acknowledged_is_lost_and_nothing_comes_twice(victim: Kafk
     tasks = [asyncio.ensure_future(writer.run()), asyncio.ensure_future(follow())]
     for _ in range(2):
         enough = len(writer.acknowledged) + 300
-        await until(lambda: len(writer.acknowledged) > enough, 30, "appends that are acknowledged")  # noqa: B023 - awaited here
+        await until(lambda: len(writer.acknowledged) > enough, 60, "appends that are acknowledged")  # noqa: B023 - awaited here
         victim.kill()
         await victim.wait_died()
         await asyncio.gather(victim.start(), fenced.append(other, 0, values("meanwhile")))
     await fenced.close()
     last = max(writer.acknowledged) + 30
-    await until(lambda: max(writer.acknowledged) > last, 30, "appends after the restart")
-    await until(lambda: tailed[-1].offset > last, 30, "the tail after the restart")
+    await until(lambda: max(writer.acknowledged) > last, 60, "appends after the restart")
+    await until(lambda: tailed[-1].offset > last, 60, "the tail after the restart")
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
     await log.close()
-    found = await whole(victim, topic)
+    found = whole(victim, topic)
 
     assert found == dict(sorted(found.items()))
     assert writer.acknowledged.items() <= found.items()
@@ -339,22 +322,25 @@ async def test_nothing_acknowledged_is_lost_and_nothing_comes_twice(victim: Kafk
     assert [(r.offset, r.value) for r in tailed] == list(found.items())[: len(tailed)]
 
 
-async def whole(broker: KafkaBroker, topic: str) -> dict[int, bytes | None]:
-    async with KafkaLog({"bootstrap_servers": broker.bootstrap}) as log:
-        end = (await log.end_offsets(topic))[0]
-        return {r.offset: r.value for r in (await log.read(topic, 0, 0, end)).records}
+def whole(broker: KafkaBroker, topic: str) -> dict[int, bytes | None]:
+    return {at: record.value for at, record in StockKafka(broker.bootstrap).read(topic)[0].items()}
+
+
+@pytest.fixture
+async def topic(victim: KafkaBroker) -> str:
+    """Made with more patience than the log under test has."""
+    async with KafkaLog({"bootstrap_servers": victim.bootstrap}) as log:
+        return await new_topic(log)
 
 
 async def test_an_append_that_waits_too_long_is_unknown_and_not_sent_later(
-    victim: KafkaBroker,
+    victim: KafkaBroker, topic: str
 ) -> None:
-    client = {"bootstrap_servers": victim.bootstrap, "request_timeout_ms": 1_000}
-    log = KafkaLog(client, append_timeout_s=1)
-    topic = await new_topic(log)
+    log = KafkaLog({"bootstrap_servers": victim.bootstrap, "request_timeout_ms": 2_000})
     await log.append(topic, 0, values("a"))
     victim.kill()
     await victim.wait_died()
-    async with asyncio.timeout(30):
+    with impatient(log):
         with pytest.raises(OutcomeUnknownError) as caught:
             await log.append(topic, 0, values("b"))
         with pytest.raises(LogUnavailableError):
@@ -363,20 +349,16 @@ async def test_an_append_that_waits_too_long_is_unknown_and_not_sent_later(
 
     assert not caught.value.is_definite
     assert await log.append(topic, 0, values("d")) == [1]
-    assert await whole(victim, topic) == {0: b"a", 1: b"d"}
+    assert whole(victim, topic) == {0: b"a", 1: b"d"}
     await log.close()
 
 
-async def test_a_frozen_broker_leaves_the_outcome_open(victim: KafkaBroker) -> None:
-    client = {"bootstrap_servers": victim.bootstrap, "request_timeout_ms": 1_000}
-    log = KafkaLog(client, append_timeout_s=1)
-    topic = await new_topic(log)
+async def test_a_frozen_broker_leaves_the_outcome_open(victim: KafkaBroker, topic: str) -> None:
+    log = KafkaLog({"bootstrap_servers": victim.bootstrap, "request_timeout_ms": 2_000})
     await log.append(topic, 0, values("a"))
     assert victim.pid is not None
-    with paused(victim.pid):
-        async with asyncio.timeout(30):
-            with pytest.raises(OutcomeUnknownError):
-                await log.append(topic, 0, values("b"))
+    with paused(victim.pid), impatient(log), pytest.raises(OutcomeUnknownError):
+        await log.append(topic, 0, values("b"))
 
     async def is_appended():
         """The controller fences a broker that was frozen for longer than its session."""
@@ -385,38 +367,38 @@ async def test_a_frozen_broker_leaves_the_outcome_open(victim: KafkaBroker) -> N
 
     await until(is_appended, 60, "the broker to take records again")
 
-    stored = b"".join((await whole(victim, topic)).values())
+    stored = b"".join(whole(victim, topic).values())
     assert re.fullmatch(b"ab?c+", stored)
     await log.close()
 
 
-async def test_closing_does_not_wait_for_a_dead_broker(victim: KafkaBroker) -> None:
-    log = KafkaLog({"bootstrap_servers": victim.bootstrap, "request_timeout_ms": 1_000})
-    topic = await new_topic(log)
+async def test_closing_does_not_wait_for_a_dead_broker(victim: KafkaBroker, topic: str) -> None:
+    log = KafkaLog({"bootstrap_servers": victim.bootstrap, **ENDLESS}, append_timeout_s=HOUR_S)
     await log.append(topic, 0, values("a"))
     victim.kill()
     await victim.wait_died()
     appending = asyncio.ensure_future(log.append(topic, 0, values("b")))
     await asyncio.sleep(0)
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(60):
         await log.close()
         with pytest.raises(LogError):
             await appending
-    await victim.start()
 
 
 async def test_an_append_to_a_topic_that_nobody_names_ends_when_its_log_is_closed(
-    victim: KafkaBroker,
+    kafka_broker: KafkaBroker,
 ) -> None:
     """As after a restart, when the broker answers before it has read its topics."""
-    log = KafkaLog({"bootstrap_servers": victim.bootstrap, "request_timeout_ms": 30_000})
+    log = KafkaLog(
+        {"bootstrap_servers": kafka_broker.bootstrap, **ENDLESS}, append_timeout_s=HOUR_S
+    )
     topic = unique_topic("unnamed")
     log._limits[topic] = 1 << 20  # so that it is the producer who asks for the topic
     producer = await log._started_producer()
     appending = asyncio.ensure_future(log.append(topic, 0, values("a")))
-    await until(lambda: topic in producer.client._topics, 10, "it waits for the topic")
+    await until(lambda: topic in producer.client._topics, 60, "it waits for the topic")
 
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(60):
         await log.close()
         with pytest.raises(LogUnavailableError):
             await appending

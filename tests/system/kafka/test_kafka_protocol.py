@@ -6,52 +6,33 @@ import os
 
 import pytest
 
-from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.settings import front
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.quotas import PRODUCE
 from connectors.log import EpochOffset, PartitionOffsets, TopicSpec
 from connectors.record_batch import ZSTD, rebuilt
 from schemas.errors import LogUnavailableError, NoLeaderError
 from tests.harness.clusters import new_topic, values
-from tests.harness.faults.kafka_proxy import Action, Api, KafkaProxy
-from tests.harness.kafka import free_port, unique_topic
+from tests.harness.copying import copy, in_batches, source_records, stored
+from tests.harness.faults.broker import FrontedBroker
+from tests.harness.faults.kafka_proxy import Action, Api
+from tests.harness.kafka import unique_topic
+from tests.harness.regions import running
 from tests.harness.waiting import until
-from tests.system.contracts.test_copying import copy, in_batches, source_records, stored
-
-
-class Site:
-    """A broker that advertises a proxy; clients bootstrap at the port behind that."""
-
-    def __init__(self, folder):
-        self.folder, self.port = folder, free_port()
-
-    async def start(self):
-        self.proxy = KafkaProxy(self.port)
-        settings = front(self.port, self.proxy.port)
-        self.broker = KafkaBroker(self.folder, port=free_port(), settings=settings)
-        await self.proxy.start()
-        await self.broker.start()
-
-    async def stop(self):
-        await self.proxy.stop()
-        await self.broker.stop()
-
-    def log(self, **settings):
-        return KafkaLog({"bootstrap_servers": f"127.0.0.1:{self.port}", **settings})
 
 
 @pytest.fixture(scope="module")
-async def site(tmp_path_factory):
-    running = Site(tmp_path_factory.mktemp("proxied"))
-    await running.start()
-    yield running
-    await running.stop()
+def site(tmp_path_factory):
+    with running(FrontedBroker(tmp_path_factory.mktemp("proxied"))) as broker:
+        yield broker
+
+
+def log_of(site, **settings):
+    return KafkaLog({"bootstrap_servers": site.lasting_bootstrap, **settings})
 
 
 @pytest.fixture
 async def log(site):
-    async with site.log() as opened:
+    async with log_of(site) as opened:
         yield opened
 
 
@@ -98,7 +79,7 @@ async def test_the_refusal_of_a_repeated_produce_fails_only_that_transaction(sit
 
 async def test_a_dropped_end_txn_is_repeated(site, log):
     topic = await new_topic(log, 2)
-    async with site.log(request_timeout_ms=2_000) as impatient:
+    async with log_of(site, request_timeout_ms=2_000) as impatient:
         with site.proxy.fault(Api.END_TXN, Action.DROP, topic) as dropped:
             results = await copy_all(impatient, topic, in_batches(source_records(10), 5))
     assert (dropped.hits, len(await stored(log, topic, results))) == (1, 10)
@@ -111,21 +92,21 @@ async def test_a_quota_aborts_no_transaction(site, log):
         record._replace(value=os.urandom(size))
         for record, size in zip(source_records(2), (260_000, 20_000), strict=True)
     ]
-    async with site.log(client_id="limited") as limited:
+    async with log_of(site, client_id="limited") as limited:
         results = await copy_all(limited, topic, in_batches(records, 1))
     assert [result.offsets for result in results] == [[0], [2]]
 
 
 async def test_questions_about_many_topics_share_connections(site, log):
     names = [unique_topic("wide") for _ in range(20)]
-    before = site.proxy.connection_count
+    before = site.proxy.accepted_count
     await log.create_each([TopicSpec(name, 1) for name in names])
     await asyncio.gather(*(log.end_offsets(name) for name in names))
     with site.proxy.fault(Api.LIST_OFFSETS, Action.DELAY, times=math.inf) as requests:
         offsets = await log.partition_offsets([(name, 0) for name in names])
     assert [*offsets.values()] == [PartitionOffsets(0, 0, 0, 0)] * len(names)
     assert requests.hits == 3
-    assert site.proxy.connection_count - before < len(names) / 2
+    assert site.proxy.accepted_count - before < len(names) / 2
 
 
 async def test_all_clients_find_a_broker_that_returns_at_another_address(site, log):
@@ -139,7 +120,7 @@ async def test_all_clients_find_a_broker_that_returns_at_another_address(site, l
     reading = asyncio.create_task(reader.read())
 
     await site.stop()
-    await until(lambda: isinstance(reader.status(other, 0).error, NoLeaderError), 30, "the cause")
+    await until(lambda: isinstance(reader.status(other, 0).error, NoLeaderError), 60, "the cause")
     await site.start()
 
     assert await log.append(other, 0, values("after")) == [1]

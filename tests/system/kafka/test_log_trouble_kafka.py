@@ -1,28 +1,26 @@
-"""Log trouble on a real Kafka: topics cut, made anew, overrun, grown; one node, its own broker."""
+"""Log trouble on a real Kafka: topics cut, made anew, overrun, grown; one node, its own broker.
 
-import asyncio
-from collections.abc import AsyncIterator
+Each test leaves the node without trouble for the next, but for the last.
+"""
+
 from pathlib import Path
 from typing import Any
 
 import pytest
-from aiokafka import TopicPartition
-from aiokafka.admin import AIOKafkaAdminClient, NewPartitions
-from aiokafka.admin.records_to_delete import RecordsToDelete
 
-from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.host import free_port
 from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord
 from connectors.producer import StateProducer
-from dwcp.client.http import get_json
+from dwcp.client.http import get_json, get_lines
 from dwcp.demo.node import NodeProcess
 from schemas.errors import NodeError
 from streams.state.io.offset_reset import accept
 from streams.topics import STATE, TopicSettings, topic_specs
+from tests.harness.regions import new_broker, running
+from tests.harness.servers import call, pinned
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
-# Two minutes; tests/simulation/test_log_trouble.py has the same in memory.
+# tests/simulation/test_log_trouble.py has the same in memory.
 pytestmark = pytest.mark.timeout(240)
 
 PARTITIONS = 2
@@ -33,12 +31,17 @@ class Site:
     """A broker and a node."""
 
     def __init__(self, folder: Path) -> None:
-        self.broker = KafkaBroker(folder / "kafka", port=free_port())
-        self.node = NodeProcess("east-1", folder / "node")
+        self.broker = new_broker(folder / "kafka")
+        self.node = pinned(NodeProcess("east-1", folder / "node"))
+        self.written = 0
 
     @property
     def log(self) -> KafkaLog:
         return KafkaLog({"bootstrap_servers": self.broker.bootstrap})
+
+    @property
+    def kafka(self) -> StockKafka:
+        return StockKafka(self.broker.bootstrap)
 
     async def start_node(self) -> None:
         await self.node.start(
@@ -54,8 +57,9 @@ class Site:
         log = self.log
         producer = StateProducer(log, region="east", name="test")
         async with producer as states:
-            for n in range(count):
+            for n in range(self.written, self.written + count):
                 await (await states.put(f"e{n % 20}", {"n": n}))
+        self.written += count
         await log.close()
 
     async def ownership(self) -> dict[str, Any]:
@@ -83,29 +87,31 @@ class Site:
             await accept(log, "east", partition, {}, has_peers=False)
         await log.close()
 
-    async def admin(self) -> AIOKafkaAdminClient:
-        admin = AIOKafkaAdminClient(bootstrap_servers=self.broker.bootstrap)
-        await admin.start()
-        return admin
+    async def has_folded_all(self) -> bool:
+        numbers = {line["document"]["n"] async for line in get_lines(self.node.url, "/state", {})}
+        return numbers == {*range(self.written - 20, self.written)}
+
+
+@pytest.fixture(scope="module")
+def shared_site(tmp_path_factory):
+    site = Site(tmp_path_factory.mktemp("trouble"))
+    with running(site.broker):
+        try:
+            call(site.start_node())
+            yield site
+        finally:
+            call(site.node.stop())
 
 
 @pytest.fixture
-async def site(tmp_path: Path) -> AsyncIterator[Site]:
-    made = Site(tmp_path)
-    await made.broker.start()
-    try:
-        await made.start_node()
-        await made.write(40)
-        yield made
-    finally:
-        await made.node.stop()
-        await made.broker.stop()
+async def site(shared_site: Site) -> Site:
+    await shared_site.write(40)
+    await until(shared_site.has_folded_all, WAIT_S, "the fold")
+    return shared_site
 
 
 async def test_a_topic_deleted_and_made_again_is_named_and_accepted(site: Site) -> None:
-    admin = await site.admin()
-    await admin.delete_topics([STATE])
-    await admin.close()
+    site.kafka.delete(STATE)
     log = site.log
     specs = [s for s in topic_specs(TopicSettings(partition_count=PARTITIONS)) if s.name == STATE]
 
@@ -150,10 +156,7 @@ async def test_retention_overrun_is_named_and_skipped(site: Site) -> None:
     log = site.log
     end = (await log.end_offsets(STATE))[1]
     await log.close()
-    admin = await site.admin()
-    place = TopicPartition(STATE, 1)
-    await admin.delete_records({place: RecordsToDelete(before_offset=end - 2)})
-    await admin.close()
+    site.kafka.trim(STATE, end - 2, partition=1)
     await site.start_node()
     await site.until_troubles(p1="RetentionOverrun")
     await site.accept(1)
@@ -161,20 +164,10 @@ async def test_retention_overrun_is_named_and_skipped(site: Site) -> None:
 
 
 async def test_partitions_that_were_added_are_nobodys_and_the_others_go_on(site: Site) -> None:
-    admin = await site.admin()
-    await admin.create_partitions({STATE: NewPartitions(total_count=PARTITIONS + 2)})
-    await admin.close()
-    log = site.log
-
-    async def is_known() -> bool:
-        return len(await log.end_offsets(STATE)) == PARTITIONS + 2
-
-    await until(is_known, WAIT_S, "the new partitions")
-    await log.append(STATE, PARTITIONS + 1, [NewRecord(None, b"x")])
-    await log.close()
+    site.kafka.grow(STATE, PARTITIONS + 2)
+    site.kafka.write(STATE, [b"x"], PARTITIONS + 1)
     await site.until_troubles(p2="PartitionCountChanged", p3="PartitionCountChanged")
     await site.write(40)
     await site.node.stop()
     with pytest.raises(NodeError, match="4 partitions, 2 are configured"):
         await site.start_node()
-    await asyncio.sleep(0)

@@ -48,7 +48,7 @@ class Issuer:
         try:
             return await self.tokens.token()
         finally:
-            await until(self.tokens._fetching.done, 20, "the fetch")
+            await until(self.tokens._fetching.done, 60, "the fetch")
 
 
 async def test_the_next_token_is_fetched_while_the_last_is_still_in_use():

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator
 import pytest
 
 from connectors.embedded.broker import KafkaBroker
-from connectors.kafka.log import KafkaLog
 from connectors.log import TopicSpec
 from streams import topics
 from streams.mirror.io.slots import Position, Slot, Stored
@@ -14,7 +13,7 @@ from tests.harness.clusters import OnKafka
 from tests.harness.kafka import unique_topic
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 async def cluster(kafka_broker: KafkaBroker) -> AsyncIterator[OnKafka]:
     made = OnKafka(kafka_broker.bootstrap)
     yield made
@@ -24,10 +23,7 @@ async def cluster(kafka_broker: KafkaBroker) -> AsyncIterator[OnKafka]:
 async def test_positions_behind_an_open_transaction_of_another_region_are_found(
     cluster: OnKafka,
 ) -> None:
-    log, region = (
-        KafkaLog({"bootstrap_servers": cluster.client["bootstrap_servers"]}),
-        unique_topic("west"),
-    )
+    log, region = cluster.log, unique_topic("west")
     await log.create_topics([*topics.topic_specs(topics.TopicSettings(1)), TopicSpec(region, 1)])
     slot = Slot(log, region, "east", 0)
     await slot.open()
@@ -46,4 +42,3 @@ async def test_positions_behind_an_open_transaction_of_another_region_are_found(
     await asyncio.wait_for(opening, 60)
     assert successor.positions == {("orders", 0): reached}
     await successor.close()
-    await log.close()
