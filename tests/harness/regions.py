@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import functools
+import inspect
 import os
 from unittest.mock import patch
 
@@ -26,11 +28,8 @@ def running(*servers):
         call(_together(server.stop() for server in servers))
 
 
-@contextlib.contextmanager
-def running_regions(
-    folder, names=("east", "west"), *, make_broker=None, make_link=None, release=None, **settings
-):
-    """Start linked regions, each with a broker and node processes, and yield their `DemoCluster`.
+class Regions(DemoCluster):
+    """Linked regions, each with a broker and node processes; start them with `running`.
 
     Args:
         folder: Where data and logs go.
@@ -38,17 +37,55 @@ def running_regions(
         make_broker: Given a `DemoRegion`, returns anything with `bootstrap` and async `start` and
             `stop`; by default one broker.
         make_link: Given a node's port, returns the proxy in front of it.
-        release: Commit whose code the nodes run.
         settings: More `ClusterSettings`.
     """
-    cluster = DemoCluster(ClusterSettings(names, folder, **{"delay_ms": 2.0} | settings), make_link)
-    for region in cluster.regions.values():
-        region.broker = pinned(make_broker(region) if make_broker else region.broker)
-        for server in (region, *region.nodes):
-            pinned(server)
-    environment = unpack_release(release, folder).env if release else {}
-    with patch.dict(os.environ, environment), running(pinned(cluster, "cut", "heal")):
-        yield cluster
+
+    def __init__(
+        self, folder, names=("east", "west"), *, make_broker=None, make_link=None, **settings
+    ):
+        super().__init__(
+            ClusterSettings(names, folder, **{"delay_ms": 2.0} | settings),
+            lambda port: pinned_link((make_link or self._shaped)(port)),
+        )
+        for region in self.regions.values():
+            region.broker = make_broker(region) if make_broker else region.broker
+            _pin_region(region)
+        pinned(self)
+
+    async def join(self, name):
+        return _pin_region(await super().join(name))
+
+
+@contextlib.contextmanager
+def running_regions(folder, names=("east", "west"), *, release=None, **options):
+    """Start `Regions` and yield them; their nodes run the code of the commit `release`, if any."""
+    with contextlib.ExitStack() as stack:
+        if release:
+            stack.enter_context(patch.dict(os.environ, unpack_release(release, folder).env))
+        yield stack.enter_context(running(Regions(folder, names, **options)))
+
+
+def pinned_link(link):
+    """Pin a proxy with all its methods: each fault touches its timers and sockets."""
+    methods = inspect.getmembers(type(link), inspect.isfunction)
+    return pinned(link, *(name for name, _ in methods if not name.startswith("_")))
+
+
+def _pin_region(region):
+    for node in region.nodes:
+        node.start = functools.partial(_start_node, node, node.start)
+        pinned(node)
+        if node.is_running:
+            pinned(node.process)
+    pinned(region.broker)
+    return pinned(region)
+
+
+async def _start_node(node, start, config):
+    try:
+        await start(config)
+    finally:
+        pinned(node.process)
 
 
 async def _together(coroutines):

@@ -56,9 +56,10 @@ def pinned(server, *blocking_methods):
         is_there = threading.current_thread().name == "servers"
         return method(*args, **kwargs) if is_there else call(invoke())
 
+    wrappers = dict.fromkeys(blocking_methods, blocking)
     for name, _ in inspect.getmembers(type(server), inspect.iscoroutinefunction):
         if not name.startswith("_"):
-            setattr(server, name, functools.partial(awaiting, getattr(server, name)))
-    for name in blocking_methods:
-        setattr(server, name, functools.partial(blocking, getattr(server, name)))
+            wrappers[name] = awaiting
+    for name, wrapper in wrappers.items():
+        setattr(server, name, functools.partial(wrapper, getattr(server, name)))
     return server
