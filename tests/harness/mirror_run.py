@@ -3,7 +3,6 @@
 Everything blocks, like `StockKafka`. Import the fixture `two_clusters` to share the brokers.
 """
 
-import asyncio
 import contextlib
 import json
 import os
@@ -16,13 +15,15 @@ from pathlib import Path
 import pytest
 
 from benchmarks.mm2 import _mm2_jars, start_mm2
-from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from connectors.embedded.java import find_java
+from tests.harness.polling import eventually
+from tests.harness.regions import new_broker, running
+from tests.harness.servers import call
 from tests.harness.stock import StockKafka
-from tests.harness.waiting import wait_until
 
 WAIT_S = 180
+IDENTITY = "replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy"
 _SINGLE_BROKER = """
 replication.factor = 1
 checkpoints.topic.replication.factor = 1
@@ -58,7 +59,7 @@ class MirrorRun:
             assert self.process.poll() is None, self.log_path.read_text()
             return predicate()
 
-        wait_until(holds, WAIT_S, what)
+        eventually(holds, what)
 
     def is_ready(self):
         with contextlib.suppress(OSError):
@@ -113,12 +114,11 @@ class TwoClusters:
     @contextlib.contextmanager
     def mirror_maker(self, path, *options):
         """Start real MirrorMaker 2, once for a file, and yield its `GuardedProcess`."""
-        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-            process = runner.run(start_mm2(path.parent, *options))
-            try:
-                yield process
-            finally:
-                runner.run(process.stop())
+        process = call(start_mm2(path.parent, *options))
+        try:
+            yield process
+        finally:
+            call(process.stop())
 
     def remote_cluster_utils(self, group, *client_settings):
         """Return the lines of `AskMirrorClient.java` about cluster A, as B knows it."""
@@ -144,11 +144,14 @@ class TwoClusters:
         return json.loads(done.stdout)
 
 
-@pytest.fixture(scope="module")
-async def two_clusters(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("two-clusters")
-    async with (
-        KafkaBroker(folder / "a", port=free_port()) as a,
-        KafkaBroker(folder / "b", port=free_port()) as b,
-    ):
+@contextlib.contextmanager
+def running_clusters(folder):
+    a, b = new_broker(folder / "a"), new_broker(folder / "b")
+    with running(a, b):
         yield TwoClusters(folder, a.bootstrap, b.bootstrap)
+
+
+@pytest.fixture(scope="module")
+def two_clusters(tmp_path_factory):
+    with running_clusters(tmp_path_factory.mktemp("two-clusters")) as clusters:
+        yield clusters

@@ -1,6 +1,5 @@
 """A real Schema Registry: Apicurio's, which speaks Confluent's REST API; one archive of Maven's."""
 
-import asyncio
 import contextlib
 import hashlib
 import subprocess
@@ -15,6 +14,7 @@ import pytest
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.java import find_java
 from connectors.embedded.process import GuardedProcess
+from tests.harness.regions import running
 from tests.harness.waiting import until
 
 VERSION: Final = "2.3.1.Final"
@@ -23,15 +23,30 @@ START_S: Final = 180.0
 
 
 class SchemaRegistry:
-    """One that runs, and keeps what it knows in memory.
+    """One that keeps what it knows in memory; start it with `running`.
 
     Attributes:
         url: What a region's configuration names.
     """
 
-    def __init__(self, port: int) -> None:
-        self.url = f"http://{LOOPBACK}:{port}/apis/ccompat/v6"
-        self.pid = 0
+    def __init__(self, jar: Path) -> None:
+        self._jar, self._port = jar, free_port()
+        self.url = f"http://{LOOPBACK}:{self._port}/apis/ccompat/v6"
+        self.process: GuardedProcess | None = None
+
+    async def start(self) -> None:
+        """Start it and wait until it answers."""
+        command = [str(find_java().executable), "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+        command += [f"-Dquarkus.http.host={LOOPBACK}", f"-Dquarkus.http.port={self._port}"]
+        self.process = await GuardedProcess.start(
+            [*command, "-jar", str(self._jar)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        )
+        await until(self.answers, START_S, "the Schema Registry")
+
+    async def stop(self) -> None:
+        """End it."""
+        if self.process is not None:
+            await self.process.stop()
 
     async def ask(self, path: str, body: Any = None) -> Any:
         """Ask as any client would: POST, if there is a body."""
@@ -72,16 +87,5 @@ def unpack_registry(folder: Path) -> Path:
 @contextlib.asynccontextmanager
 async def schema_registry(jar: Path) -> AsyncIterator[SchemaRegistry]:
     """Run one."""
-    port = free_port()
-    registry = SchemaRegistry(port)
-    settings = [f"-Dquarkus.http.host={LOOPBACK}", f"-Dquarkus.http.port={port}"]
-    command = [str(find_java().executable), *settings, "-jar", str(jar)]
-    process = await GuardedProcess.start(
-        command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-    )
-    registry.pid = process.pid
-    try:
-        await until(registry.answers, START_S, "the Schema Registry")
+    with running(SchemaRegistry(jar)) as registry:
         yield registry
-    finally:
-        await asyncio.shield(process.stop())

@@ -93,6 +93,12 @@ class StockKafka:
         entries = _wait(self.admin.describe_configs([ConfigResource("topic", topic)]))
         return {name: entry.value for name, entry in entries.items()}
 
+    def offsets(self, topic, spec):
+        """Return each partition's offset at an `OffsetSpec`."""
+        request = {TopicPartition(topic, p): spec for p in range(self.partition_count(topic))}
+        futures = self.admin.list_offsets(request)
+        return [futures[partition].result(TIMEOUT_S).offset for partition in request]
+
     def trim(self, topic, before_offset, partition=0):
         _wait(self.admin.delete_records([TopicPartition(topic, partition, before_offset)]))
 

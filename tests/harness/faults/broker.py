@@ -1,12 +1,11 @@
 """A broker behind the fault proxy: clients that come by the proxy meet its faults."""
 
+from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.settings import front
 from tests.harness.faults.kafka_proxy import KafkaProxy
-from tests.harness.regions import new_broker
-from tests.harness.servers import pinned
-
-_LINK_FAULTS = ("cut", "heal", "reset", "reset_after", "half_open", "swallow", "swallow_no_more")
+from tests.harness.regions import pinned_link
+from tests.harness.servers import on_server_loop
 
 
 class FrontedBroker:
@@ -20,16 +19,19 @@ class FrontedBroker:
 
     def __init__(self, folder, settings=None):
         self.folder, self._settings, self._port = folder, settings or {}, free_port()
+        self._direct_port = free_port()
+        self.direct_bootstrap = f"{LOOPBACK}:{self._direct_port}"
         self.lasting_bootstrap = f"{LOOPBACK}:{self._port}"
         self.proxy = self.broker = None
 
     async def start(self):
-        self.proxy = pinned(KafkaProxy(self._port), *_LINK_FAULTS)
+        self.proxy = pinned_link(KafkaProxy(self._port))
         port = await self.proxy.start()
-        self.broker = new_broker(self.folder, front(self._port, port) | self._settings)
-        self.bootstrap, self.direct_bootstrap = f"{LOOPBACK}:{port}", self.broker.bootstrap
-        await self.broker.start()
+        self.bootstrap = f"{LOOPBACK}:{port}"
+        settings = front(self._port, port) | self._settings
+        self.broker = KafkaBroker(self.folder, port=self._direct_port, settings=settings)
+        await on_server_loop(self.broker.start())
 
     async def stop(self):
         for server in filter(None, (self.proxy, self.broker)):
-            await server.stop()
+            await on_server_loop(server.stop())

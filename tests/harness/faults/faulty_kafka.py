@@ -20,6 +20,7 @@ from connectors.embedded.launch import fetched_jars
 from connectors.embedded.settings import DATA_NAME, broker_properties, new_cluster_id
 from connectors.kafka.cluster import Cluster
 from tests.harness.faults.kafka_proxy import Action, Api, KafkaProxy
+from tests.harness.servers import call
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.harness.three_brokers import Broker
 from tests.harness.waiting import wait_until
@@ -42,11 +43,8 @@ class FaultyKafka:
         self._cluster_id = new_cluster_id()
         self._members = []
         self.proxy = self._add_member()[1]
-        self.bootstrap = f"{LOOPBACK}:{self.proxy.port}"
 
     async def start(self):
-        self._loop = asyncio.get_running_loop()
-        self._admin = StockKafka(self.bootstrap, {"reconnect.backoff.max.ms": 200}).admin
         await self._start_last_member()
 
     async def stop(self):
@@ -82,15 +80,15 @@ class FaultyKafka:
         """Only the leader gets what partition 0 takes during the block; then it stops for good."""
         broker, proxy = self._add_member()
         number = len(self._members)
-        self._run(self._start_last_member())
-        self._run(self._reassign(topics, [number, 1]))
+        call(self._start_last_member())
+        call(self._reassign(topics, [number, 1]))
         self._wait_for(topics, lambda partition: number in partition.isrs)
         self._elect(ElectionType.PREFERRED, topics, number)
         with proxy.fault(Api.FETCH, Action.CUT, "-fetcher-", times=math.inf):
             self._wait_for(topics, lambda partition: partition.isrs == [number])
             yield
-            self._run(proxy.stop())
-        self._run(broker.stop())
+            call(proxy.stop())
+        call(broker.stop())
         self._wait_for(topics, lambda partition: partition.leader != number)
 
     def elect_uncleanly(self, *topics):
@@ -104,12 +102,15 @@ class FaultyKafka:
 
     async def _start_last_member(self):
         (broker, proxy), number = self._members[-1], len(self._members)
+        address = f"{LOOPBACK}:{await proxy.start()}"
+        if number == 1:
+            self.bootstrap = address
+            self._admin = StockKafka(address, {"reconnect.backoff.max.ms": 200}).admin
         text = broker_properties(broker.port, self._controller_port, SETTINGS)  # later lines win
-        text += f"node.id={number}\nadvertised.listeners=PLAINTEXT://{LOOPBACK}:{proxy.port}\n"
+        text += f"node.id={number}\nadvertised.listeners=PLAINTEXT://{address}\n"
         if number > 1:
             text += f"process.roles=broker\nlisteners=PLAINTEXT://{LOOPBACK}:{broker.port}\n"
         await broker.prepare(find_java(), await fetched_jars(), self._cluster_id, text)
-        await proxy.start()
         await broker.start()
 
         def is_listed():
@@ -144,6 +145,3 @@ class FaultyKafka:
     def _partitions(self, topics):
         metadata = self._admin.list_topics(timeout=TIMEOUT_S).topics
         return [metadata[topic].partitions[0] for topic in topics]
-
-    def _run(self, coroutine):
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()

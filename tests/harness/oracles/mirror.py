@@ -1,19 +1,14 @@
 """The promise under test: the copy equals the source, or status names the partition and the cause.
 
-Status has `STATUS_S` to admit a difference. A partition that admits only to being behind has
-`SETTLE_S` to catch up. On an overloaded machine, stretch both with the variable `FAULTS_SLOWDOWN`.
+How soon status admits a difference is for the simulations to assert, in virtual time.
 """
 
 import itertools
-import os
-import time
 from collections import Counter
 from dataclasses import dataclass, field
 
-SLOWDOWN = float(os.environ.get("FAULTS_SLOWDOWN", "1"))
-STATUS_S = 15 * SLOWDOWN
-SETTLE_S = 120 * SLOWDOWN
-POLL_S = 1.0
+from tests.harness.polling import polls
+
 HELD_UP = ("stopped", "down", "waiting", "paused")
 # The only warnings that explain a difference in records.
 EXPLAINING_WARNINGS = (
@@ -29,20 +24,50 @@ class SilentDifferenceError(AssertionError):
     """Records, their order or a group's position differ from what status or a command says."""
 
 
-def polls(timeout_s=SETTLE_S):
-    """Yield about once a second until the time is up."""
-    deadline = time.monotonic() + timeout_s
-    while time.monotonic() < deadline:
-        yield
-        time.sleep(POLL_S)
+def violations(source, copy, number_of, *, is_compacted=False):
+    """Yield the kind and a description of each way in which a partition's copy is wrong.
+
+    Args:
+        source: Its records, as a `read_committed` reader gets them.
+        copy: Likewise.
+        number_of: Tells a record's place in the order in which they were produced.
+        is_compacted: Both sides compact when they like: only each key's last record has to stay.
+    """
+    originals = {number_of(record): record for record in source}
+    stored = Counter(map(number_of, source))  # a producer's retry may repeat one
+    seen, last = Counter(), -1
+    for record in copy:
+        number = number_of(record)
+        if seen[number] >= max(1, stored[number]):
+            yield "duplicates", f"{number} once more"
+        elif number < last and not seen[number]:
+            yield "reordered", f"{number} behind {last}"
+        if originals.get(number, record) != record:
+            yield "altered", f"{number}"
+        elif number not in originals and not is_compacted:
+            yield "invented", f"{number}"
+        seen[number] += 1
+        last = max(last, number)
+    newest = {record.key: number_of(record) for record in source}
+    for number in sorted((Counter(newest.values()) if is_compacted else stored) - seen):
+        yield "lost", f"lacks {number}"
 
 
-def eventually(probe, what, timeout_s=SETTLE_S):
-    """Return the first true result of `probe`."""
-    for _ in polls(timeout_s):
-        if result := probe():
-            return result
-    raise AssertionError(f"not within {timeout_s:g} s: {what}")
+def judge_copies(verdict, region, sources, copies, compacted):
+    """Tell a `Verdict` what is wrong with the copies in `region`.
+
+    Both are {(source topic, partition): records}, whose writers number them in a header.
+    `compacted` names the topic that is.
+    """
+    for (topic, partition), source in sources.items():
+        copy = copies.get((topic, partition), ())
+        for kind, text in violations(source, copy, _number, is_compacted=topic == compacted):
+            verdict.note(kind, f"{region} {topic}/{partition}: {text}")
+
+
+def seen_again(copies):
+    """Return how many records came more than once."""
+    return sum(len(copy) - len({*map(_number, copy)}) for copy in copies.values())
 
 
 @dataclass
@@ -71,7 +96,7 @@ class Oracle:
         return self._watch(accept_causes=True)
 
     def until_equal(self):
-        """Wait until the copy equals the source, holding status to its promise meanwhile."""
+        """Wait until the copy equals the source."""
         self._watch(accept_causes=False)
 
     def check_order(self):
@@ -108,16 +133,15 @@ class Oracle:
 
     def difference(self, source, copy):
         """Describe how two lists of records differ; empty if they do not."""
-        in_source, in_copy = Counter(source), Counter(copy)
-        if repeated := sum(max(0, n - max(1, in_source[r])) for r, n in in_copy.items()):
-            return f"{repeated} records are repeated"
+        places = {record: at for at, record in enumerate(dict.fromkeys((*source, *copy)))}
+        if any(kind == "duplicates" for kind, _ in violations(source, copy, places.get)):
+            return "records are repeated"
         source, copy = self._required(source), self._required(copy)
         if source == copy:
             return ""
-        missing, extra = Counter(source) - Counter(copy), Counter(copy) - Counter(source)
-        if not missing and not extra:
-            return "records are out of order"
-        return f"{missing.total()} missing and {extra.total()} extra, first {[*missing, *extra][0]}"
+        counts = Counter(kind for kind, _ in violations(source, copy, places.get))
+        first = next(pair for pair in itertools.zip_longest(source, copy) if pair[0] != pair[1])
+        return f"{dict(counts)}, first {first}"
 
     def _required(self, records):
         if self.is_compacted:
@@ -126,22 +150,15 @@ class Oracle:
         return [record for record in records if record.value not in self.optional]
 
     def _watch(self, *, accept_causes):
-        silent_since = {}
         for _ in polls():
-            asked_at = time.monotonic()
             # Status first: a copy that catches up in between is then no false alarm.
             row = self.target.status(self.topic)
             differences = self.differences()
             causes = {partition: named_cause(row, partition) for partition in differences}
             if not differences or (accept_causes and all(causes.values())):
                 return causes
-            silent_since = {
-                partition: silent_since.get(partition, asked_at)
-                for partition, cause in causes.items()
-                if not cause and not _admits_lag(row, partition)
-            }
-            if any(asked_at - since > STATUS_S for since in silent_since.values()):
-                raise SilentDifferenceError(f"{self.topic}: {differences}; status: {row}")
+        if not all(cause or _admits_lag(row, partition) for partition, cause in causes.items()):
+            raise SilentDifferenceError(f"{self.topic}: {differences}; status: {row}")
         raise AssertionError(f"{self.topic} never settled: {differences}; status: {row}")
 
 
@@ -162,6 +179,10 @@ def named_cause(row, partition):
     if status.get("state") in HELD_UP:
         return status["reason"]
     return next((w for w in status.get("warnings", ()) if w.startswith(EXPLAINING_WARNINGS)), "")
+
+
+def _number(record):
+    return int(dict(record.headers)["number"])
 
 
 def _admits_lag(row, partition):

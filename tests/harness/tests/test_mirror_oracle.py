@@ -5,17 +5,18 @@ from types import SimpleNamespace
 import pytest
 
 from tests.harness.oracles import mirror as oracle
+from tests.harness.oracles.state_history import Verdict
 from tests.harness.stock import Content
 
 A, B, C = (Content(b"key", value, 1, ()) for value in (b"a", b"b", b"c"))
+ORDERS, COMPACTED = ("orders", 0), ("compacted", 0)
 UP = {"state": "up", "reason": "", "lag_records": 0}
 STOPPED = {"state": "stopped", "reason": "TopicRecreated: it has another id"}
 
 
 @pytest.fixture(autouse=True)
 def _no_grace(monkeypatch):
-    monkeypatch.setattr(oracle, "STATUS_S", 0)
-    monkeypatch.setattr(oracle, "POLL_S", 0.001)
+    monkeypatch.setattr("tests.harness.polling.PATIENCE_S", 0)
 
 
 def check(copy, partitions, **options):
@@ -64,3 +65,51 @@ def test_a_late_or_repeated_record_is_noticed_in_either_region(numbers, side):
     regions[side] = region(numbers)
     with pytest.raises(oracle.SilentDifferenceError):
         oracle.Oracle(*regions, "orders").check_order()
+
+
+def log(*numbers: int) -> list[Content]:
+    """Odd and even numbers have a key each."""
+    return [Content(b"%d" % (n % 2), b"", 1, (("number", b"%d" % n),)) for n in numbers]
+
+
+def judge(source: list[Content], copy: list[Content], place: tuple[str, int]) -> Verdict:
+    verdict = Verdict()
+    oracle.judge_copies(verdict, "west", {place: source}, {place: copy}, "compacted")
+    return verdict
+
+
+@pytest.mark.parametrize(
+    ("copy", "kind"),
+    [
+        (log(1, 2, 4), "lost"),
+        (log(1, 2, 3, 3, 4), "duplicates"),
+        (log(1, 3, 2, 4), "reordered"),
+        (log(1, 2, 3, 4, 5), "invented"),
+        ([*log(1, 2, 3), log(4)[0]._replace(value=b"other")], "altered"),
+    ],
+)
+def test_what_is_planted_is_found(copy: list[Content], kind: str) -> None:
+    verdict = judge(log(1, 2, 3, 4), copy, ORDERS)
+    assert list(verdict.examples) == [kind]
+    assert getattr(verdict, kind) == 1
+
+
+def test_an_equal_copy_is_good() -> None:
+    assert judge(log(1, 2, 4), log(1, 2, 4), ORDERS).is_good
+
+
+def test_a_record_that_its_producer_stored_twice_is_copied_twice() -> None:
+    source = log(1, 2, 3, 2, 3, 4)
+    assert judge(source, source, ORDERS).is_good
+    assert judge(source, log(1, 2, 3, 3, 4), ORDERS).lost == 1
+    assert judge(source, log(1, 2, 3, 2, 3, 3, 4), ORDERS).duplicates == 1
+
+
+def test_both_sides_may_compact_when_they_like_but_for_the_last_of_each_key() -> None:
+    assert judge(log(1, 3, 4), log(2, 3, 4), COMPACTED).is_good
+    assert judge(log(1, 3, 4), log(1, 4), COMPACTED).lost == 1
+    assert judge(log(1, 3, 4), log(3, 4, 4), COMPACTED).duplicates == 1
+
+
+def test_what_comes_again_is_counted() -> None:
+    assert oracle.seen_again({ORDERS: log(1, 2, 1, 2, 3), COMPACTED: log(1)}) == 2

@@ -19,7 +19,7 @@ from connectors.embedded.process import GuardedProcess
 from dwcp.cli.output import console, emit_json, json_option
 from tests.harness.faults.schedule import Fault, Strike, schedule
 from tests.harness.faults.signals import pause, resume
-from tests.harness.oracles.copied import judge_copies, seen_again
+from tests.harness.oracles.mirror import judge_copies, seen_again
 from tests.harness.oracles.state_history import KINDS, Verdict
 from tests.harness.three_brokers import START_S, ThreeBrokers
 from tests.harness.waiting import pause_s

@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Any, Final
 
 import click
-from confluent_kafka import OFFSET_END, Consumer, TopicPartition
+from confluent_kafka import OFFSET_END, TopicPartition
 
 from connectors.kafka.log import KafkaLog
 from connectors.log import TopicSpec
 from dwcp.cli.output import json_option
+from tests.harness.stock import StockKafka
 from tests.soak.kills import strangers
 from tests.soak.kills.leaders import PREFIX, Copying, finish, settle
 
@@ -61,15 +62,14 @@ async def run(replicas: int, away_s: float, folder: Path) -> dict[str, Any]:
 
 def _longest_wait_s(bootstrap: str, seconds: float) -> float:
     """Return the longest time in which a partition of the healthy copy got no record."""
-    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": "watcher", "log_level": 0})
     began_s = time.monotonic()
     arrivals = {partition: [began_s] for partition in range(strangers.TOPICS[WATCHED])}
-    consumer.assign([TopicPartition(PREFIX + WATCHED, one, OFFSET_END) for one in arrivals])
-    while (now_s := time.monotonic()) < began_s + seconds:
-        message = consumer.poll(0.1)
-        if message is not None and not message.error():
-            arrivals[message.partition()].append(now_s)
-    consumer.close()
+    with StockKafka(bootstrap).consumer("watcher") as consumer:
+        consumer.assign([TopicPartition(PREFIX + WATCHED, one, OFFSET_END) for one in arrivals])
+        while (now_s := time.monotonic()) < began_s + seconds:
+            message = consumer.poll(0.1)
+            if message is not None and not message.error():
+                arrivals[message.partition()].append(now_s)
     gaps = (b - a for times in arrivals.values() for a, b in pairwise([*times, now_s]))
     return round(max(gaps), 1)
 

@@ -7,13 +7,11 @@ import contextlib
 import random
 import threading
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from confluent_kafka import KafkaException, Producer
 
-from tests.harness.oracles.copied import Logs, Numbered, Place
-from tests.harness.stock import StockKafka
-from tests.soak.kills import topics
+from tests.harness.stock import Content, StockKafka
 
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 COMPRESSED: Final = "stranger-compressed"  # one codec a partition
@@ -129,17 +127,16 @@ class Writer(threading.Thread):
             producer.commit_transaction(_TIMEOUT_S)
 
 
-def read(bootstrap: str, prefix: str = "", isolation: str = "read_committed") -> Logs:
+def read(
+    bootstrap: str, prefix: str = "", isolation: str = "read_committed"
+) -> dict[tuple[str, int], list[Content]]:
     """Read all topics; `prefix` comes before the names of copies."""
-    found: dict[Place, list[Numbered]] = {
-        (topic, partition): [] for topic, count in TOPICS.items() for partition in range(count)
-    }
+    logs = {(topic, partition): [] for topic, count in TOPICS.items() for partition in range(count)}
     kafka = StockKafka(bootstrap)
     for topic in TOPICS:
         partitions = kafka.read(prefix + topic, committed=isolation == "read_committed")
-        for partition, records in partitions.items():
-            found[topic, partition] = [*map(_numbered, records.values())]
-    return found
+        logs |= {(topic, p): [*records.values()] for p, records in partitions.items()}
+    return logs
 
 
 def count_copied(bootstrap: str, prefix: str) -> int:
@@ -149,7 +146,3 @@ def count_copied(bootstrap: str, prefix: str) -> int:
         for topic in (COMPRESSED, TRANSACTIONAL):
             count += sum(map(len, kafka.read(prefix + topic, is_live=True).values()))
     return count
-
-
-def _numbered(record: Any) -> Numbered:
-    return Numbered(int(dict(record.headers)["number"]), record.key, topics.digest_of(record))

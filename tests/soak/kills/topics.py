@@ -27,7 +27,7 @@ def read_state(bootstrap: str) -> list[StateRecord]:
     records = []
     for partition, offset, record in _read(bootstrap, STATE):
         if changes := decode(record.value or b"", record.timestamp):
-            records.append(StateRecord(partition, offset, digest_of(record), changes))
+            records.append(StateRecord(partition, offset, _digest(record), changes))
     return records
 
 
@@ -41,7 +41,7 @@ def read_replica(bootstrap: str) -> list[ReplicaRecord]:
         region, *place = (headers.get(name, b"").decode() for name in _ORIGIN)
         origin = (region, *(int(number or -1) for number in place))
         rest = tuple(header for header in record.headers if header[0] not in _ORIGIN)
-        digest = digest_of(record._replace(headers=rest))
+        digest = _digest(record._replace(headers=rest))
         records.append(ReplicaRecord(partition, offset, digest, origin))
     return records
 
@@ -102,7 +102,7 @@ def _by_fingerprint() -> dict[bytes, Any]:
     return dict(_schema(name) for name in names)
 
 
-def digest_of(record: Content) -> bytes:
+def _digest(record: Content) -> bytes:
     """Return what tells whether two records are equal: of key, value, time and headers."""
     return hashlib.blake2b(repr(record).encode(), digest_size=16).digest()
 

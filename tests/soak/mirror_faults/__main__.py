@@ -12,8 +12,9 @@ from pathlib import Path
 
 import click
 
-from tests.harness.mirror_regions import running_regions
-from tests.harness.oracles.mirror import STATUS_S, SilentDifferenceError
+from tests.harness.mirror_regions import RegionPair
+from tests.harness.oracles.mirror import SilentDifferenceError
+from tests.harness.regions import running_regions
 from tests.soak.mirror_faults.cases import CASES, make_broker
 from tests.soak.mirror_faults.run import submit_all
 
@@ -32,9 +33,10 @@ def main(sequences, seed, cases, jobs, release, as_json):
     outcomes, failed = Counter(silent_differences=0), []
     click.echo(f"logs: {folder} (kept if anything fails)", err=True)
     with (
-        running_regions(folder, make_broker=make_broker, release=release) as regions,
+        running_regions(folder, node_count=2, make_broker=make_broker, release=release) as cluster,
         ThreadPoolExecutor(jobs) as pool,
     ):
+        regions = RegionPair(cluster)
         futures = submit_all(pool, regions, case_names, range(seed, seed + sequences))
         names = {future: name for name, future in futures.items()}
         for number, future in enumerate(as_completed(names), start=1):
@@ -51,7 +53,7 @@ def main(sequences, seed, cases, jobs, release, as_json):
     )
     result = {"cases": len(case_names), "sequences": sequences, "failed": sorted(failed)}
     result |= dict(sorted(outcomes.items()))
-    result |= {"status_s": STATUS_S, "seconds": round(time.monotonic() - began)}
+    result |= {"seconds": round(time.monotonic() - began)}
     lines = (f"{name}: {value}" for name, value in result.items())
     click.echo(json.dumps(result) if as_json else "\n".join(lines))
     if failed:

@@ -1,11 +1,13 @@
-"""Fixed operator sequences. Each takes `Regions` and a topic name of its own."""
+"""Fixed operator sequences. Each takes a `RegionPair` and a topic name of its own."""
 
 import subprocess
 import sys
 
+from tests.harness.faults.broker import FrontedBroker
 from tests.harness.faults.kafka_proxy import Action, Api
-from tests.harness.mirror_regions import SOURCE, TARGET, ProxiedBroker, RefusedError
-from tests.harness.oracles.mirror import SETTLE_S, Oracle, eventually, named_cause, polls
+from tests.harness.mirror_regions import SOURCE, TARGET, RefusedError, until_state, until_status
+from tests.harness.oracles.mirror import Oracle, named_cause
+from tests.harness.polling import PATIENCE_S, eventually, polls
 from tests.harness.waiting import wait_until
 
 DAY_MS = 86_400_000
@@ -14,6 +16,7 @@ COMPACT_AT_ONCE = {
     "segment.ms": "100",
     "min.cleanable.dirty.ratio": "0.001",
 }
+EAGER_CLEANER = {"log.cleaner.backoff.ms": "500", "log.segment.delete.delay.ms": "1000"}
 CASES = {}
 
 
@@ -25,7 +28,8 @@ def case(function):
 def make_broker(region):
     """The target's broker refuses a `min.compaction.lag.ms` of more than a day."""
     limit = {"log.cleaner.max.compaction.lag.ms": str(DAY_MS)}
-    return ProxiedBroker(region, limit if region.name == TARGET else {})
+    settings = EAGER_CLEANER | (limit if region.name == TARGET else {})
+    return FrontedBroker(region.folder / "kafka", settings)
 
 
 def numbered(stem, count):
@@ -40,21 +44,6 @@ def mirrored(regions, topic, records=(), settings=None, **rule):
     oracle = Oracle(regions.source, regions.target, topic, topic if rule.get("same_name") else "")
     oracle.until_equal()
     return oracle
-
-
-def until_status(regions, topic, is_wanted, what):
-    def probe():
-        row = regions.target.status(topic)
-        return row if row and is_wanted(row) else None
-
-    try:
-        return eventually(probe, what)
-    except AssertionError as error:
-        raise AssertionError(f"{error}; status: {regions.target.status(topic)}") from None
-
-
-def until_state(regions, topic, state):
-    return until_status(regions, topic, lambda row: row["state"] == state, state)
 
 
 def pause(regions, topic):
@@ -80,7 +69,7 @@ def carry(regions, oracle, offset, metadata=""):
     eventually(lambda: regions.target.kafka.committed(group, oracle.copy), "a synced offset")
 
 
-def fail_over(region, group, wait_s=SETTLE_S):
+def fail_over(region, group, wait_s=PATIENCE_S):
     """Do as `dwcp mirror failover`, and return its last report."""
     for _ in polls(wait_s):
         try:
@@ -221,7 +210,7 @@ def forced_promotion_with_a_transaction_in_flight(regions, topic):
     stall = {"topic": topic, "is_stalled": True, "delay_s": 8}  # within the transaction timeout
     with regions.target.proxy.fault(Api.PRODUCE, Action.DELAY, **stall) as fault:
         regions.source.kafka.write(topic, [b"old"])
-        wait_until(lambda: fault.hits, SETTLE_S, "a Produce in flight")
+        wait_until(lambda: fault.hits, PATIENCE_S, "a Produce in flight")
         assert regions.mirror("promote", topic, force=True)["promoted"]
         kafka.write(topic, [b"new"])
     for _ in polls(4):  # time for the stalled transaction to commit

@@ -8,7 +8,8 @@ import contextlib
 from functools import partial
 
 from tests.harness.faults.kafka_proxy import Action, Api
-from tests.harness.oracles.mirror import SETTLE_S, eventually, polls, require, values_of
+from tests.harness.oracles.mirror import require, values_of
+from tests.harness.polling import PATIENCE_S, eventually, polls
 from tests.harness.waiting import wait_until
 from tests.soak.mirror_faults.cases import promote
 from tests.soak.mirror_faults.sequences import Sequence
@@ -175,7 +176,7 @@ class CutoverSequence(Sequence):
 
             def until_struck():
                 try:
-                    wait_until(lambda: records.hits, SETTLE_S, f"a Produce in {region.name}")
+                    wait_until(lambda: records.hits, PATIENCE_S, f"a Produce in {region.name}")
                 except TimeoutError as error:
                     raise AssertionError(f"{error}; status: {region.status(self.topic)}") from None
 

@@ -10,10 +10,11 @@ import time
 from collections import Counter
 from http import HTTPStatus
 
-from tests.harness.mirror_regions import SOURCE, RefusedError
-from tests.harness.oracles.mirror import SETTLE_S, SLOWDOWN, Oracle, polls, require
+from tests.harness.mirror_regions import SOURCE, RefusedError, until_status
+from tests.harness.oracles.mirror import Oracle, require
+from tests.harness.polling import PATIENCE_S, polls
 from tests.harness.stock import unless_deleted
-from tests.soak.mirror_faults.cases import COMPACT_AT_ONCE, fail_over, until_status
+from tests.soak.mirror_faults.cases import COMPACT_AT_ONCE, fail_over
 
 STEP_COUNT = 10
 QUIET_GROUP_S = 12  # a move is refused for about this long after a commit
@@ -186,8 +187,8 @@ class Sequence:
     def move_group(self):
         """Fail over or back. An accepted move skips nothing and repeats no more than it said."""
         before = self._split(*self.home)
-        patience_s = max(0, self.committed_at + QUIET_GROUP_S - time.monotonic()) + 4 * SLOWDOWN
-        report = fail_over(self.away[0], self.group, patience_s if self.may_refuse else SETTLE_S)
+        patience_s = max(0, self.committed_at + QUIET_GROUP_S - time.monotonic()) + 4
+        report = fail_over(self.away[0], self.group, patience_s if self.may_refuse else PATIENCE_S)
         if not report["moved"]:
             assert self.may_refuse, f"refused without need: {report['problems']}"
             self.outcomes["moves_refused"] += 1

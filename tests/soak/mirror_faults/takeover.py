@@ -4,7 +4,6 @@ Exit code 1: a record is lost, out of order, or repeated by DWCP.
 """
 
 import argparse
-import asyncio
 import contextlib
 import itertools
 import json
@@ -18,9 +17,8 @@ from pathlib import Path
 
 from confluent_kafka import Producer
 
-from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.host import free_port
-from tests.harness.mirror_run import WAIT_S, TwoClusters
+from tests.harness.mirror_run import WAIT_S, running_clusters
+from tests.harness.polling import eventually
 from tests.harness.waiting import is_gone, wait_until
 
 PARTITIONS = 4
@@ -50,7 +48,7 @@ def take_over(clusters, stop, *, rate=500, seconds=5.0, flush_ms=60_000):
 
     with _producing(source, topic, rate) as finish:
         with clusters.mirror_maker(path, "--clusters", "B") as mirror_maker:
-            wait_until(lambda: target.values(copy), WAIT_S, "MirrorMaker's first records")
+            eventually(lambda: target.values(copy), "MirrorMaker's first records")
             threading.Event().wait(seconds)
             os.kill(mirror_maker.pid, SIGNALS[stop])
             wait_until(lambda: is_gone(mirror_maker.pid), WAIT_S, "MirrorMaker's end")
@@ -115,15 +113,13 @@ def _stored_count(kafka, topic):
     )
 
 
-async def _run(options):
-    with tempfile.TemporaryDirectory(prefix="dwcp-takeover-") as name:
-        async with (
-            KafkaBroker(Path(name, "a"), port=free_port()) as a,
-            KafkaBroker(Path(name, "b"), port=free_port()) as b,
-        ):
-            clusters = TwoClusters(Path(name), a.bootstrap, b.bootstrap)
-            load = {"rate": options.rate, "seconds": options.seconds}
-            return [await asyncio.to_thread(take_over, clusters, stop, **load) for stop in SIGNALS]
+def _run(options):
+    with (
+        tempfile.TemporaryDirectory(prefix="dwcp-takeover-") as name,
+        running_clusters(Path(name)) as clusters,
+    ):
+        load = {"rate": options.rate, "seconds": options.seconds}
+        return [take_over(clusters, stop, **load) for stop in SIGNALS]
 
 
 def main():
@@ -134,7 +130,7 @@ def main():
     )
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    rows = asyncio.run(_run(options))
+    rows = _run(options)
     lines = [f"{key:<24}" + "".join(f"{row[key]!s:>10}" for row in rows) for key in rows[0]]
     sys.stdout.write((json.dumps({"rows": rows}) if options.json else "\n".join(lines)) + "\n")
     sys.exit(any(row["lost"] or row["repeated_by_dwcp"] or not row["in_order"] for row in rows))

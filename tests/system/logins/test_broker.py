@@ -3,14 +3,15 @@
 import asyncio
 import contextlib
 import json
+import os
 import zipfile
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import yaml
 from aiokafka.conn import AIOKafkaConnection, CloseReason
 
-from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.settings import Listener
 from connectors.kafka.log import KafkaLog
@@ -23,6 +24,7 @@ from tests.harness.clusters import new_topic, values
 from tests.harness.logins.servers import AUDIENCE, CLIENT_ID, CLIENT_SECRET, ISSUER, REALM, Kdc
 from tests.harness.logins.stores import KEY_PASSWORD, STORE_PASSWORD
 from tests.harness.mirror_run import TwoClusters
+from tests.harness.regions import new_broker, running
 from tests.harness.waiting import until
 
 pytestmark = pytest.mark.timeout(240)
@@ -36,7 +38,7 @@ def system_jdk():
 
 
 @pytest.fixture(scope="module")
-async def broker(tmp_path_factory, stores, shared_issuer, optional_kdc):
+def broker(tmp_path_factory, stores, shared_issuer, optional_kdc):
     folder = tmp_path_factory.mktemp("logins")
     jwks = folder / "jwks.json"
     jwks.write_text(json.dumps({"keys": [shared_issuer.key.as_dict(private=False)]}))
@@ -67,15 +69,15 @@ async def broker(tmp_path_factory, stores, shared_issuer, optional_kdc):
         "connections.max.reauth.ms": "3600000",  # a session then ends with its token
     }
     secure = Listener(free_port(), "SASL_SSL")
-    broker = KafkaBroker(folder / "kafka", port=free_port(), settings=settings, more=secure)
+    broker = new_broker(folder / "kafka", settings, more=secure)
     broker.secure_bootstrap = f"{LOOPBACK}:{secure.port}"
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("JDK_JAVA_OPTIONS", java_options)
-        if optional_kdc:  # the bundled Java lacks the module jdk.security.jgss
-            patch.setenv("JAVA_HOME", system_jdk())
-        await broker.start()
-    yield broker
-    await broker.stop()
+    environment = {"JDK_JAVA_OPTIONS": java_options}
+    if optional_kdc:  # the bundled Java lacks the module jdk.security.jgss
+        environment["JAVA_HOME"] = system_jdk()
+    with contextlib.ExitStack() as stack:
+        with patch.dict(os.environ, environment):
+            stack.enter_context(running(broker))
+        yield broker
 
 
 @pytest.fixture

@@ -1,24 +1,25 @@
 """Real nodes whose broker returns at another port, with another password, or with a damaged log."""
 
+import asyncio
 import json
 import subprocess
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScramCredentialUpsertion
 
-from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.java import find_java
 from connectors.embedded.launch import fetched_jars
-from connectors.embedded.settings import DATA_NAME, front, tool_command
+from connectors.embedded.settings import DATA_NAME, tool_command
 from connectors.record_batch import split_batches
-from dwcp.demo.shaper import ShapedLink
-from tests.harness.mirror_regions import SOURCE, TARGET, running_regions
-from tests.harness.oracles.mirror import eventually, named_cause
+from tests.harness.faults.broker import FrontedBroker
+from tests.harness.mirror_regions import RegionPair, until_status
+from tests.harness.oracles.mirror import named_cause
+from tests.harness.polling import eventually
+from tests.harness.regions import running_regions
+from tests.harness.servers import call
 from tests.harness.stock import TIMEOUT_S, StockKafka
-from tests.soak.mirror_faults.cases import carry, mirrored, moved, numbered, until_status
-from tests.system.mirror.test_request_faults import has_entity
+from tests.soak.mirror_faults.cases import carry, mirrored, moved, numbered
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -31,38 +32,30 @@ SCRAM = {
 }
 
 
-class MovingKafka:
+class MovingKafka(FrontedBroker):
     """Nodes log in at a fixed bootstrap port; the advertised port is a new one at every start."""
 
     def __init__(self, region):
-        self.folder, self.password = region.folder / "kafka", region.folder / "password"
-        self._open_port, self._login_port = free_port(), free_port()
-        self.bootstrap = f"{LOOPBACK}:{self._open_port}"
+        super().__init__(region.folder / "kafka", SCRAM)
+        self.password = region.folder / "password"
         client = {
             "security_protocol": "SASL_PLAINTEXT",
             "username": "node",
             "password": {"file": str(self.password)},
         }
-        kafka = {"bootstrap": f"{LOOPBACK}:{self._login_port}", "client": client}
+        kafka = {"bootstrap": self.lasting_bootstrap, "client": client}
         config = region._config
         region._config = lambda: config() | {"kafka": kafka}
 
     async def start(self):
-        self._proxy = ShapedLink(LOOPBACK, self._login_port, delay_ms=0, rate_bytes_per_s=None)
-        settings = front(self._login_port, await self._proxy.start()) | SCRAM
-        self._broker = KafkaBroker(self.folder, port=self._open_port, settings=settings)
-        await self._broker.start()
+        await super().start()
         if not self.password.exists():
             self.password.write_text("the first password")
             self.require_password("the first password")
 
-    async def stop(self):
-        await self._proxy.stop()
-        await self._broker.stop()
-
     def require_password(self, password):
         info = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4_096)
-        admin = StockKafka(self.bootstrap).admin
+        admin = StockKafka(self.direct_bootstrap).admin
         change = UserScramCredentialUpsertion("node", info, password.encode())
         admin.alter_user_scram_credentials([change])["node"].result(TIMEOUT_S)
 
@@ -81,8 +74,12 @@ class MovingKafka:
 @pytest.fixture(scope="module")
 def regions(tmp_path_factory):
     folder = tmp_path_factory.mktemp("regions")
-    with running_regions(folder, node_count=1, partition_count=1, make_broker=MovingKafka) as both:
-        yield both
+    with running_regions(folder, partition_count=1, make_broker=MovingKafka) as cluster:
+        yield RegionPair(cluster)
+
+
+async def each(coroutines):
+    await asyncio.gather(*coroutines)
 
 
 def kafka_health(region):
@@ -92,14 +89,12 @@ def kafka_health(region):
 def test_a_failover_waits_for_a_transactional_commit(regions):
     oracle = mirrored(regions, "pending", numbered("a", 10))
     carry(regions, oracle, 2)
-    client = {"bootstrap.servers": regions.cluster.bootstraps[SOURCE]}
-    consumer = Consumer(client | {"group.id": "pending"})
-    producer = Producer(client | {"transactional.id": "pending"})
+    producer = Producer(regions.source.kafka.config | {"transactional.id": "pending"})
     producer.init_transactions(TIMEOUT_S)
     producer.begin_transaction()
     offsets = [TopicPartition("pending", 0, 7)]
-    producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), TIMEOUT_S)
-    consumer.close()
+    with regions.source.kafka.consumer("pending") as consumer:
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata(), TIMEOUT_S)
     report = regions.target.ask("/mirror/failover?dry_run=true", {"group": "pending"})
     assert "transaction" in str(report["problems"])
     producer.commit_transaction(TIMEOUT_S)
@@ -114,12 +109,10 @@ def returned(regions):
     oracles = {name: mirrored(regions, name, numbered("a", 5)) for name in names}
     source, target = (region.broker for region in regions.cluster.regions.values())
     target.require_password("the second password")
-    for broker in (source, target):
-        regions.run(broker.stop())
+    call(each(broker.stop() for broker in (source, target)))
     target.lose_last_batch(oracles["unmarked"].copy)
     target.lose_last_batch(oracles["followed"].copy)
-    for broker in (target, source):
-        regions.run(broker.start())
+    call(each(broker.start() for broker in (source, target)))
     eventually(lambda: "SaslAuthenticationFailed" in kafka_health(regions.target), "the cause")
     regions.target.kafka.write(oracles["followed"].copy, [b"foreign"])
     oracles["followed"].optional.add(b"foreign")
@@ -134,7 +127,7 @@ def test_mirror_and_state_go_on(regions, returned):
         change = json.dumps({"entity": region.name, "document": {}})
         region.kafka.write("dwcp.state", [(region.name.encode(), change.encode())])
     returned["intact"].until_equal()
-    eventually(lambda: all(has_entity(at, of.name) for at in both for of in both), "state")
+    eventually(lambda: all(at.has_entity(of.name) for at in both for of in both), "state")
     eventually(lambda: not any(map(kafka_health, both)), "good health")
 
 
@@ -147,8 +140,8 @@ def test_a_lost_commit_marker_is_written_again(regions, returned):
 def test_a_hanging_transaction_before_other_records_is_left_to_the_operator(regions, returned):
     oracle = returned["followed"]
     until_status(regions, oracle.topic, lambda row: "marker" in named_cause(row, 0), "the cause")
-    command = tool_command(find_java(), regions.run(fetched_jars()), "TransactionsCommand")
-    command += ["--bootstrap-server", regions.cluster.bootstraps[TARGET], "abort"]
+    command = tool_command(find_java(), call(fetched_jars()), "TransactionsCommand")
+    command += ["--bootstrap-server", regions.target.broker.direct_bootstrap, "abort"]
     command += ["--topic", oracle.copy, "--partition", "0", "--start-offset", "0"]
     subprocess.run(command, check=True, timeout=TIMEOUT_S)
     until_status(regions, oracle.topic, lambda row: row["cause"] == "TargetTruncated", "the loss")
@@ -157,7 +150,7 @@ def test_a_hanging_transaction_before_other_records_is_left_to_the_operator(regi
 
 
 def test_damaged_settings_degrade_health(regions):
-    segment = regions.cluster.regions[SOURCE].broker.segment("dwcp.settings")
+    segment = regions.source.broker.segment("dwcp.settings")
     content = segment.read_bytes()
     with segment.open("r+b") as file:
         file.seek(len(content) - 1)

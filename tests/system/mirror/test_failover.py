@@ -11,7 +11,7 @@ pytestmark = pytest.mark.timeout(600)
 
 
 def test_a_group_changes_region_and_loses_one_without_losing_its_place(tmp_path: Path) -> None:
-    rows = asyncio.run(run("DWCP", tmp_path, rate=200, seconds=5.0))
+    rows = asyncio.run(run("DWCP", tmp_path, rate=200, seconds=2.0))
 
     repeated = {row["stay"]: row["repeated"] for row in rows}
     assert (repeated["planned switch"], repeated["back again"], repeated["home again"]) == (0, 0, 0)

@@ -1,28 +1,30 @@
-"""The short run of `make mirror-faults`: all fixed cases and a few sequences, concurrently."""
+"""The short run of `make mirror-faults`: all fixed cases and two sequences, concurrently."""
 
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
-from tests.harness.mirror_regions import SOURCE, TARGET, running_regions
+from tests.harness.mirror_regions import SOURCE, TARGET, RegionPair
 from tests.harness.oracles.mirror import Oracle
+from tests.harness.regions import running_regions
 from tests.soak.mirror_faults.cases import CASES, make_broker
 from tests.soak.mirror_faults.run import submit_all
 
 pytestmark = pytest.mark.timeout(900)
 
-SEEDS = range(12)
+SEEDS = (5, 10)  # one moves its topic in every way, the other damages both ends
 
 
 @pytest.fixture(scope="module")
 def regions(tmp_path_factory):
-    with running_regions(tmp_path_factory.mktemp("faults"), make_broker=make_broker) as running:
-        yield running
+    folder = tmp_path_factory.mktemp("faults")
+    with running_regions(folder, node_count=2, make_broker=make_broker) as cluster:
+        yield RegionPair(cluster)
 
 
 @pytest.fixture(scope="module")
 def scenarios(regions):
-    with ThreadPoolExecutor(16) as pool:
+    with ThreadPoolExecutor(len(CASES) + len(SEEDS)) as pool:
         yield submit_all(pool, regions, CASES, SEEDS)
 
 

@@ -1,13 +1,10 @@
 """What belongs to a topic follows it: ACLs, and schemas between two real Schema Registries."""
 
 import asyncio
-import contextlib
 import io
 import json
 import struct
-from collections.abc import AsyncIterator
 from dataclasses import replace
-from pathlib import Path
 from typing import Any, Final
 
 import fastavro
@@ -23,17 +20,16 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.host import free_port
 from connectors.kafka.log import KafkaLog
 from connectors.log import TopicAcl
 from dwcp.cli import main
 from dwcp.client.http import post_json
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from tests.harness.faults.signals import paused
-from tests.harness.schema_registry import SchemaRegistry, schema_registry, unpack_registry
+from tests.harness.mirror_regions import RegionPair, until_copied, until_state, until_status
+from tests.harness.regions import Regions, new_broker, running
+from tests.harness.schema_registry import SchemaRegistry, unpack_registry
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
-from tests.system.mirror.test_mirror import consume, create, produce, row, until_copied
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -47,28 +43,19 @@ ADDRESS: Final = {
     "fields": [{"name": "street", "type": "string"}],
 }
 
-Regions = tuple[DemoCluster, SchemaRegistry, SchemaRegistry]
-
 
 @pytest.fixture(scope="module")
-async def regions(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Regions]:
+def sites(tmp_path_factory):
     """Run `east` and `west`, each with a Schema Registry and a Kafka with an authorizer."""
-    folder: Path = tmp_path_factory.mktemp("follows")
+    folder = tmp_path_factory.mktemp("follows")
     jar = unpack_registry(folder / "registry")
-    settings = ClusterSettings(("east", "west"), folder, delay_ms=2.0)
-    cluster = DemoCluster(settings)
-    async with contextlib.AsyncExitStack() as stack:
-        starting = (stack.enter_async_context(schema_registry(jar)) for _ in range(2))
-        registries = await asyncio.gather(*starting)
-        for region, registry in zip(cluster.regions.values(), registries, strict=True):
-            mirror = {"schema_registry": {"url": registry.url}}
-            region._settings = replace(settings, node_config={"mirror": mirror})
-            region.broker = KafkaBroker(
-                region.folder / "kafka", port=free_port(), settings=AUTHORIZER
-            )
-        stack.push_async_callback(cluster.stop)
-        await cluster.start()
-        yield cluster, registries[0], registries[1]
+    registries = SchemaRegistry(jar), SchemaRegistry(jar)
+    cluster = Regions(folder, make_broker=lambda r: new_broker(r.folder / "kafka", AUTHORIZER))
+    for region, registry in zip(cluster.regions.values(), registries, strict=True):
+        mirror = {"schema_registry": {"url": registry.url}}
+        region._settings = replace(region._settings, node_config={"mirror": mirror})
+    with running(cluster, *registries):
+        yield RegionPair(cluster), *registries
 
 
 def users(bootstrap: str, topic: str) -> dict[str, str]:
@@ -80,10 +67,10 @@ def users(bootstrap: str, topic: str) -> dict[str, str]:
     return {one.principal.removeprefix("User:"): one.operation.name for one in found}
 
 
-async def test_who_may_read_a_topic_may_read_its_copy(regions: Regions) -> None:
-    cluster, *_ = regions
+async def test_who_may_read_a_topic_may_read_its_copy(sites):
+    regions, cluster = sites[0], sites[0].cluster
     east, west = (KafkaLog({"bootstrap_servers": one}) for one in cluster.bootstraps.values())
-    create(cluster.bootstraps["east"], "visits")
+    regions.source.kafka.create("visits", 3)
     alice = TopicAcl("visits", is_prefix=False, principal="User:alice", host="*", operation="READ")
     bob = TopicAcl("vis", is_prefix=True, principal="User:bob", host="*", operation="ALL")
     by_hand = alice._replace(topic="east.visits", principal="User:by-hand")
@@ -100,8 +87,8 @@ async def test_who_may_read_a_topic_may_read_its_copy(regions: Regions) -> None:
     await east.change_topic_acls([], [alice])
     await until(lambda: has(bob="READ"), 60, "the end of a right")
     await asyncio.gather(east.close(), west.close())
-    await asyncio.to_thread(produce, cluster.bootstraps["east"], "visits", range(30))
-    await until_copied(cluster, "visits")
+    regions.source.kafka.write_numbered("visits", range(30))
+    until_copied(regions, "visits")
 
 
 async def register(registry: SchemaRegistry, topic: str, *fields: str) -> int:
@@ -140,13 +127,13 @@ async def send(
         fastavro.schemaless_writer(out, schema, order)
         key, value = struct.pack(">q", number << 24), struct.pack(">xi", number) + out.getvalue()
         producer.produce("orders", value, key, 0, headers=[("n", b"%d" % count)])
-    assert await asyncio.to_thread(producer.flush, 30) == 0
+    assert await asyncio.to_thread(producer.flush, 60) == 0
 
 
 async def read(bootstrap: str, registry: SchemaRegistry, topic: str) -> list[Any]:
     """Return key, order, time and headers of all records, by the registry beside their Kafka."""
     found, schemas = [], dict[int, Any]()
-    for key, value, *rest in (await asyncio.to_thread(consume, bootstrap, topic, 1))[0]:
+    for key, value, *rest in StockKafka(bootstrap).records(topic)[0]:
         assert value is not None
         number = struct.unpack_from(">xi", value)[0]
         schema = schemas[number] = schemas.get(number) or await written(registry, number)
@@ -161,14 +148,15 @@ def orders(*fields: str) -> list[Any]:
     ]
 
 
-async def test_records_are_read_with_the_registry_of_their_region(regions: Regions) -> None:
-    cluster, here, there = regions
+async def test_records_are_read_with_the_registry_of_their_region(sites):
+    regions, here, there = sites
+    cluster = regions.cluster
     east, west = cluster.bootstraps["east"], cluster.bootstraps["west"]
     for number in range(5):  # ids are others there
         schema = {"type": "enum", "name": f"Other{number}", "symbols": ["A"]}
         await there.ask(f"/subjects/other{number}/versions", {"schema": json.dumps(schema)})
-    create(east, "orders", 1)
-    create(east, "plain")
+    regions.source.kafka.create("orders")
+    regions.source.kafka.create("plain", 3)
     first = await register(here, "orders", "item")
     for codec in ("none", "gzip", "snappy", "lz4", "zstd"):
         await send(east, here, first, orders("item"), codec)
@@ -176,33 +164,26 @@ async def test_records_are_read_with_the_registry_of_their_region(regions: Regio
         rule = {"from": "east", "topic": topic, "schema_ids": has_ids}
         await post_json(cluster.urls["west"], "/mirror", rule)
 
-    async def until_there(count: int) -> None:
-        async def are_there() -> bool:
-            return bool((await row(cluster, "west", "orders"))["records"] == count)
+    def until_there(count):
+        return until_status(regions, "orders", lambda row: row["records"] == count, count)
 
-        await until(are_there, 60, f"{count} records in the copy")
-
-    await until_there(250)
+    until_there(250)
     assert await read(west, there, "east.orders") == await read(east, here, "orders")
     subjects = await there.ask("/subjects")
     assert {"east.orders-value", "east.address"} <= {*subjects}
     assert "east.orders-key" not in subjects
 
     second = await register(here, "orders", "item", "colour")
-    with paused(there.pid):  # known schemas are still copied, other topics, too
+    with paused(there.process.pid):  # known schemas are still copied, other topics, too
         await send(east, here, first, orders("item"), "none")
-        await until_there(300)
+        until_there(300)
         await send(east, here, second, orders("item", "colour"), "zstd")
-
-        async def is_waiting() -> bool:
-            return bool((await row(cluster, "west", "orders"))["state"] == "waiting")
-
-        await until(is_waiting, 60, "the copy to wait")
-        assert (await row(cluster, "west", "orders"))["reason"].startswith("SchemaRegistry: http:")
-        await asyncio.to_thread(produce, east, "plain", range(30))
-        await until_copied(cluster, "plain")
-    await until_there(350)
-    assert (await row(cluster, "west", "orders"))["state"] == "up"
+        assert until_state(regions, "orders", "waiting")["reason"].startswith(
+            "SchemaRegistry: http:"
+        )
+        regions.source.kafka.write_numbered("plain", range(30))
+        until_copied(regions, "plain")
+    assert until_there(350)["state"] == "up"
     assert await read(west, there, "east.orders") == await read(east, here, "orders")
 
     command = ["mirror", "verify", "orders", "--from", "east", "--to", "west", "--json"]

@@ -7,27 +7,20 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
+from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import OffsetSpec
 
 from connectors.embedded.host import free_port
 from streams.mirror.mirrormaker_records import read_checkpoint
-from tests.harness.mirror_run import WAIT_S, two_clusters
+from tests.harness.mirror_run import IDENTITY, two_clusters
+from tests.harness.polling import eventually
 from tests.harness.releases import THIRD, unpack_release
-from tests.harness.waiting import wait_until
 
 __all__ = ["two_clusters"]
 pytestmark = pytest.mark.timeout(400)
 
 MIRRORED = ("orders", "orders-eu", "C_orders", "orders.internal", "pay.in", "payXin")
 SKIPPED = ("orders-test1", "B_orders", "C_B_orders", "__orders", "mm2-orders_internal", "pay.in2")
-
-
-def topics(kafka):
-    return {*kafka.admin.list_topics(timeout=60).topics}
-
-
-def contents(kafka, topic):
-    return {partition: [*records.values()] for partition, records in kafka.read(topic).items()}
 
 
 def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_clusters):
@@ -46,14 +39,14 @@ def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_cluste
         replication.policy.separator = _
         offset-syncs.topic.location = target
     """)
-    at_target, heartbeats = topics(b), ("heartbeats", "A_heartbeats")
+    at_target, heartbeats = b.topics(), ("heartbeats", "A_heartbeats")
 
     def is_copied():
         has_beats = all(b.values(name) for name in heartbeats)
-        return has_beats and all(contents(b, f"A_{name}") == contents(a, name) for name in MIRRORED)
+        return has_beats and all(b.records(f"A_{name}") == a.records(name) for name in MIRRORED)
 
     def comparable(name):
-        records = contents(b, name)
+        records = b.records(name)
         if name in heartbeats:
             shapes = {(record.key, record.value[:2], len(record.value)) for record in records[0]}
             return shapes, len(records), b.settings(name)["cleanup.policy"]
@@ -62,21 +55,21 @@ def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_cluste
     def outcome():
         return {
             name: comparable(name)
-            for name in topics(b) - at_target
+            for name in b.topics() - at_target
             if not name.startswith(("dwcp.", "mm2-", "__", "A_checkpoints"))
         }
 
     with two_clusters.mirror_maker(path):
-        wait_until(is_copied, WAIT_S, "MirrorMaker's copies")
-    by_mirrormaker, at_source = outcome(), topics(a)
+        eventually(is_copied, "MirrorMaker's copies")
+    by_mirrormaker, at_source = outcome(), a.topics()
     for name in (*by_mirrormaker, "mm2-offsets.A.internal"):
         b.delete(name)
-    wait_until(lambda: not topics(b) & {*by_mirrormaker}, WAIT_S, "an empty target")
+    eventually(lambda: not b.topics() & {*by_mirrormaker}, "an empty target")
 
     with two_clusters.mirror_run(path) as run:
         run.until(is_copied, "DWCP's copies")
     assert outcome() == by_mirrormaker
-    assert topics(a) - at_source <= {"__consumer_offsets"}
+    assert a.topics() - at_source <= {"__consumer_offsets"}
     assert run.process.returncode == 0
 
 
@@ -121,7 +114,7 @@ def test_a_reader_outside_its_group_holds_up_a_move_and_leaves_no_lag(two_cluste
     stop, failover = Event(), ("mirror", "failover", "flink", "--to", "B")
 
     def keep_committing():
-        with Consumer(a.config | {"group.id": "flink"}) as consumer:
+        with a.consumer("flink") as consumer:
             for number in itertools.count():
                 position = TopicPartition("clicks", 0, 2, str(number))
                 consumer.commit(offsets=[position], asynchronous=False)
@@ -129,8 +122,7 @@ def test_a_reader_outside_its_group_holds_up_a_move_and_leaves_no_lag(two_cluste
                     return
 
     def lag():
-        with Consumer(b.config | {"group.id": "lag"}) as consumer:
-            _, end = consumer.get_watermark_offsets(TopicPartition("A.clicks", 0), WAIT_S)
+        (end,) = b.offsets("A.clicks", OffsetSpec.latest())
         return end - b.committed("flink", "A.clicks")[0].offset
 
     with ThreadPoolExecutor() as pool, two_clusters.mirror_run(path) as run:
@@ -152,10 +144,7 @@ def test_a_reader_outside_its_group_holds_up_a_move_and_leaves_no_lag(two_cluste
 def test_processes_share_the_work_and_survive_a_kill(two_clusters):
     a, b = two_clusters.a, two_clusters.b
     a.create("shared", 4)
-    path = two_clusters.properties("""
-        topics = shared
-        replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy
-    """)
+    path = two_clusters.properties(f"topics = shared\n{IDENTITY}")
 
     def write():
         for partition in range(4):
@@ -170,7 +159,7 @@ def test_processes_share_the_work_and_survive_a_kill(two_clusters):
         write()
         first.process.kill()
         write()
-        second.until(lambda: contents(b, "shared") == contents(a, "shared"), "each record once")
+        second.until(lambda: b.records("shared") == a.records("shared"), "each record once")
 
 
 @pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")
@@ -186,7 +175,7 @@ def test_kafkas_own_client_reads_heartbeats_and_checkpoints(two_clusters):
     path = two_clusters.properties(
         "topics = ledger\nreplication.policy.separator = -\nemit.checkpoints.interval.seconds = 1"
     )
-    at_source = topics(a)
+    at_source = a.topics()
     translate = ("mirror", "translate", "ledger", "--from", "A", "--to", "B")
 
     with two_clusters.mirror_run(path) as run:
@@ -213,7 +202,7 @@ def test_kafkas_own_client_reads_heartbeats_and_checkpoints(two_clusters):
         "heartbeat heartbeats A->B",
         "heartbeat A-heartbeats B->A",
     }
-    assert topics(a) == at_source
+    assert a.topics() == at_source
 
 
 def checkpoints(kafka):
@@ -228,11 +217,7 @@ def test_a_promoted_topic_comes_home_without_its_history(two_clusters):
     with a.transaction("trades", [b"a0", b"a1"]):
         pass
     a.write("trades", [b"other"], 1)
-    flow = """
-        topics = trades
-        emit.heartbeats.enabled = false
-        replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy
-    """
+    flow = f"topics = trades\nemit.heartbeats.enabled = false\n{IDENTITY}"
     outward = two_clusters.properties(flow)
     with two_clusters.mirror_run(outward) as run:
         run.until(lambda: b.values("trades") and b.values("trades", 1), "the copy in B")
@@ -273,7 +258,7 @@ def test_different_files_share_the_work_beside_the_last_release(two_clusters, tm
         for name, partition in itertools.product(names, range(4)):
             producer.produce(name, os.urandom(8), partition=partition)
         assert producer.flush(60) == 0
-        run.until(lambda: all(contents(b, f"A.{n}") == contents(a, n) for n in selected), selected)
+        run.until(lambda: all(b.records(f"A.{n}") == a.records(n) for n in selected), selected)
 
     def owned(run):
         rows = run.get("/status")["copies"]
@@ -296,18 +281,15 @@ def test_two_aliases_for_one_cluster_make_no_loop(two_clusters):
     b = two_clusters.b
     b.create("round")
     flow = f"A.bootstrap.servers = {b.config['bootstrap.servers']}\ntopics = .*round\n"
-    identity = (
-        "replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy"
-    )
 
-    with two_clusters.mirror_run(two_clusters.properties(flow + identity)) as run:
+    with two_clusters.mirror_run(two_clusters.properties(flow + IDENTITY)) as run:
         run.until(lambda: "source and target are one cluster" in str(run.get("/mirror")), "a stop")
         b.write("round", [b"once"])
     with two_clusters.mirror_run(two_clusters.properties(f"{flow}source.cluster.alias = a")) as run:
         run.until(lambda: run.get("/mirror")["left_out"], "its own mirror topic to be left out")
         run.until(lambda: b.values("a.round"), "the copy")
 
-    assert {n: b.values(n) for n in topics(b) if n.endswith("round")} == {
+    assert {n: b.values(n) for n in b.topics() if n.endswith("round")} == {
         "round": [b"once"],
         "a.round": [b"once"],
     }

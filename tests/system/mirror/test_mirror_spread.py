@@ -7,9 +7,9 @@ import json
 import pytest
 
 from dwcp.client.http import get_json
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from schemas.errors import NodeError
 from tests.harness.faults.signals import paused
+from tests.harness.regions import Regions, running
 from tests.harness.upgrade.load import TopicLoad, eventually
 
 pytestmark = pytest.mark.timeout(900)
@@ -41,14 +41,13 @@ async def restart_without_state(node):
 
 
 async def test_small_topics_spread_over_all_nodes_and_need_no_state(tmp_path):
-    cluster = DemoCluster(ClusterSettings(("east", "west"), tmp_path, delay_ms=2.0, node_count=6))
+    cluster = Regions(tmp_path, node_count=4, partition_count=3)  # more nodes than partitions
     east, west = cluster.regions.values()
     del east.nodes[1:]
     first, second, *others = west.nodes
     load = TopicLoad(east, west, TOPICS)
     async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(cluster.stop)
-        await cluster.start()
+        stack.enter_context(running(cluster))
         await load.start(stack)
         await check_spread(load, west.nodes)
 

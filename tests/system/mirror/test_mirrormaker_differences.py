@@ -4,12 +4,10 @@ One source and two equal targets. MirrorMaker fills the first target and DWCP th
 takes over the first. Each flow has its own source alias and topics, like a file of its own.
 """
 
-import asyncio
-import contextlib
 import time
 
 import pytest
-from confluent_kafka import Producer, TopicPartition
+from confluent_kafka import Producer
 from confluent_kafka.admin import (
     AclBinding,
     AclBindingFilter,
@@ -22,11 +20,10 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.host import free_port
 from tests.harness.mirror_run import WAIT_S, TwoClusters
+from tests.harness.polling import eventually
+from tests.harness.regions import new_broker, running
 from tests.harness.repository import ROOT
-from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -164,24 +161,17 @@ def write(kafka, value, age_ms=0):
 
 
 def is_copied(kafka, values):
-    return all(
-        [record.value for record in kafka.read(target_name(topic)).get(n, {}).values()] == values
-        for topic in SOURCE_TOPICS
-        for n in range(2)
-    )
+    copies = (kafka.records(target_name(topic)) for topic in SOURCE_TOPICS)
+    return all([r.value for r in copy.get(n, ())] == values for copy in copies for n in range(2))
 
 
 @pytest.fixture(scope="module")
-async def clusters(tmp_path_factory):
+def clusters(tmp_path_factory):
     """Yield the source with each of the two targets."""
     folder = tmp_path_factory.mktemp("in-use")
     settings = {"source": SOURCE_BROKER, "first": TARGET_BROKER, "second": TARGET_BROKER}
-    brokers = [
-        KafkaBroker(folder / name, port=free_port(), settings=SECURED | own)
-        for name, own in settings.items()
-    ]
-    async with contextlib.AsyncExitStack() as stack:
-        source, *targets = await asyncio.gather(*map(stack.enter_async_context, brokers))
+    source, *targets = (new_broker(folder / name, SECURED | own) for name, own in settings.items())
+    with running(source, *targets):
         yield [TwoClusters(folder, source.bootstrap, target.bootstrap) for target in targets]
 
 
@@ -203,7 +193,7 @@ def by_mirrormaker(clusters):
         return has_acls and "segment.bytes" not in overridden(first.b, "A.a-prepared")
 
     with first.mirror_maker(properties(first), "--clusters", "B"):
-        wait_until(lambda: is_copied(first.b, [b"old"]) and is_synced(), WAIT_S, "MirrorMaker")
+        eventually(lambda: is_copied(first.b, [b"old"]) and is_synced(), "MirrorMaker")
     return topics(first.b), acls(first.b)
 
 
@@ -259,5 +249,4 @@ def test_a_takeover_keeps_history_settings_and_acls(clusters, by_mirrormaker):
     assert {(change["topic"], change["change"], change["old"]) for change in changes} == {
         (topic, name, their_topics[topic][name]) for topic in expected for name in expected[topic]
     }
-    oldest = {TopicPartition("A.a-plain", 0): OffsetSpec.earliest()}
-    assert [f.result(WAIT_S).offset for f in first.b.admin.list_offsets(oldest).values()] == [0]
+    assert first.b.offsets("A.a-plain", OffsetSpec.earliest())[0] == 0

@@ -1,26 +1,25 @@
 """What regulated places demand, on two real regions."""
 
-import asyncio
 import json
-from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from connectors.kafka.log import KafkaLog
-from connectors.records import records_until
 from dwcp.client.http import get_json, post_json, user_name
 from dwcp.config.encryption import add_master_key
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.cluster import DemoCluster
 from dwcp.demo.ends import End
 from dwcp.demo.shaper import ShapedLink
 from schemas.errors import NodeError
 from streams import topics
 from tests.harness.cli import dwcp
+from tests.harness.mirror_regions import RegionPair, until_state
+from tests.harness.polling import eventually
+from tests.harness.regions import running_regions
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
-from tests.system.mirror.test_mirror import create, produce, row
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -32,21 +31,15 @@ wire = bytearray()
 
 
 @pytest.fixture(scope="module")
-async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[DemoCluster]:
+def cluster(tmp_path_factory):
     """Run two regions that may read the key-space `staff`, and note what crosses their links."""
     folder = tmp_path_factory.mktemp("regulated")
     add_master_key(folder / "keys.json")
     encryption = {"key_spaces": ["staff"], "keys": str(folder / "keys.json")}
     config = CONFIG | {"encryption": encryption}
-    made = DemoCluster(
-        ClusterSettings(("east", "west"), folder, delay_ms=2.0, node_config=config, is_plain=True),
-        lambda port: ReadLink("127.0.0.1", port, delay_ms=2.0),
-    )
-    try:
-        await made.start()
-        yield made
-    finally:
-        await made.stop()
+    link = partial(ReadLink, "127.0.0.1", delay_ms=2.0)
+    with running_regions(folder, make_link=link, node_config=config, is_plain=True) as regions:
+        yield regions
 
 
 class ReadLink(ShapedLink):
@@ -63,21 +56,16 @@ class ReadLink(ShapedLink):
         super().opened(end)
 
 
-async def test_residency_holds_against_a_mistaken_mirror(cluster: DemoCluster) -> None:
-    east, west = cluster.bootstraps["east"], cluster.urls["west"]
+def test_residency_holds_against_a_mistaken_mirror(cluster: DemoCluster) -> None:
+    regions = RegionPair(cluster)
     for topic in ("payments", "parcels"):
-        create(east, topic)
-        await asyncio.to_thread(produce, east, topic, range(30))
-    await post_json(west, "/mirror", {"from": "east", "topic": "pa*"})
+        regions.source.kafka.create(topic, 3)
+        regions.source.kafka.write_numbered(topic, range(30))
+    regions.mirror("add", "pa*")
 
-    async def is_refused() -> bool:
-        rows = (await get_json(west, "/mirror"))["topics"]
-        states = {one["topic"]: one["state"] for one in rows}
-        return {"payments": "stopped", "parcels": "up"}.items() <= states.items()
-
-    await until(is_refused, 60, "one copy and one refusal")
-    assert "never leaves its region" in (await row(cluster, "west", "payments"))["reason"]
-    assert (await get_json(west, "/mirror"))["residency"]["west"] == CONFIG["residency"]
+    until_state(regions, "parcels", "up")
+    assert "never leaves its region" in until_state(regions, "payments", "stopped")["reason"]
+    assert regions.target.ask("/mirror")["residency"]["west"] == CONFIG["residency"]
 
 
 async def test_a_key_space_stays_while_all_else_is_replicated(cluster: DemoCluster) -> None:
@@ -164,9 +152,9 @@ async def test_what_is_encrypted_stands_nowhere_in_clear_and_can_be_erased_every
 
     await until(is_read, 60, "a reader with the key in the other region")
     for bootstrap in cluster.bootstraps.values():
-        await until(partial(holds, bootstrap, b"PUBLIC", topics.SNAPSHOTS), 60, "a snapshot")
+        eventually(partial(holds, bootstrap, b"PUBLIC", topics.SNAPSHOTS), "a snapshot")
         for topic in (topics.STATE, topics.REPLICA, topics.SNAPSHOTS, topics.BASELINES):
-            assert not await holds(bootstrap, b"SECRET", topic)
+            assert not holds(bootstrap, b"SECRET", topic)
     assert b"PUBLIC" in wire
     assert b"SECRET" not in wire
 
@@ -214,9 +202,7 @@ async def test_a_region_that_is_away_is_named_and_hears_of_the_erasure_when_it_i
     await until(is_gone, 60, "the erasure")
 
 
-async def holds(bootstrap: str, word: bytes, topic: str) -> bool:
+def holds(bootstrap: str, word: bytes, topic: str) -> bool:
     """Tell whether a topic's records, as its readers get them, contain a word."""
-    async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
-        starts, ends = await log.start_offsets(topic), await log.end_offsets(topic)
-        records = [r async for _, r in records_until(log, topic, starts, ends)]
-        return any(word in (record.value or b"") for record in records)
+    partitions = StockKafka(bootstrap).records(topic).values()
+    return any(word in (record.value or b"") for records in partitions for record in records)

@@ -15,13 +15,14 @@ import pytest
 from schemas.partitioning import partition_of
 from tests.harness.faults.faulty_kafka import FaultyKafka
 from tests.harness.faults.kafka_proxy import Action, Api
-from tests.harness.mirror_regions import RefusedError, running_regions
-from tests.harness.oracles.mirror import Oracle, eventually, named_cause
+from tests.harness.mirror_regions import RegionPair, until_status
+from tests.harness.oracles.mirror import Oracle, named_cause
+from tests.harness.polling import eventually
+from tests.harness.regions import running_regions
 from tests.soak.mirror_faults.cases import (
     mirrored,
     promote,
     refused_record_is_skipped_on_request,
-    until_status,
 )
 
 pytestmark = pytest.mark.timeout(600)
@@ -34,22 +35,21 @@ NODE_CLIENTS = ("aiokafka", "faust")  # in their client ids
 def regions(tmp_path_factory):
     with running_regions(
         tmp_path_factory.mktemp("regions"),
-        node_count=1,
         partition_count=2,
         make_broker=lambda region: FaultyKafka(region.folder),
         release=os.environ.get("FAULTS_RELEASE"),
-    ) as running:
-        yield running
+    ) as cluster:
+        yield RegionPair(cluster)
 
 
 @pytest.fixture(scope="module")
 def source(regions):
-    return regions.cluster.regions[regions.source.name].broker
+    return regions.source.broker
 
 
 @pytest.fixture(scope="module")
 def target(regions):
-    return regions.cluster.regions[regions.target.name].broker
+    return regions.target.broker
 
 
 def numbered(prefix, count):
@@ -152,12 +152,6 @@ def write_state(regions, prefix, count):
     return names[-1]
 
 
-def has_entity(region, name):
-    with contextlib.suppress(RefusedError):
-        return region.ask(f"/state/{name}")
-    return None
-
-
 @pytest.fixture(scope="module")
 def elections(regions, source, target):
     """Each log loses records that were seen, and grows past them before the nodes fetch again.
@@ -187,7 +181,7 @@ def elections(regions, source, target):
             regions.source.kafka.write("elected", numbered("lost", 100))
             entity = write_state(regions, "lost", 10)
             at_source.until_equal()
-            eventually(lambda: has_entity(regions.source, entity), "applied state")
+            eventually(lambda: regions.source.has_entity(entity), "applied state")
             electing.result()
         for api, client in itertools.product((Api.FETCH, Api.LIST_OFFSETS), NODE_CLIENTS):
             stack.enter_context(source.proxy.fault(api, Action.CUT, client, times=math.inf))
