@@ -16,8 +16,8 @@ from dwcp.client.http import post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.schedule import Strike, schedule, tally
-from tests.harness.oracles.copied import judge_copies, seen_again
 from tests.harness.oracles.history import Entities, Seen, Write
+from tests.harness.oracles.mirror import judge_copies, seen_again
 from tests.harness.oracles.state_history import KINDS, Verdict, judge
 from tests.harness.oracles.state_model import canonical
 from tests.harness.waiting import pause_s, until
