@@ -72,13 +72,13 @@ class TestDelayAndRate:
         link, _, streams = await proxied(world)
         loop = asyncio.get_running_loop()
         link.reshape(delay_ms=100, rate_bytes_per_s=None, direction="backward")
+        began_s = loop.time()
         streams[1].write(b"x")
         await until(lambda: link.forward_bytes == 6, 60, "the request at the target")
         assert link.backward_bytes == 5
-        began_s = loop.time()
         await streams[0].readexactly(1)
 
-        assert loop.time() - began_s >= 0.05
+        assert loop.time() - began_s >= 0.1
 
     async def test_a_rate_that_collapses(self, world: World) -> None:
         link, _, streams = await proxied(world)

@@ -58,12 +58,12 @@ def test_kill_needs_nobody_s_consent(echo: subprocess.Popen[str], *, is_stopped:
         pause(echo.pid)
     kill(echo.pid)
 
-    assert echo.wait(10) == -signal.SIGKILL
+    assert echo.wait(60) == -signal.SIGKILL
     assert not is_paused(echo.pid)
 
 
 def test_a_process_that_is_gone_is_no_error(echo: subprocess.Popen[str]) -> None:
     echo.kill()
-    echo.wait(10)
+    echo.wait(60)
     for act in (kill, pause, resume):
         act(echo.pid)

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from connectors.kafka.log import KafkaLog
 from connectors.log import Headers, Log, NewRecord, TopicSpec
 from schemas.errors import (
     LogError,
@@ -340,11 +341,21 @@ async def ask(log: Log, call: str, topic: str, partition: int) -> None:
             await getattr(log, call)(topic)
 
 
+@pytest.fixture
+async def hasty(log, bootstrap):
+    """A log of the same cluster, for calls that last until they time out."""
+    if bootstrap is None:
+        yield log
+        return
+    async with KafkaLog({"bootstrap_servers": bootstrap, "request_timeout_ms": 1_000}) as other:
+        yield other
+
+
 @pytest.mark.parametrize("call", ["append", "read", "tail", "start_offsets", "end_offsets"])
-async def test_an_unknown_topic_is_unavailable(log: Log, call: str) -> None:
+async def test_an_unknown_topic_is_unavailable(log: Log, hasty: Log, call: str) -> None:
     async with asyncio.timeout(60):
         with pytest.raises(LogUnavailableError):
-            await ask(log, call, MISSING, 0)
+            await ask(hasty, call, MISSING, 0)
     assert MISSING not in await log.list_topics()
 
 

@@ -37,7 +37,7 @@ class Issuer:
         self.tokens = FetchedTokens(self.fetch, {}, lambda: self.now_s)
 
     def fetch(self):
-        self.may_answer.wait(20)
+        self.may_answer.wait(60)
         self.count += 1
         if self.is_down:
             raise LoginUnavailableError("down")

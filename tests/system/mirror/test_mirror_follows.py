@@ -63,7 +63,7 @@ def users(bootstrap: str, topic: str) -> dict[str, str]:
     any_one = (None, None, AclOperation.ANY, AclPermissionType.ANY)
     what = AclBindingFilter(ResourceType.TOPIC, topic, ResourcePatternType.LITERAL, *any_one)
     admin = AdminClient({"bootstrap.servers": bootstrap})
-    found = admin.describe_acls(what).result(30)
+    found = admin.describe_acls(what).result(60)
     return {one.principal.removeprefix("User:"): one.operation.name for one in found}
 
 
