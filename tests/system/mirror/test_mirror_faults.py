@@ -13,6 +13,7 @@ from tests.soak.mirror_faults.run import submit_all
 pytestmark = pytest.mark.timeout(900)
 
 SEEDS = (5, 10)  # one moves its topic in every way, the other damages both ends
+AT_ONCE = 8  # with more, a busy machine misses the nodes' own time-outs
 
 
 @pytest.fixture(scope="module")
@@ -24,7 +25,7 @@ def regions(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def scenarios(regions):
-    with ThreadPoolExecutor(len(CASES) + len(SEEDS)) as pool:
+    with ThreadPoolExecutor(AT_ONCE) as pool:
         yield submit_all(pool, regions, CASES, SEEDS)
 
 
