@@ -182,8 +182,17 @@ class StockKafka:
 
     def commit(self, group, topic, offset, partition=0, metadata=""):
         position = TopicPartition(topic, partition, offset, metadata)
+
+        def is_committed():
+            try:
+                return consumer.commit(offsets=[position], asynchronous=False)
+            except KafkaException as error:  # a new broker makes its coordinator at the first call
+                if "COORD" not in error.args[0].name():
+                    raise
+                return False
+
         with self.consumer(group) as consumer:
-            consumer.commit(offsets=[position], asynchronous=False)
+            eventually(is_committed, f"the coordinator of {group}")
 
     def committed(self, group, topic):
         """Return a group's commits by partition; each has `offset` and `metadata`."""

@@ -110,6 +110,7 @@ def test_a_reader_outside_its_group_holds_up_a_move_and_leaves_no_lag(two_cluste
     a.create("clicks")
     with a.transaction("clicks", [b"c0", b"c1"]):
         pass
+    a.commit("flink", "clicks", 2)  # waits for the coordinator, which the reader would not
     path = two_clusters.properties("topics = clicks\nsync.group.offsets.enabled = true")
     stop, failover = Event(), ("mirror", "failover", "flink", "--to", "B")
 
