@@ -9,10 +9,10 @@ from aiokafka.protocol.admin import AlterPartitionReassignmentsRequest
 from confluent_kafka import ElectionType, Producer, TopicPartition
 
 from connectors.kafka.cluster import Cluster
+from tests.harness.regions import running
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.harness.three_brokers import ThreeBrokers
 from tests.harness.waiting import pause_s
-from tests.soak.kills.topics import read_all
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -24,8 +24,8 @@ READER_DELAYS_S = (0.0, 0.05, 0.1, 0.2)
 
 async def read_after(delay_s, bootstrap):
     await pause_s(delay_s)
-    records = await asyncio.to_thread(list, read_all(bootstrap, TOPIC))
-    return {(record.partition(), record.value()) for record in records}
+    partitions = await asyncio.to_thread(StockKafka(bootstrap).records, TOPIC)
+    return {(p, record.value) for p, records in partitions.items() for record in records}
 
 
 async def test_acknowledged_records_are_read_right_after_an_election(tmp_path):
@@ -35,9 +35,8 @@ async def test_acknowledged_records_are_read_right_after_an_election(tmp_path):
     orders = itertools.cycle([[1, 2, 3], [2, 3, 1], [3, 1, 2]])
     written = set()
     async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(brokers.stop)
+        stack.enter_context(running(brokers))
         stack.push_async_callback(cluster.close)
-        await brokers.start()
         kafka = StockKafka(brokers.bootstrap)
         await asyncio.to_thread(kafka.create, TOPIC, len(PARTITIONS), replication_factor=3)
         producer = Producer(kafka.config)

@@ -7,13 +7,11 @@ import contextlib
 import random
 import threading
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from confluent_kafka import KafkaException, Producer
-from confluent_kafka.admin import AdminClient, NewTopic
 
-from tests.harness.oracles.copied import Logs, Numbered, Place
-from tests.soak.kills import topics
+from tests.harness.stock import Content, StockKafka
 
 CODECS: Final = ("none", "gzip", "snappy", "lz4", "zstd")
 COMPRESSED: Final = "stranger-compressed"  # one codec a partition
@@ -35,13 +33,9 @@ _TIMEOUT_S: Final = 30.0
 
 def create(bootstrap: str, replication_factor: int = 1) -> None:
     """Create the topics."""
-    admin = AdminClient({"bootstrap.servers": bootstrap})
-    new = [
-        NewTopic(name, count, replication_factor, config=_COMPACTION if name == COMPACTED else {})
-        for name, count in TOPICS.items()
-    ]
-    for made in admin.create_topics(new).values():
-        made.result(_TIMEOUT_S)
+    kafka = StockKafka(bootstrap)
+    for name, count in TOPICS.items():
+        kafka.create(name, count, _COMPACTION if name == COMPACTED else {}, replication_factor)
 
 
 class Writer(threading.Thread):
@@ -133,28 +127,22 @@ class Writer(threading.Thread):
             producer.commit_transaction(_TIMEOUT_S)
 
 
-def read(bootstrap: str, prefix: str = "", isolation: str = "read_committed") -> Logs:
+def read(
+    bootstrap: str, prefix: str = "", isolation: str = "read_committed"
+) -> dict[tuple[str, int], list[Content]]:
     """Read all topics; `prefix` comes before the names of copies."""
-    found: dict[Place, list[Numbered]] = {
-        (topic, partition): [] for topic, count in TOPICS.items() for partition in range(count)
-    }
+    logs = {(topic, partition): [] for topic, count in TOPICS.items() for partition in range(count)}
+    kafka = StockKafka(bootstrap)
     for topic in TOPICS:
-        for message in topics.read_all(bootstrap, prefix + topic, isolation):
-            found[topic, message.partition()].append(_numbered(message))
-    return found
+        partitions = kafka.read(prefix + topic, committed=isolation == "read_committed")
+        logs |= {(topic, p): [*records.values()] for p, records in partitions.items()}
+    return logs
 
 
 def count_copied(bootstrap: str, prefix: str) -> int:
     """Count what is copied, but for what may be compacted, as far as it can be read now."""
-    count = 0
+    count, kafka = 0, StockKafka(bootstrap)
     with contextlib.suppress(KafkaException, KeyError):  # no copies yet, or a broker is away
         for topic in (COMPRESSED, TRANSACTIONAL):
-            for _ in topics.read_all(bootstrap, prefix + topic, is_live=True):
-                count += 1
+            count += sum(map(len, kafka.read(prefix + topic, is_live=True).values()))
     return count
-
-
-def _numbered(message: Any) -> Numbered:
-    headers = topics.headers_of(message)
-    number = int(dict(headers)["number"])
-    return Numbered(number, message.key(), topics.digest_of(message, headers))

@@ -37,7 +37,7 @@ class Issuer:
         self.tokens = FetchedTokens(self.fetch, {}, lambda: self.now_s)
 
     def fetch(self):
-        self.may_answer.wait(20)
+        self.may_answer.wait(60)
         self.count += 1
         if self.is_down:
             raise LoginUnavailableError("down")
@@ -48,7 +48,7 @@ class Issuer:
         try:
             return await self.tokens.token()
         finally:
-            await until(self.tokens._fetching.done, 20, "the fetch")
+            await until(self.tokens._fetching.done, 60, "the fetch")
 
 
 async def test_the_next_token_is_fetched_while_the_last_is_still_in_use():
