@@ -5,17 +5,32 @@ import contextlib
 import functools
 import inspect
 import os
+import tempfile
+from pathlib import Path
 from unittest.mock import patch
 
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
+from connectors.embedded.launch import prepared
+from connectors.embedded.settings import DATA_NAME, new_cluster_id
+from dwcp.client.http import post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.node import NodeProcess
 from tests.harness.releases import unpack_release
-from tests.harness.servers import call, pinned
+from tests.harness.servers import call, entered, pinned
+
+
+class _Broker(KafkaBroker):
+    """Begins with a copy of formatted data: Kafka's tool would take a sixth of its start."""
+
+    async def start(self):
+        if not (data := self.data_dir / DATA_NAME).exists():
+            await asyncio.to_thread(_copy_formatted, data)
+        await super().start()
 
 
 def new_broker(folder, settings=None, **options):
-    return pinned(KafkaBroker(folder, port=free_port(), settings=settings, **options))
+    return pinned(_Broker(folder, port=free_port(), settings=settings, **options))
 
 
 @contextlib.contextmanager
@@ -37,23 +52,42 @@ class Regions(DemoCluster):
         make_broker: Given a `DemoRegion`, returns anything with `bootstrap` and async `start` and
             `stop`; by default one broker.
         make_link: Given a node's port, returns the proxy in front of it.
+        node_class: A kind of `NodeProcess`.
         settings: More `ClusterSettings`.
     """
 
     def __init__(
-        self, folder, names=("east", "west"), *, make_broker=None, make_link=None, **settings
+        self,
+        folder,
+        names=("east", "west"),
+        *,
+        make_broker=None,
+        make_link=None,
+        node_class=NodeProcess,
+        **settings,
     ):
-        super().__init__(
-            ClusterSettings(names, folder, **{"delay_ms": 2.0} | settings),
-            lambda port: pinned_link((make_link or self._shaped)(port)),
-        )
+        with patch("dwcp.demo.cluster.NodeProcess", node_class):
+            super().__init__(
+                ClusterSettings(names, folder, **{"delay_ms": 2.0} | settings),
+                lambda port: pinned_link((make_link or self._shaped)(port)),
+            )
         for region in self.regions.values():
-            region.broker = make_broker(region) if make_broker else region.broker
+            region.broker = (
+                make_broker(region) if make_broker else new_broker(region.folder / "kafka")
+            )
             _pin_region(region)
         pinned(self)
 
     async def join(self, name):
         return _pin_region(await super().join(name))
+
+    async def link(self, left, right):
+        """Link two running regions that the topology has left apart."""
+        for name, other in ((left, right), (right, left)):
+            region = self.regions[name]
+            await self._join(region, self.regions[other])
+            body = {"region": other, "addresses": region.peers[other]}
+            await post_json(region.url, "/federation/join", body)
 
 
 @contextlib.contextmanager
@@ -86,6 +120,27 @@ async def _start_node(node, start, config):
         await start(config)
     finally:
         pinned(node.process)
+
+
+@functools.cache
+def _formatted():
+    """Return the cluster id and the files of a data folder that no broker has used."""
+    with (
+        tempfile.TemporaryDirectory() as root,
+        entered(prepared(Path(root), free_port(), None, {})) as launch,
+    ):
+        data = launch.folder.data_path
+        files = (path for path in data.rglob("*") if path.is_file())
+        return launch.cluster_id, {path.relative_to(data): path.read_bytes() for path in files}
+
+
+def _copy_formatted(data):
+    cluster_id, files = _formatted()
+    for name, content in files.items():
+        (data / name).parent.mkdir(parents=True, exist_ok=True)
+        (data / name).write_bytes(content)
+    meta = data / "meta.properties"
+    meta.write_text(meta.read_text().replace(cluster_id, new_cluster_id()))
 
 
 async def _together(coroutines):

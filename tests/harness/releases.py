@@ -8,11 +8,12 @@ import tarfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.harness.repository import ROOT
+
 FIRST = "635789f"
 SECOND = "eba383a"  # reports version 0.1.0, as the first does
 THIRD = "cce596a"  # 0.2.0
 RELEASES = (FIRST, SECOND, THIRD)
-_REPOSITORY = Path(__file__).resolve().parents[2]
 
 
 @dataclass(frozen=True)
@@ -37,9 +38,12 @@ class Release:
         return [sys.executable, "-m", "dwcp", *map(str, arguments)]
 
 
+CURRENT = Release(ROOT)
+
+
 def unpack_release(commit, parent):
     """Unpack a commit into `parent/commit`."""
-    command = ["git", "-C", str(_REPOSITORY), "archive", commit]
+    command = ["git", "-C", str(ROOT), "archive", commit]
     archive = subprocess.run(command, capture_output=True, check=False)
     assert archive.returncode == 0, (
         f"release {commit} is not in this clone; try `git fetch --unshallow`: {archive.stderr!r}"

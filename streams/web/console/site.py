@@ -1,5 +1,7 @@
 """Serves the console's own files: the frame, one file for each page, and vendored libraries."""
 
+import asyncio
+import functools
 import json
 from pathlib import Path
 from typing import Final
@@ -45,11 +47,15 @@ def add_site(app: web.Application) -> None:
             raise web.HTTPNotFound
         return web.FileResponse(path, headers=_HEADERS | {"Content-Type": _TYPES[path.suffix]})
 
-    description = json.dumps(yaml.safe_load((FOLDER.parent / "openapi.yaml").read_text()))
-
     async def describe(_: web.Request) -> web.Response:
-        return web.json_response(text=description)
+        return web.json_response(text=await asyncio.to_thread(_description))
 
     app.router.add_get("/openapi.json", describe)
     app.router.add_get("/", show_index)
     app.router.add_get("/console/{name:.+}", show_file)
+
+
+@functools.cache
+def _description() -> str:
+    """Parse on demand: it takes half a second, which every start of a node would pay."""
+    return json.dumps(yaml.safe_load((FOLDER.parent / "openapi.yaml").read_text()))

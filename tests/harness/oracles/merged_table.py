@@ -7,12 +7,14 @@ from collections import Counter
 from typing import Any
 
 import fastavro
-from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, TopicPartition
 
 from tests.harness.repository import ROOT
+from tests.harness.stock import StockKafka
 
 SCHEMA = fastavro.schema.load_schema(ROOT / "schemas" / "avro" / "dwcp.MergedEntity.avsc")
 HEADER_BYTES = 10
+TOPIC = "dwcp.merged"
 
 
 class MergedTable(threading.Thread):
@@ -23,34 +25,24 @@ class MergedTable(threading.Thread):
         wrong: How often a version did not rise, or the counter `n` fell.
     """
 
-    def __init__(self, bootstrap: str, partition_count: int, isolation: str) -> None:
+    def __init__(self, bootstrap: str, isolation: str) -> None:
         super().__init__(daemon=True)
         self.documents: dict[str, Any] = {}
         self.wrong: Counter[str] = Counter()
         self.record_count = 0
         self._versions: dict[str, int] = {}
         self._stopping = threading.Event()
-        self._consumer = Consumer(
-            {
-                "bootstrap.servers": bootstrap,
-                "group.id": "table",
-                "enable.auto.commit": False,
-                "isolation.level": isolation,
-                "log_level": 0,
-            }
-        )
-        self._consumer.assign(
-            [TopicPartition("dwcp.merged", p, OFFSET_BEGINNING) for p in range(partition_count)]
-        )
+        self._kafka = StockKafka(bootstrap)
+        self._config = {"isolation.level": isolation, "fetch.wait.max.ms": 500}
 
     def run(self) -> None:
-        try:
+        partitions = range(self._kafka.partition_count(TOPIC))
+        with self._kafka.consumer("table", self._config) as consumer:
+            consumer.assign([TopicPartition(TOPIC, p, OFFSET_BEGINNING) for p in partitions])
             while not self._stopping.is_set():
-                message = self._consumer.poll(0.1)
+                message = consumer.poll(0.1)
                 if message is not None and not message.error():
                     self._take(message)
-        finally:
-            self._consumer.close()
 
     def stop(self) -> None:
         self._stopping.set()

@@ -1,8 +1,7 @@
 """What all regions have to hold, from the state topics alone.
 
-The rules of docs/architecture.md and docs/producing.md written once more, plainly, sharing no code
-with what is tested: last writer wins, a patch writes fields, whole documents hide older fields, a
-chained patch is a whole document: its base, with fields laid over it.
+The changes are folded by the replay of `state.py`. Only chained patches are resolved here, as
+docs/producing.md says: each is a whole document, its base with fields laid over it.
 """
 
 import json
@@ -10,25 +9,16 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from tests.harness.oracles.history import Change, Entities, StateRecord
+from tests.harness.oracles.state import Write, replay
 
-_Version = tuple[int, str, int, int]  # hybrid timestamp, region, offset, index
-_Played = tuple[_Version, Change]
 _Bases = dict[tuple[str, str], tuple[int | None, str | None]]
 """Stamp and text of the last whole document, by producer and entity."""
 
 
 def expected_entities(logs: Mapping[str, Sequence[StateRecord]]) -> Entities:
     """Return what every region has to serve when all logs are known everywhere."""
-    by_entity: dict[str, list[_Played]] = {}
-    for version, change in _changes(logs):
-        by_entity.setdefault(change.entity, []).append((version, change))
-    found: dict[str, tuple[str, str]] = {}
-    for entity, played in by_entity.items():
-        played.sort(key=lambda item: item[0])
-        document = _play(played)
-        if document is not None:
-            found[entity] = (played[-1][1].entity_type, canonical(document))
-    return found
+    texts = {entity: text.partition(" ") for entity, text in replay(_writes(logs)).items()}
+    return {entity: (kind, text) for entity, (kind, _, text) in texts.items() if text != "null"}
 
 
 def canonical(document: Any) -> str:
@@ -36,14 +26,14 @@ def canonical(document: Any) -> str:
     return json.dumps(document, sort_keys=True)
 
 
-def _changes(logs: Mapping[str, Sequence[StateRecord]]) -> Iterator[_Played]:
+def _writes(logs: Mapping[str, Sequence[StateRecord]]) -> Iterator[Write]:
     for region, records in logs.items():
         bases: _Bases = {}
         for record in records:
             for index, change in enumerate(record.changes):
                 whole = _unchained(change, bases)
                 if whole is not None:
-                    yield (change.stamp, region, record.offset, index), whole
+                    yield _write((change.stamp, region, record.offset, index), whole)
 
 
 def _unchained(change: Change, bases: _Bases) -> Change | None:
@@ -57,33 +47,15 @@ def _unchained(change: Change, bases: _Bases) -> Change | None:
     stamp, text = bases.get(key, (None, None))
     if text is None or stamp != change.base_stamp:
         return None
-    document = json.loads(text)
-    for path, is_removed, value in sorted(change.fields, key=lambda field: field[0]):
-        _set(document, path, value, is_removed=is_removed)
-    whole = json.dumps(document)
+    base = _write((0, "", 0, 0), change._replace(operation="put", document=text))
+    patch = _write((1, "", 0, 0), change._replace(operation="patch"))
+    whole = replay([base, patch])[change.entity].partition(" ")[2]
     bases[key] = (change.stamp, whole)
     return change._replace(operation="put", document=whole)
 
 
-def _play(played: Sequence[_Played]) -> dict[str, Any] | None:
-    document: dict[str, Any] = {}
-    is_there = True  # a patch alone makes an entity, a delete unmakes it until the next put
-    for _, change in played:
-        if change.operation == "put":
-            document, is_there = json.loads(change.document or "{}"), True
-        elif change.operation == "delete":
-            document, is_there = {}, False
-        else:
-            for path, is_removed, value in change.fields:
-                _set(document, path, value, is_removed=is_removed)
-    return document if is_there else None
-
-
-def _set(document: dict[str, Any], path: str, value: Any, *, is_removed: bool) -> None:
-    """Set a member at the top: the harness writes no deeper paths."""
-    name = path[1:]
-    assert "/" not in name, f"the model knows no path {path!r}"
-    if is_removed:
-        document.pop(name, None)
-    else:
-        document[name] = value
+def _write(version: tuple[int, str, int, int], change: Change) -> Write:
+    document = json.loads(change.document or "{}") if change.operation == "put" else None
+    fields = {tuple(path[1:].split("/")): tuple(rest) for path, *rest in change.fields}
+    kind, operation = change.entity_type, change.operation
+    return Write(*version, change.entity, kind, operation, document, fields, (), {})

@@ -6,12 +6,11 @@ import json
 import re
 import subprocess
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from prometheus_client.parser import text_string_to_metric_families
 
-from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord, TopicSpec
-from tests.harness.waiting import until
+from tests.harness.asking import shown
+from tests.harness.stock import StockKafka
+from tests.harness.upgrade.released_node import request, until_shown
 
 GETS = (
     *("/", "/status", "/ready", "/links", "/links/shape", "/baselines", "/config", "/stats"),
@@ -52,29 +51,21 @@ async def write_state(east, west):
     """Give both regions an entity of the other, and west a dead letter."""
     for region, peer in ((east, west), (west, east)):
         entity = f"vm-{region.name}"
-        await region.request("/state", POSTS["/state"] | {"entity": entity})
-        await peer.until_shown(f"/state/{entity}", "power")
-    async with AIOKafkaProducer(bootstrap_servers=west.broker.bootstrap) as producer:
-        await producer.send_and_wait("dwcp.state", b"not Avro", partition=0)
+        await request(region, "/state", POSTS["/state"] | {"entity": entity})
+        await until_shown(peer, f"/state/{entity}", "power")
+    StockKafka(west.broker.bootstrap).write("dwcp.state", [b"not Avro"])
 
 
 async def mirror_orders(east, west):
     """Mirror a topic and sync a consumer group from east to west."""
-    client = {"bootstrap_servers": east.broker.bootstrap}
-    async with KafkaLog(client) as log:
-        await log.create_topics([TopicSpec("orders", 1)])
-        await log.append("orders", 0, [NewRecord(None, b"order")])
-    async with AIOKafkaConsumer(**client, group_id="billing", enable_auto_commit=False) as consumer:
-        consumer.assign([TopicPartition("orders", 0)])
-        await consumer.commit({TopicPartition("orders", 0): 1})
-    await west.request("/mirror", POSTS["/mirror"])
+    kafka = StockKafka(east.broker.bootstrap)
+    kafka.create("orders")
+    kafka.write("orders", [b"order"])
+    kafka.commit("billing", "orders", 1)
+    await request(west, "/mirror", POSTS["/mirror"])
     for region in (east, west):
-        await region.request("/mirror/groups", {"group": "billing", "home": "east"})
-
-    async def is_mirrored():
-        return any(row["records"] for row in json.loads(await west.request("/mirror"))["topics"])
-
-    await until(is_mirrored, 90, "the mirrored record")
+        await request(region, "/mirror/groups", {"group": "billing", "home": "east"})
+    await shown(west.url, "/mirror", lambda mirror: any(row["records"] for row in mirror["topics"]))
 
 
 def key_paths(value, path=""):
@@ -102,10 +93,10 @@ def _json_entries(source, text):
 async def http_surface(region):
     entries = set()
     for path, body in POSTS.items():
-        entries.update(_json_entries(f"POST {path}", await region.request(path, body)))
+        entries.update(_json_entries(f"POST {path}", await request(region, path, body)))
     for path in GETS:
-        entries.update(_json_entries(f"GET {path}", await region.request(path)))
-    for family in text_string_to_metric_families(await region.request("/metrics")):
+        entries.update(_json_entries(f"GET {path}", await request(region, path)))
+    for family in text_string_to_metric_families(await request(region, "/metrics")):
         entries.add(f"metric {family.name} ({family.type})")
         labels = {label for sample in family.samples for label in sample.labels}
         entries.update(f"metric {family.name}: {label}" for label in labels)
@@ -113,14 +104,14 @@ async def http_surface(region):
 
 
 async def command_surface(release, east, west, commands=COMMANDS):
-    values = {"URL": west.url, "SOURCE": east.url, "CONFIG": west.config}
+    values = {"URL": west.url, "SOURCE": east.url, "CONFIG": west.nodes[0].config_path}
     entries = set()
     for command in commands:
         result = await asyncio.to_thread(
             subprocess.run,
             release.command(*(values.get(word, word) for word in command.split()), "--json"),
             env=release.env | dict.fromkeys(("XDG_DATA_HOME", "XDG_CONFIG_HOME"), str(west.folder)),
-            cwd=west.folder,
+            cwd=west.folder.parent,  # where the certificates are
             capture_output=True,
             text=True,
         )

@@ -6,10 +6,11 @@ import sys
 import tempfile
 from pathlib import Path
 
+from tests.harness.regions import running
 from tests.harness.releases import FIRST, unpack_release
 from tests.harness.surface import declared, observed
 from tests.harness.surface.recorded import save_surface
-from tests.harness.surface.regions import two_regions
+from tests.harness.upgrade.released_node import released_regions
 from tests.harness.waiting import pause_s
 
 
@@ -18,9 +19,9 @@ async def record(commit, folder):
     script = [sys.executable, declared.__file__, str(release.root)]
     listing = await asyncio.to_thread(subprocess.check_output, script, env=release.env, text=True)
     entries = set(listing.splitlines())
-    async with two_regions(folder) as (east, west):
-        command = "region" if commit == FIRST else "start"
-        await asyncio.gather(east.start(release, command), west.start(release, command))
+    command = "region" if commit == FIRST else "start"
+    with running(released_regions(folder, release, command, {})) as cluster:
+        east, west = cluster.regions.values()
         await observed.write_state(east, west)
         if commit != FIRST:
             await observed.mirror_orders(east, west)

@@ -7,32 +7,11 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from connectors.kafka.log import KafkaLog
 from connectors.producer import StateProducer
 from dwcp.client.http import get_json, get_lines, post_json
-from schemas.errors import NodeError
+from tests.harness.asking import eventually
 from tests.harness.stock import StockKafka
-from tests.harness.waiting import pause_s, until
+from tests.harness.waiting import pause_s
 
-DEADLINE_S = 120
 PACE_S = 0.2
-
-
-async def eventually(predicate, what):
-    """Like `until`, for nodes that may refuse requests during a rebalance."""
-    last_error = None
-
-    async def holds():
-        nonlocal last_error
-        try:
-            if await predicate():
-                return True
-        except NodeError as error:
-            last_error = error
-        await pause_s(PACE_S)
-        return False
-
-    try:
-        await until(holds, DEADLINE_S, what)
-    except TimeoutError as timeout:
-        raise timeout from last_error
 
 
 class Load:

@@ -6,12 +6,14 @@ Command: `python -m tests.soak.consensus.kills`, as `make consensus-kills` calls
 """
 
 import asyncio
+import functools
 import itertools
 import platform
 import random
 import sys
 import tempfile
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,6 +23,7 @@ from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.jars import KAFKA_VERSION
 from dwcp.cli.output import console, emit_json, json_option
 from dwcp.client.keys import ConflictError, Found, Keys
+from dwcp.demo.cluster import DemoRegion
 from dwcp.demo.node import NodeProcess
 from schemas.consensus_errors import AnswerLostError, UnavailableError
 from schemas.errors import NodeError
@@ -29,6 +32,8 @@ from tests.harness.faults import signals
 from tests.harness.faults.schedule import Fault, Strike, schedule, tally
 from tests.harness.oracles.consensus_model import judge
 from tests.harness.oracles.linearizability import NEVER, Operation
+from tests.harness.regions import running_regions
+from tests.harness.servers import on_server_loop
 from tests.harness.three_brokers import ThreeBrokers
 from tests.harness.waiting import pause_s
 
@@ -41,79 +46,55 @@ PAUSE_S: Final = (3.0, 12.0)
 HOLD_S: Final = (1.0, 8.0)
 
 
-class Region:
-    """Brokers and nodes, and what happens to them."""
+class RaftNode(NodeProcess):
+    """A node that is a member of the local group, too; `rafts` collects the members' addresses."""
 
-    def __init__(self, folder: Path) -> None:
-        self.kafka = ThreeBrokers(folder / "kafka")
-        self.nodes = [NodeProcess(f"eu-{n}", folder / f"node-{n}") for n in (1, 2, 3)]
-        self._rafts = {node.name: f"{LOOPBACK}:{free_port()}" for node in self.nodes}
-        self.failed_starts = 0
+    failed_starts = 0
 
-    @property
-    def faults(self) -> list[Fault]:
-        """What may happen."""
-        brokers = [broker.name for broker in self.kafka.brokers]
-        nodes = [node.name for node in self.nodes]
-        return [
-            Fault("kill broker", brokers, HOLD_S),
-            Fault("pause broker", brokers, HOLD_S),
-            Fault("kill node", nodes, HOLD_S),
-            Fault("pause node", nodes, HOLD_S),
-        ]
+    def __init__(self, rafts: dict[str, str], name: str, folder: Path, **options: Any) -> None:
+        super().__init__(name, folder, **options)
+        self._rafts = rafts
+        rafts[name] = f"{LOOPBACK}:{free_port()}"
 
-    async def start(self) -> None:
-        """Start brokers, then nodes."""
-        await self.kafka.start()
-        for node in self.nodes:
-            await self.start_node(node)
-
-    async def start_node(self, node: NodeProcess) -> None:
-        """Start a node, again if it gives up: a region under fire may not let it in."""
+    async def start(self, config: Mapping[str, Any]) -> None:
+        """Start, again if it gives up: a region under fire may not let it in."""
+        others = [address for name, address in self._rafts.items() if name != self.name]
+        local = {"listen": self._rafts[self.name], "peers": others}
+        consensus = {"scopes": {"local": "local"}, "local": local}
         while True:
             try:
-                return await node.start(self._config(node))
+                return await super().start({**config, "consensus": consensus})
             except NodeError as error:
                 self.failed_starts += 1
-                console.log(f"{node.name} did not start: {error}", markup=False)
-                await node.stop()
+                console.log(f"{self.name} did not start: {error}", markup=False)
+                await self.stop()
 
-    def _config(self, node: NodeProcess) -> dict[str, Any]:
-        others = [address for name, address in self._rafts.items() if name != node.name]
-        local = {"listen": self._rafts[node.name], "peers": others}
-        return {
-            "region": "eu",
-            "kafka": {"bootstrap": self.kafka.bootstrap},
-            "link": {"plain": True},
-            "consensus": {"scopes": {"local": "local"}, "local": local},
-        }
 
-    async def stop(self) -> None:
-        """Stop all."""
-        await asyncio.gather(*(node.stop() for node in self.nodes))
-        await self.kafka.stop()
+def _faults(region: DemoRegion) -> list[Fault]:
+    kinds = {"broker": region.broker.brokers, "node": region.nodes}
+    return [
+        Fault(f"{action} {kind}", [victim.name for victim in victims], HOLD_S)
+        for kind, victims in kinds.items()
+        for action in ("kill", "pause")
+    ]
 
-    async def strike(self, strike: Strike) -> None:
-        """Break something, and mend it after a while."""
-        brokers = {broker.name: broker for broker in self.kafka.brokers}
-        nodes = {node.name: node for node in self.nodes}
-        victim = (brokers | nodes)[strike.victim]
-        assert victim.process is not None
-        pid = victim.process.pid
-        if strike.fault.startswith("pause"):
-            signals.pause(pid)
-            await pause_s(strike.hold_s)
-            signals.resume(pid)
-            await self.kafka.settle()
-            return
-        signals.kill(pid)
+
+async def _strike(region: DemoRegion, strike: Strike) -> None:
+    """Break something, and mend it after a while."""
+    victim = next(v for v in (*region.broker.brokers, *region.nodes) if v.name == strike.victim)
+    if strike.fault.startswith("pause"):
+        signals.pause(victim.process.pid)
+        await pause_s(strike.hold_s)
+        signals.resume(victim.process.pid)
+    else:
+        victim.process.kill()
         await victim.process.wait()
         await pause_s(strike.hold_s)
-        if strike.victim in brokers:
-            await brokers[strike.victim].start()
-            await self.kafka.settle()
-        else:
-            await self.start_node(nodes[strike.victim])
+        if victim in region.nodes:
+            await region.start_node(region.nodes.index(victim))
+            return
+        await victim.start()
+    await region.broker.settle()
 
 
 class Client:
@@ -181,30 +162,33 @@ async def _ask(keys: Keys, command: Command) -> Found:
 
 async def run(seconds: float, seed: int, folder: Path) -> dict[str, Any]:
     """Run for some time under faults, and judge what the clients saw."""
-    region = Region(folder)
-    try:
-        await region.start()
+    with running_regions(
+        folder,
+        ("eu",),
+        make_broker=lambda region: ThreeBrokers(region.folder / "kafka"),
+        node_class=functools.partial(RaftNode, {}),
+        node_count=3,
+        is_plain=True,
+    ) as cluster:
         console.log("three brokers and three nodes are ready")
-        return await _run(region, seconds, seed)
-    finally:
-        await region.stop()
+        return await _run(cluster.regions["eu"], seconds, seed)
 
 
-async def _run(region: Region, seconds: float, seed: int) -> dict[str, Any]:
+async def _run(region: DemoRegion, seconds: float, seed: int) -> dict[str, Any]:
     stop, urls = asyncio.Event(), [node.url for node in region.nodes]
     clients = [Client(scope, n, urls, seed) for scope in SCOPES for n in range(CLIENTS)]
     running = [asyncio.create_task(client.run(stop)) for client in clients]
     strikes: list[Strike] = []
     began_s = time.monotonic()
     times_s: list[float] = []
-    for strike in schedule(seed, 10_000, region.faults, PAUSE_S):
+    for strike in schedule(seed, 10_000, _faults(region), PAUSE_S):
         await pause_s(strike.after_s)
         times_s.append(time.monotonic())
         if times_s[-1] - began_s > seconds:
             break
         strikes.append(strike)
         console.log(f"{strike.fault} {strike.victim} for {strike.hold_s:.1f} s")
-        await region.strike(strike)
+        await on_server_loop(_strike(region, strike))
     stop.set()
     await asyncio.gather(*running)
     console.log("judging")
@@ -223,7 +207,7 @@ async def _run(region: Region, seconds: float, seed: int) -> dict[str, Any]:
         "seconds": round(times_s[-1] - began_s, 1),
         "seed": seed,
         "faults": dict(tally(strikes)),
-        "failed_starts": region.failed_starts,
+        "failed_starts": sum(node.failed_starts for node in region.nodes),
         "violations": sum(len(one["violations"]) for one in scopes.values()),
         "scopes": scopes,
     }

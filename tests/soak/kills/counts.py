@@ -23,11 +23,12 @@ import aiohttp
 import click
 
 from dwcp.cli.output import console, emit_json, json_option
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.cluster import DemoCluster
 from dwcp.topology import MESH, TOPOLOGIES
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.schedule import Strike, schedule
 from tests.harness.oracles.merged_table import MergedTable
+from tests.harness.regions import running_regions
 from tests.harness.waiting import pause_s
 from tests.soak.kills.run import REGIONS
 from tests.soak.kills.victims import Victims
@@ -39,6 +40,7 @@ WRITERS: Final = 2  # in each region
 TIMEOUT: Final = aiohttp.ClientTimeout(total=20)
 CALM_S: Final = 10.0  # before the first fault: delays of reads are measured then
 SETTLE_S: Final = 120.0
+NODE_CONFIG: Final = {"web": {"diff_mib": 0}, "state": {"merged_topic": True}}
 
 Tables = Mapping[str, Sequence[MergedTable]]  # by region
 
@@ -123,7 +125,9 @@ async def judge(cluster: DemoCluster, tally: Tally, tables: Tables) -> Counter[s
                     if answer.status == 200:
                         found[entity] = (await answer.json())["document"]
             shown.append(found)
-            wrong["table differs"] += sum(table.documents != found for table in tables[region])
+            wrong["table differs"] += sum(
+                _ours(table.documents) != found for table in tables[region]
+            )
     for found in shown:
         wrong["unequal"] += found != shown[0]
         for entity in ENTITIES:
@@ -135,6 +139,11 @@ async def judge(cluster: DemoCluster, tally: Tally, tables: Tables) -> Counter[s
     return +wrong
 
 
+def _ours(documents: Mapping[str, Any]) -> dict[str, Any]:
+    ours = ("counted-", "brief-")  # the regions may hold entities of others, too
+    return {name: value for name, value in dict(documents).items() if name.startswith(ours)}
+
+
 async def look(cluster: DemoCluster, tally: Tally, tables: Tables) -> Counter[str]:
     """Judge; a region that does not answer is wrong, too."""
     try:
@@ -144,27 +153,21 @@ async def look(cluster: DemoCluster, tally: Tally, tables: Tables) -> Counter[st
 
 
 async def run(
-    faults: int | Sequence[Strike], seed: int, folder: Path, topology: str = MESH
+    cluster: DemoCluster, faults: int | Sequence[Strike], seed: int, before_s: float = CALM_S
 ) -> dict[str, Any]:
-    """Run regions under faults, heal, and compare until all is well or the time is over.
+    """Strike regions with `NODE_CONFIG`, heal, and compare until all is well or the time is over.
 
     `faults` are drawn, if only their number is given.
     """
-    config = {"web": {"diff_mib": 0}, "state": {"merged_topic": True}}
-    settings = ClusterSettings(
-        REGIONS, folder, node_config=config, topology=topology, gossip=topology != MESH
-    )
-    cluster = DemoCluster(settings, lambda port: FaultyLink("127.0.0.1", port, delay_ms=40.0))
     tally, stop = Tally(), asyncio.Event()
     tables: dict[str, list[MergedTable]] = {}
     try:
-        await cluster.start()
         for name, bootstrap in cluster.bootstraps.items():
-            tables[name] = [MergedTable(bootstrap, settings.partition_count, i) for i in ISOLATIONS]
+            tables[name] = [MergedTable(bootstrap, isolation) for isolation in ISOLATIONS]
             for table in tables[name]:
                 table.start()
         urls, victims = list(cluster.urls.values()), Victims(cluster, seed)
-        calm_s = time.monotonic() + CALM_S
+        calm_s = time.monotonic() + before_s
         writers = [
             asyncio.create_task(
                 write(f"w{region}{number}", urls[region:] + urls[:region], tally, stop, calm_s)
@@ -173,7 +176,7 @@ async def run(
             for number in range(WRITERS)
         ]
         writers += [asyncio.create_task(put_and_delete(url, stop)) for url in urls]
-        await pause_s(CALM_S + 1)
+        await pause_s(before_s + 1)
         if isinstance(faults, int):
             faults = [*schedule(seed, faults, victims.faults, (0.2, 2.0))]
         for strike in faults:
@@ -190,11 +193,10 @@ async def run(
     finally:
         followers = [table for some in tables.values() for table in some]
         await asyncio.gather(*(asyncio.to_thread(table.stop) for table in followers))
-        await cluster.stop()
     wrong = sum((table.wrong for table in followers), wrong)
     reads = sorted(tally.read_ms)
     return {
-        "regions": len(REGIONS),
+        "regions": len(cluster.regions),
         "kills": len(faults),
         "seed": seed,
         "acknowledged": sum(map(len, tally.acknowledged.values())),
@@ -218,8 +220,18 @@ async def run(
 @json_option
 def main(*, kills: int, seed: int, topology: str, as_json: bool) -> None:
     """Count in three regions under kills and cuts: all that was acknowledged, and none twice."""
-    with tempfile.TemporaryDirectory(prefix="dwcp-counts-") as folder:
-        report = asyncio.run(run(kills, seed, Path(folder).resolve(), topology))
+    with (
+        tempfile.TemporaryDirectory(prefix="dwcp-counts-") as folder,
+        running_regions(
+            Path(folder).resolve(),
+            REGIONS,
+            make_link=lambda port: FaultyLink("127.0.0.1", port, delay_ms=40.0),
+            node_config=NODE_CONFIG,
+            topology=topology,
+            gossip=topology != MESH,
+        ) as cluster,
+    ):
+        report = asyncio.run(run(cluster, kills, seed))
     for name, value in report.items():
         console.print(f"{name}: {value}")
     if as_json:

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
@@ -13,13 +13,14 @@ import aiohttp
 from confluent_kafka import KafkaException
 
 from dwcp.client.http import post_json
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.cluster import DemoCluster
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.schedule import Strike, schedule, tally
 from tests.harness.oracles.copied import judge_copies, seen_again
 from tests.harness.oracles.history import Entities, Seen, Write
 from tests.harness.oracles.state_history import KINDS, Verdict, judge
 from tests.harness.oracles.state_model import canonical
+from tests.harness.regions import running_regions
 from tests.harness.waiting import pause_s, until
 from tests.soak.kills import strangers, topics
 from tests.soak.kills.victims import START_S, Victims
@@ -37,7 +38,7 @@ class Plan:
     """What to do.
 
     Attributes:
-        kills: How many faults.
+        kills: The faults, or how many to draw.
         seed: Of everything that is drawn.
         region_count: Regions, 2 or 3.
         node_count: Nodes in each.
@@ -47,7 +48,7 @@ class Plan:
         settle_s: How long all may take to get equal at the end.
     """
 
-    kills: int
+    kills: int | Sequence[Strike]
     seed: int
     region_count: int = 2
     node_count: int = 2
@@ -115,14 +116,14 @@ async def run(plan: Plan, folder: Path, show: Callable[[str], None]) -> dict[str
         folder: Where the regions keep their files.
         show: Told how it goes on.
     """
-    settings = ClusterSettings(REGIONS[: plan.region_count], folder, node_count=plan.node_count)
-    cluster = DemoCluster(settings, lambda port: FaultyLink("127.0.0.1", port, delay_ms=5.0))
-    try:
-        await cluster.start()
+    with running_regions(
+        folder,
+        REGIONS[: plan.region_count],
+        node_count=plan.node_count,
+        make_link=lambda port: FaultyLink("127.0.0.1", port, delay_ms=5.0),
+    ) as cluster:
         await _copy_strangers(cluster)
         return await _run(plan, cluster, show)
-    finally:
-        await cluster.stop()
 
 
 async def _copy_strangers(cluster: DemoCluster) -> None:
@@ -135,7 +136,9 @@ async def _copy_strangers(cluster: DemoCluster) -> None:
 
 async def _run(plan: Plan, cluster: DemoCluster, show: Callable[[str], None]) -> dict[str, Any]:
     victims, load = Victims(cluster, plan.seed), Load(plan, cluster)
-    strikes = list(schedule(plan.seed, plan.kills, victims.faults, PAUSE_S))
+    strikes = plan.kills
+    if isinstance(strikes, int):
+        strikes = list(schedule(plan.seed, strikes, victims.faults, PAUSE_S))
     began_s = time.monotonic()
     supervising = asyncio.create_task(victims.supervise())
     load.start()
@@ -164,7 +167,9 @@ async def _run(plan: Plan, cluster: DemoCluster, show: Callable[[str], None]) ->
     }
 
 
-async def _strike_all(victims: Victims, strikes: list[Strike], show: Callable[[str], None]) -> None:
+async def _strike_all(
+    victims: Victims, strikes: Sequence[Strike], show: Callable[[str], None]
+) -> None:
     """Let strikes fall one after the other; a second one may fall before the first is repaired."""
     room = asyncio.Semaphore(AT_ONCE_MAX)
 
@@ -261,7 +266,7 @@ async def _entities(url: str) -> Entities:
 
 
 def _report(
-    plan: Plan, strikes: list[Strike], writes: list[Write], verdict: Verdict, victims: Victims
+    plan: Plan, strikes: Sequence[Strike], writes: list[Write], verdict: Verdict, victims: Victims
 ) -> dict[str, Any]:
     outcomes = {"acknowledged": 0, "refused": 0, "unknown": 0}
     for write in writes:

@@ -2,13 +2,9 @@
 
 from pathlib import Path
 
-import pytest
-
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.steady import steady_load
 from tests.harness.browser import Browser, chromium
-
-pytestmark = pytest.mark.timeout(300)
+from tests.harness.regions import Regions, running
 
 PAGES = {
     "Links": "Link, worst first",
@@ -26,19 +22,15 @@ PAGES = {
 
 async def test_all_pages_open_and_a_cut_link_is_seen_to_heal(tmp_path: Path) -> None:
     quick = {"link": {"heartbeat_ms": 300, "silence_ms": 1_500}}
-    settings = ClusterSettings(("east", "west"), tmp_path, delay_ms=2.0, node_config=quick)
-    cluster = DemoCluster(settings)
+    cluster = Regions(tmp_path, node_config=quick)
     with chromium(cluster.urls["east"]) as browser:
-        try:
-            await cluster.start()
+        with running(cluster):
             async with steady_load(cluster.bootstraps, 20):
                 await browser.open("overview")
                 for title, text in PAGES.items():
                     await browser.click(title)
                     await browser.until_text(text)
                 await cut_and_heal(browser)
-        finally:
-            await cluster.stop()
         assert browser.errors() == []
 
 

@@ -3,17 +3,14 @@
 import json
 from asyncio import to_thread
 
-import pytest
 from click.testing import CliRunner
 
 from dwcp.cli import main
 from dwcp.client.http import NodeAccess, get_text
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from tests.harness.browser import SLOW_S, chromium
+from tests.harness.regions import Regions, running
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
-
-pytestmark = pytest.mark.timeout(400)
 
 TOKENS = {"read": "read-token-of-this-test", "write": "write-token-of-this-test"}
 GROUP = "bill<b>ing/$(eu) 'x'"  # must stay text in pages, addresses and commands
@@ -131,11 +128,9 @@ async def test_a_mirror_is_added_stops_is_repaired_and_a_group_fails_over(tmp_pa
     for right, token in TOKENS.items():
         monkeypatch.setenv(f"TEST_{right.upper()}", token)
         web[f"{right}_token"] = {"env": f"TEST_{right.upper()}"}
-    settings = ClusterSettings(("east", "west"), tmp_path, delay_ms=2.0, node_config={"web": web})
-    cluster = DemoCluster(settings)
+    cluster = Regions(tmp_path, node_config={"web": web})
     with chromium(cluster.urls["west"]) as browser:
-        try:
-            await cluster.start()
+        with running(cluster):
             on_call = OnCall(cluster, browser)
             await browser.open("overview")
             await on_call.sign_in("read")
@@ -146,8 +141,6 @@ async def test_a_mirror_is_added_stops_is_repaired_and_a_group_fails_over(tmp_pa
             await on_call.remove_mirror()
             acts = await on_call.audited()
             await on_call.verify_a_late_start()
-        finally:
-            await cluster.stop()
 
         assert browser.errors() == []
     assert [act.removeprefix("/mirror") for act in acts if act.startswith("/mirror")] == [

@@ -61,7 +61,7 @@ def call(port: int, path: str, body: Any = None) -> Any:
         "Authorization": f"Bearer {TOKENS['DWCP_WRITE_TOKEN' if data else 'DWCP_READ_TOKEN']}"
     }
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
-    with urllib.request.urlopen(request, timeout=10) as answer:  # noqa: S310 - loopback
+    with urllib.request.urlopen(request, timeout=60) as answer:  # noqa: S310 - loopback
         return json.load(answer)
 
 

@@ -3,42 +3,22 @@
 import json
 import threading
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
-from connectors.embedded.host import LOOPBACK
 from dwcp.cli import main
 from dwcp.client.http import NodeAccess
-
-
-class Node(HTTPServer):
-    """Answers all requests alike, and keeps the tokens that it was shown."""
-
-    def __init__(self, status: int, body: bytes) -> None:
-        tokens: list[str | None] = []
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                tokens.append(self.headers["Authorization"])
-                self.send_response(status)
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
-
-        super().__init__((LOOPBACK, 0), Handler)
-        self.tokens = tokens
-        self.url = f"http://{LOOPBACK}:{self.server_port}"
+from tests.harness.canned_node import CannedNode
 
 
 @pytest.fixture
-def nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[list[Node]]:
+def nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[list[CannedNode]]:
     """Two nodes, the first of which is not available; its token is saved."""
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     error = b'{"error": {"reason": "Unavailable", "message": "no leader"}}'
-    found = [Node(503, error), Node(200, b'{"value": 7, "version": 1}')]
+    found = [CannedNode(503, error), CannedNode(200, b'{"value": 7, "version": 1}')]
     threads = [threading.Thread(target=node.serve_forever, args=(0.01,)) for node in found]
     for thread in threads:
         thread.start()
@@ -56,14 +36,14 @@ def run(*words: str) -> str:
     return found.stdout
 
 
-def test_a_saved_token_goes_to_no_other_node(nodes: list[Node]) -> None:
+def test_a_saved_token_goes_to_no_other_node(nodes: list[CannedNode]) -> None:
     urls = ",".join(node.url for node in nodes)
     assert json.loads(run("kv", "get", "jobs/a", "--url", urls, "--json"))["value"] == 7
     assert [node.tokens for node in nodes] == [["Bearer secret"], [None]]
 
 
 def test_authorities_alone_leave_saved_tokens_in_use(
-    nodes: list[Node], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    nodes: list[CannedNode], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     run("context", "add", "us", "--url", nodes[1].url, "--token", "secret")
     monkeypatch.setenv("DWCP_CA", str(tmp_path / "ca.pem"))

@@ -15,7 +15,7 @@ from dwcp import local
 from dwcp.cli import main
 from dwcp.client import http
 from streams.links.status import SenderStatus
-from tests.system.programs.test_cli_access import Node
+from tests.harness.canned_node import CannedNode
 
 STATUS = {
     "region": "eu-west",
@@ -46,8 +46,11 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
     """Two regions that `dwcp up` started; us-east is frozen: it only takes connections."""
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     for module in (http, local):
-        monkeypatch.setattr(module, "STATUS_S", 0.5)
-    nodes = {"eu-west": Node(200, json.dumps(STATUS).encode()), "us-east": Node(200, b"")}
+        monkeypatch.setattr(module, "STATUS_S", 3)
+    nodes = {
+        "eu-west": CannedNode(200, json.dumps(STATUS).encode()),
+        "us-east": CannedNode(200, b""),
+    }
     answering = threading.Thread(target=nodes["eu-west"].serve_forever, args=(0.01,))
     answering.start()
     folder = tmp_path / "dwcp" / "local"
@@ -71,7 +74,7 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
 def test_status_shows_who_answers_and_names_who_does_not(urls: dict[str, str]) -> None:
     found = run("status")
     assert found.exit_code == 1
-    assert f"{urls['us-east']}: no answer in 0.5 s" in found.stdout
+    assert f"{urls['us-east']}: no answer in 3 s" in found.stdout
     assert "eu-west-1" in found.stdout
     (link,) = (line for line in found.stdout.splitlines() if line.startswith(" us-east"))
     assert link.split() == ["us-east", "connecting", "-", "window", "60", "ms", "20", "bytes", "-"]

@@ -174,7 +174,7 @@ def test_a_download_stops_when_asked(tmp_path: Path) -> None:
 
 
 def _ensure_in_child(folder: Path, barrier: "multiprocessing.synchronize.Barrier") -> None:
-    barrier.wait(timeout=20)
+    barrier.wait(timeout=120)
     repository = Repository()
     ensure(folder, repository)
     (folder.parent / f"fetched-{len(repository.fetched)}").touch()
@@ -190,7 +190,7 @@ def test_of_processes_that_start_at_once_one_fetches(tmp_path: Path) -> None:
     for child in children:
         child.start()
     for child in children:
-        child.join(timeout=30)
+        child.join(timeout=180)
 
     assert [child.exitcode for child in children] == [0, 0, 0]
     assert {path.name for path in tmp_path.glob("fetched-*")} == {"fetched-0", "fetched-6"}

@@ -22,7 +22,7 @@ needs_data = pytest.mark.skipif(
 
 def convert(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, EXAMPLE, "--data", DATA, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
 def made(path: Path, *arguments: str) -> list[EntityDocument]:

@@ -1,18 +1,24 @@
 """A newcomer's first hour: install the last commit into an empty home, and follow the guides.
 
-DWCP_INSTALLS chooses the ways to install; `make test-install` tries all of them.
+DWCP_INSTALLS chooses the ways to install; `make test-install` tries all that fetch dependencies.
+The default lends them from this environment: pip would spend a minute on parsing the index.
 """
 
+import itertools
 import json
 import os
 import re
 import shlex
 import subprocess
 import sys
+import sysconfig
+import tomllib
 from collections.abc import Iterator
+from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from dwcp.client.http import post_json
 from tests.harness.markdown import fenced, transcript
@@ -20,20 +26,19 @@ from tests.harness.repository import PACKAGES, ROOT
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until, wait_until
 
-pytestmark = pytest.mark.timeout(900)
-
-
 _VENV = f"{shlex.quote(sys.executable)} -m venv .venv"
 _BUILD = f"{shlex.quote(sys.executable)} -m build"
 _PIP = ".venv/bin/pip install --quiet --no-compile -c requirements.lock"
+_OUR_PIP = f"{shlex.quote(sys.executable)} -m pip --python .venv/bin/python install --quiet"
 INSTALLS = {
+    "lent": f"{_VENV} --without-pip && {_BUILD} && {_OUR_PIP} --no-compile --no-index dist/*.whl",
     "wheel": f"{_VENV} && {_BUILD} && {_PIP} dist/*.whl",
     "sdist": f"{_VENV} && {_BUILD} --sdist && {_PIP} dist/*.tar.gz",
     "git": f'{_VENV} && {_PIP} "git+file://$PWD"',
     "clone": "make setup",
 }
 
-
+_UNLESS_IT_HANGS = ("timeout", "--signal=ABRT", "600")  # Python then says where it stood
 GUIDES = [path for path in sorted(ROOT.glob("docs/*.md")) if transcript(path.read_text())]
 
 
@@ -51,14 +56,14 @@ class Stranger:
             if not name.startswith(("XDG_", "PYTHON"))
         }
         path = f"{folder / 'dwcp/.venv/bin'}{os.pathsep}{os.environ['PATH']}"
-        self._environ = kept | {"HOME": str(self.home), "PATH": path}
+        self._environ = kept | {"HOME": str(self.home), "PATH": path, "PYTHONFAULTHANDLER": "1"}
         clone = ["git", "clone", "--quiet", str(ROOT), str(folder / "dwcp")]
         subprocess.run(clone, check=True)
 
     def types(self, command: str) -> str:
         """Run a command and return what it prints."""
         ended = subprocess.run(
-            ["/bin/bash", "-e", "-o", "pipefail", "-c", command],
+            [*_UNLESS_IT_HANGS, "/bin/bash", "-e", "-o", "pipefail", "-c", command],
             cwd=self.home,
             env=self._environ,
             input="",
@@ -96,12 +101,31 @@ class Stranger:
             sys.stderr.write(output)
             return re.search(pattern, " ".join(output.split())) is not None
 
-        wait_until(is_printed, 60, f"`{command}` to print {expected!r}")
+        wait_until(is_printed, 120, f"`{command}` to print {expected!r}")
 
 
-@pytest.fixture(scope="module", params=os.environ.get("DWCP_INSTALLS", "wheel").split())
+def lend_dependencies(environment):
+    """Link the packages that pyproject.toml requires, and no others, into an environment."""
+    packages = Path(sysconfig.get_path("purelib", "venv", {"base": environment}))
+    packages.mkdir(parents=True)
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    wanted, links = [(line, "") for line in project["dependencies"]], {}
+    for line, extra in wanted:  # it grows
+        required = Requirement(line)
+        if not required.marker or required.marker.evaluate({"extra": extra}):
+            package = distribution(required.name)
+            links |= {path.parts[0]: package.locate_file(path.parts[0]) for path in package.files}
+            more = itertools.product(package.requires or (), ("", *required.extras))
+            wanted += set(more).difference(wanted)
+    for name in links.keys() - {"..", "__pycache__"}:
+        (packages / name).symlink_to(links[name])
+
+
+@pytest.fixture(scope="module", params=os.environ.get("DWCP_INSTALLS", "lent").split())
 def stranger(request, tmp_path_factory) -> Iterator[Stranger]:
-    made = Stranger(tmp_path_factory.mktemp("stranger"))
+    made = Stranger(folder := tmp_path_factory.mktemp("stranger"))
+    if request.param == "lent":
+        lend_dependencies(folder / "dwcp" / ".venv")
     made.types(f"cd ../dwcp && {INSTALLS[request.param]}")
     yield made
     made.types("dwcp down")
@@ -121,7 +145,7 @@ async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger, regi
 
     stranger.types("dwcp state patch vm-17 /power=running")
     seen = f"dwcp state get vm-17 --url {there['url']}"
-    await until(lambda: stranger.shows(seen, "running"), 30, "the write in us-east")
+    await until(lambda: stranger.shows(seen, "running"), 120, "the write in us-east")
 
     source.write_numbered("orders", range(300))
     source.until_same("orders", target, "eu-west.orders")
@@ -132,7 +156,7 @@ async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger, regi
     source.write_numbered("orders", range(300, 400))
     assert not stranger.shows(seen, "stopped")
     await post_json(here["url"], "/demo/links", {**cut, "is_cut": False})
-    await until(lambda: stranger.shows(seen, "stopped"), 60, "the write after the cut")
+    await until(lambda: stranger.shows(seen, "stopped"), 120, "the write after the cut")
     source.until_same("orders", target, "eu-west.orders")
     assert "orders" in stranger.types("dwcp mirror status")
 

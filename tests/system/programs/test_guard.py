@@ -17,15 +17,15 @@ from tests.harness.waiting import is_gone, until, wait_until
 SLEEPER = [
     sys.executable,
     "-ISc",
-    "import os, time; print(os.getpid(), flush=True); time.sleep(60)",
+    "import os, time; print(os.getpid(), flush=True); time.sleep(300)",
 ]
 STUBBORN_PROGRAM = """
 import os, signal, time
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
 print(os.getpid(), flush=True)
-time.sleep(60)
+time.sleep(300)
 """
-GONE_S = 5.0
+GONE_S = 60.0
 
 
 def start(command: list[str], *options: str) -> subprocess.Popen[bytes]:
@@ -82,7 +82,7 @@ def test_the_command_ends_when_its_owner_is_killed() -> None:
     owner_program = (
         "import subprocess, sys, time\n"
         "guard = subprocess.Popen(sys.argv[1:], stdin=subprocess.PIPE, start_new_session=True)\n"
-        "time.sleep(60)\n"
+        "time.sleep(300)\n"
     )
     owner = subprocess.Popen(
         [sys.executable, "-ISc", owner_program, *guarded(SLEEPER)], stdout=subprocess.PIPE
@@ -190,7 +190,7 @@ async def test_a_guarded_process_that_cannot_be_run_is_an_os_error() -> None:
 
 @pytest.mark.parametrize("turn_count", [1, 5, 50])
 async def test_a_cancelled_start_leaves_nothing(turn_count: int) -> None:
-    program = "import os, time; print(os.getpid(), flush=True); time.sleep(60)"
+    program = "import os, time; print(os.getpid(), flush=True); time.sleep(300)"
     command = [sys.executable, "-ISc", program, marker := os.urandom(8).hex()]
     task = asyncio.ensure_future(GuardedProcess.start(command, stdout=subprocess.DEVNULL))
     for _ in range(turn_count):

@@ -1,11 +1,8 @@
 """A test outside the checkout gets linked regions from `dwcp.testing`."""
 
-import pytest
-
 from tests.harness.plugin import run_example
 
 
-@pytest.mark.timeout(600)
 def test_without_an_engine_the_example_runs_on_the_embedded_kafka(tmp_path):
     output = run_example(tmp_path, DOCKER_HOST=f"unix://{tmp_path}/none")
 

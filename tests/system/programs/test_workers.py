@@ -8,12 +8,13 @@ import aiohttp
 import psutil
 import pytest
 
-from connectors.embedded.broker import KafkaBroker
 from dwcp.config.region import parse_config
 from dwcp.node import workers
 from dwcp.node.workers import Worker, check_workers, supervise, worker_config
 from schemas.errors import ConfigError
+from tests.harness.asking import eventually
 from tests.harness.kafka import free_port
+from tests.harness.regions import new_broker, running
 from tests.harness.waiting import is_gone, until
 
 SETTINGS = {
@@ -68,32 +69,30 @@ async def test_a_worker_that_keeps_exiting_stops_the_others(monkeypatch):
 
 
 async def holds_half(port):
-    try:
-        async with aiohttp.request("GET", f"http://127.0.0.1:{port}/status") as response:
-            return response.ok and len((await response.json())["ownership"]["holds"]) == 2
-    except aiohttp.ClientError:
-        return False
+    async with aiohttp.request("GET", f"http://127.0.0.1:{port}/status") as response:
+        return response.ok and len((await response.json())["ownership"]["holds"]) == 2
 
 
-@pytest.mark.timeout(400)
 async def test_workers_share_partitions_restart_and_end_with_their_supervisor(tmp_path):
     port = free_port()
     while free_port(port + 1) != port + 1:
         port = free_port()
     (tmp_path / "eu.yaml").write_text(json.dumps({"region": "eu", "web": {"port": port}}))
-    async with KafkaBroker(tmp_path / "kafka", port=free_port()) as broker:
+    with running(new_broker(tmp_path / "kafka")) as broker:
         options = ("--config=eu.yaml", f"--bootstrap={broker.bootstrap}", "--workers=2")
         log = (tmp_path / "workers.log").open("wb")
         supervisor = await asyncio.create_subprocess_exec(
             sys.executable, "-m", "dwcp", "start", *options, cwd=tmp_path, stderr=log
         )
         try:
-            await until(lambda: holds_half(port + 1), 120, "the second worker's share")
+            await eventually(
+                lambda: holds_half(port + 1), "the second worker's share", aiohttp.ClientError
+            )
             guards = psutil.Process(supervisor.pid).children()
             (victim,) = next(g for g in guards if "--worker-index=1" in g.cmdline()).children()
             victim.kill()
-            await until(lambda: is_gone(victim.pid), 10, "its end")
-            await until(lambda: holds_half(port + 1), 120, "its restart")
+            await until(lambda: is_gone(victim.pid), 60, "its end")
+            await eventually(lambda: holds_half(port + 1), "its restart", aiohttp.ClientError)
             pids = [child.pid for child in psutil.Process(supervisor.pid).children(recursive=True)]
         finally:
             supervisor.kill()

@@ -4,19 +4,17 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord, TopicSpec
+from connectors.log import NewRecord
 from connectors.producer import StateProducer
 from dwcp.client.http import get_json, post_json
-from dwcp.demo.cluster import ClusterSettings, DemoCluster, DemoRegion
+from dwcp.demo.cluster import DemoRegion
+from tests.harness.asking import WAIT_S, eventually, shown
+from tests.harness.regions import Regions, running
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import pause_s, until
 
-pytestmark = pytest.mark.timeout(300)
-
 WRITES_S = 0.02
-CUT_S = 15.0
 
 
 async def write(region: DemoRegion, written: list[bytes], stop: asyncio.Event) -> None:
@@ -32,60 +30,46 @@ async def write(region: DemoRegion, written: list[bytes], stop: asyncio.Event) -
             await pause_s(WRITES_S)
 
 
-async def values(region: DemoRegion, topic: str) -> list[bytes | None]:
-    """Return the values of a topic."""
-    async with KafkaLog({"bootstrap_servers": region.broker.bootstrap}) as log:
-        if topic not in await log.list_topics():
-            return []
-        starts, ends = await log.start_offsets(topic), await log.end_offsets(topic)
-        found = [await log.read(topic, p, starts[p], ends[p]) for p in ends]
-    return [record.value for part in found for record in part.records]
-
-
 async def test_a_cut_link_is_replaced_and_nothing_is_lost_or_repeated(tmp_path: Path) -> None:
     fallback: dict[str, Any] = {"after_s": 3}
-    settings = ClusterSettings(("east", "west"), tmp_path, node_config={"fallback": fallback})
-    cluster = DemoCluster(settings)
+    cluster = Regions(tmp_path, node_config={"fallback": fallback})
     fallback["kafka"] = {name: {"bootstrap": at} for name, at in cluster.bootstraps.items()}
-    east, west = cluster.regions["east"], cluster.regions["west"]
+    east, west = cluster.regions.values()
+    source, target = map(StockKafka, cluster.bootstraps.values())
     written: list[bytes] = []
     stop = asyncio.Event()
 
-    async def state(of: str) -> str:
-        return str((await get_json(west.url, "/status"))["fallbacks"]["east"][of])
+    async def fallback_is(state: str) -> dict[str, Any]:
+        status = await shown(
+            west.url, "/status", lambda s: s["fallbacks"]["east"]["state"] == state
+        )
+        return status["fallbacks"]["east"]
 
-    async def is_copying() -> bool:
-        return await state("state") == "copying"
-
-    async def is_ready() -> bool:
-        return await state("state") == "ready"
+    async def more_is_written() -> None:
+        count = len(written)
+        await until(lambda: len(written) > count + 100, WAIT_S, "more records")
 
     async def is_same_state() -> bool:
-        found = {(await get_json(one.url, "/status"))["fingerprint"] for one in (east, west)}
-        return len(found) == 1
+        statuses = [await get_json(region.url, "/status") for region in (east, west)]
+        return statuses[0]["fingerprint"] == statuses[1]["fingerprint"]
 
     async def is_copied() -> bool:
-        return await values(west, "east.orders") == written
+        return target.values("east.orders") == written
 
-    try:
-        await cluster.start()
-        log = KafkaLog({"bootstrap_servers": east.broker.bootstrap})
-        await log.create_topics([TopicSpec("orders", 1)])
-        await log.close()
+    with running(cluster):
+        source.create("orders")
         await post_json(west.url, "/mirror", {"from": "east", "topic": "orders"})
         writing = asyncio.ensure_future(write(east, written, stop))
-        await until(lambda: len(written) > 100, 60, "some records")
+        await more_is_written()
         cluster.cut("east")
-        await until(is_copying, 60, "the fallback")
-        count = len(written)
-        await until(lambda: len(written) > count + 200, 60, "more records")
+        await fallback_is("copying")
+        await shown(west.url, "/status", lambda status: status["fallbacks"]["east"]["records"])
+        await more_is_written()
         cluster.heal("east")
-        await until(lambda: len(written) > count + 400, 60, "records after the cut")
+        await fallback_is("ready")
+        await more_is_written()
         stop.set()
         await writing
-        await until(is_copied, 60, "all records, once and in order")
-        await until(is_same_state, 60, "equal state")
-        await until(is_ready, 60, "the link to take over again")
-        assert int(await state("records")) > 0
-    finally:
-        await cluster.stop()
+        await eventually(is_copied, "all records, once and in order")
+        await eventually(is_same_state, "equal state")
+        assert (await fallback_is("ready"))["records"] > 0

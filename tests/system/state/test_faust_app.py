@@ -1,5 +1,6 @@
 """Users' Faust apps on real Kafka. examples/test_faust_shop.py kills a whole worker."""
 
+import asyncio
 import contextlib
 import json
 import random
@@ -11,11 +12,11 @@ from connectors.kafka import offset_writer
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.offset_writer import Derived, OffsetWriter, RecordMissedError
 from connectors.log import Append, NewRecord, TopicSpec
-from connectors.records import records_until
 from dwcp.faust import App, Change
 from schemas.errors import LogError
 from tests.harness.kafka import unique_topic
 from tests.harness.log_vectors import batch
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
 
@@ -58,9 +59,8 @@ class Kafka:
 
     async def expect(self, values):
         async def written():
-            ends = await self.log.end_offsets(self.target)
-            records = records_until(self.log, self.target, {0: 0}, ends)
-            return [json.loads(record.value) async for _, record in records]
+            values = await asyncio.to_thread(StockKafka(self._bootstrap).values, self.target)
+            return [*map(json.loads, values)]
 
         async def has_all():
             return len(await written()) >= len(values)

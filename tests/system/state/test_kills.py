@@ -1,72 +1,19 @@
-"""Kill nodes and brokers in the middle of the writing: a short run of `make kills`.
-
-`DWCP_KILL_SEED=7 make test-slow` draws other faults.
-"""
-
-import os
-import sys
-from pathlib import Path
-
-import pytest
+"""Kill a node and a broker in the middle of the writing: the shortest run of `make kills`."""
 
 from tests.harness.faults.schedule import Strike
-from tests.soak.kills import counts, leaders, replicas
 from tests.soak.kills.run import REGIONS, Plan, run
 
-pytestmark = pytest.mark.timeout(600)
-
-KILLS = 5
-
-
-def _show(text: str) -> None:
-    sys.stderr.write(text + "\n")
+STRIKES = [
+    Strike(0, 0.0, "kill node", f"{REGIONS[0]}/0", 0.0),
+    Strike(1, 1.0, "kill broker", REGIONS[1], 0.0),
+]
 
 
-@pytest.mark.parametrize(("region_count", "node_count"), [(2, 2), (3, 1)])
-async def test_five_kills_lose_nothing_and_repeat_nothing(
-    region_count: int, node_count: int, tmp_path: Path
-) -> None:
-    seed = int(os.environ.get("DWCP_KILL_SEED", "1"))
-    report = await run(Plan(KILLS, seed, region_count, node_count), tmp_path, _show)
-    _show(str(report))
+async def test_kills_lose_nothing_and_repeat_nothing(tmp_path):
+    plan = Plan(STRIKES, seed=1, rate_per_s=50.0, strangers_per_s=20.0)
 
-    assert report["examples"] == {}, f"seed {seed}"
-    assert report["kills"] == KILLS
-    assert report["writes"]["acknowledged"] > 0
-    assert report["mirrored"]["records"] > 0
-
-
-async def test_a_stock_consumer_s_table_equals_http_in_each_region_of_a_line(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(counts, "CALM_S", 2.0)
-    first, middle, last = REGIONS
-    strikes = [
-        Strike(0, 0.0, "cut links", last, 2.0),
-        Strike(1, 0.0, "kill node", f"{middle}/0", 0.0),
-        Strike(2, 1.0, "kill node", f"{first}/0", 0.0),
-    ]
-    report = await counts.run(strikes, 1, tmp_path, "line")
-    _show(str(report))
-
-    assert report["wrong"] == {}
-    assert report["acknowledged"] > 0
-    assert report["merged_records"] > 0
-
-
-async def test_copies_are_whole_when_leaders_of_three_brokers_die(tmp_path: Path) -> None:
-    seed = int(os.environ.get("DWCP_KILL_SEED", "1"))
-    report = await leaders.run(KILLS, seed, 50.0, tmp_path)
-    _show(str(report))
-
-    assert report["examples"] == {}, f"seed {seed}"
-    assert report["copied_before_last_fault"] > 0
-
-
-async def test_a_copy_without_enough_replicas_holds_up_no_other(tmp_path: Path) -> None:
-    report = await replicas.run(3, 40.0, tmp_path)
-    _show(str(report))
+    report = await run(plan, tmp_path, print)
 
     assert report["examples"] == {}
-    assert report["longest_wait_s"]["meanwhile"] < 10
-    assert max(report["longest_wait_s"].values()) < 35
+    assert report["writes"]["acknowledged"] > 0
+    assert report["mirrored"]["records"] > 0

@@ -22,13 +22,11 @@ from dwcp.client.http import get_json, get_lines
 from dwcp.demo.cluster import DemoRegion
 from dwcp.inputs.documents import read_jsonl
 from schemas.changes import StateChange
-from schemas.errors import NodeError, RecordTooLargeError
+from schemas.errors import RecordTooLargeError
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams.topics import STATE
-from tests.harness.waiting import until
-
-pytestmark = pytest.mark.timeout(180)
+from tests.harness.asking import eventually, until_document
 
 PARTITIONS = 4
 
@@ -55,26 +53,12 @@ async def post(region: DemoRegion, body: Any) -> tuple[int, dict[str, Any]]:
         return answer.status, await answer.json()
 
 
-async def document(region: DemoRegion, entity: str) -> Any:
-    try:
-        return (await get_json(region.url, f"/state/{entity}"))["document"]
-    except NodeError:
-        return None
-
-
-async def until_document(region: DemoRegion, entity: str, expected: Any) -> None:
-    async def is_there() -> bool:
-        return bool(await document(region, entity) == expected)
-
-    await until(is_there, 30, f"{entity} = {expected} in {region.name}")
-
-
 async def until_count(region: DemoRegion, prefix: str, count: int) -> None:
     async def all_there() -> bool:
         lines = get_lines(region.url, "/state", {"prefix": prefix})
         return len([line async for line in lines]) == count
 
-    await until(all_there, 30, f"{count} entities {prefix} in {region.name}")
+    await eventually(all_there, f"{count} entities {prefix} in {region.name}", refusals=())
 
 
 async def dead_letters(region: DemoRegion) -> dict[str, int]:
@@ -97,20 +81,6 @@ async def append_raw(region: DemoRegion, entity: str, value: bytes | None) -> No
         await producer.stop()
 
 
-async def test_a_change_stands_merged_in_the_other_region(
-    east: DemoRegion, west: DemoRegion
-) -> None:
-    status, answer = await post(east, {"entity": "a/1", "type": "vm", "document": {"n": 1}})
-    await until_document(west, "a/1", {"n": 1})
-    await post(west, {"entity": "a/1", "patch": {"/m/x": [2]}, "remove": ["/n"]})
-    await until_document(east, "a/1", {"m": {"x": [2]}})
-    await post(east, {"entity": "a/1", "document": None})
-    await until_document(west, "a/1", None)
-
-    assert status == 200
-    assert answer["stored"][0]["region"] == "east"
-
-
 async def test_a_watcher_sees_what_the_other_region_writes(
     east: DemoRegion, west: DemoRegion
 ) -> None:
@@ -121,7 +91,7 @@ async def test_a_watcher_sees_what_the_other_region_writes(
         await post(east, {"entity": "watched", "type": "vm", "document": {"at": "last"}})
         return first.done()
 
-    await until(writes, 30, "a watched change")
+    await eventually(writes, "a watched change", refusals=())
 
     assert (await first)["document"] == {"at": "last"}
     await lines.aclose()
@@ -137,7 +107,7 @@ async def skip_command(east: DemoRegion, west: DemoRegion) -> list[str]:
         told = "".join(one["message"] for one in troubles.values())
         return "dwcp state skip" in told
 
-    await until(is_told, 30, "a partition to wait")
+    await eventually(is_told, "a partition to wait", refusals=())
     return [*told.partition("dwcp ")[2].split(), "--bootstrap", east.broker.bootstrap]
 
 
@@ -183,7 +153,7 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
         now = await dead_letters(east)
         return {r: now[r] - before.get(r, 0) for r in expected if r in now} == expected
 
-    await until(are_dead_letters, 30, "the dead letters")
+    await eventually(are_dead_letters, "the dead letters", refusals=())
     command = ["deadletter", "list", "--bootstrap", east.broker.bootstrap, "--json"]
     listed = json.loads((await asyncio.to_thread(CliRunner().invoke, main, command)).stdout)
     assert {letter["reason"] for letter in listed["letters"]} >= set(expected)
@@ -219,13 +189,12 @@ async def test_a_strangers_compressed_5_mb_cross_the_link_and_9_mb_are_a_dead_le
     await append_raw(east, "d/9", encode_event("StateChange", dict(change("d/9"))))
 
     await until_document(west, "d/9", {"is": "well"})
-    found = await document(west, "d/5")
-    assert len(found["x"]) == 5_000_000
+    assert len((await get_json(west.url, "/state/d/5"))["document"]["x"]) == 5_000_000
 
     async def is_a_dead_letter() -> bool:
         return (await dead_letters(east)).get("RecordTooLarge") == 1
 
-    await until(is_a_dead_letter, 30, "the dead letter")
+    await eventually(is_a_dead_letter, "the dead letter", refusals=())
 
 
 async def test_a_restart_goes_on_from_snapshot_and_cursor(
@@ -242,7 +211,7 @@ async def test_a_restart_goes_on_from_snapshot_and_cursor(
     status = await get_json(west.url, "/status")
     assert status["restored"]["entities"] >= 200
     assert status["restored"]["records_replayed"] <= PARTITIONS  # marks of time at most
-    assert await document(west, "e/42") == {"i": 42}
+    assert (await get_json(west.url, "/state/e/42"))["document"] == {"i": 42}
 
 
 async def test_commands_work_on_a_running_region(
@@ -299,7 +268,7 @@ async def test_a_region_leaves_and_joins_again_while_nodes_run(
             nodes = [await get_json(region.url, "/status") for region in (east, west)]
             return [link["state"] for node in nodes for link in node["links_out"]] == state.split()
 
-        await until(are_they, 30, f"links of east and west: {state}")
+        await eventually(are_they, f"links of east and west: {state}", refusals=())
 
     async with Client(east.url) as dwcp:
         await dwcp.leave("west")

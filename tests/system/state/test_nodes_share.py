@@ -1,49 +1,42 @@
 """Several nodes in each region: partitions shared, moved, handed over; readers ask anyone."""
 
 import asyncio
-from collections.abc import AsyncIterator
+import contextlib
+import json
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
+from dwcp_client import Client
 
 from connectors.kafka.log import KafkaLog
 from connectors.producer import StateProducer
+from dwcp.cli.erase import erase
 from dwcp.client.http import get_json, get_lines
-from dwcp.demo.cluster import ClusterSettings, DemoCluster, DemoRegion
+from dwcp.demo.cluster import DemoRegion
 from dwcp.demo.node import NodeProcess
-from schemas.errors import NodeError
 from streams.replication import Origin, read_origin
 from streams.topics import REPLICA
+from tests.harness.asking import WAIT_S, eventually
 from tests.harness.faults.signals import pause, resume
+from tests.harness.regions import running_regions
+from tests.harness.repository import ROOT
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
-pytestmark = pytest.mark.timeout(240)
-
 PARTITIONS = 4
-WAIT_S = 60.0
+KEYS = ROOT / "clients" / "go" / "testdata" / "master-keys.json"
+CONFIG = {
+    "state": {"merged_topic": True},
+    "encryption": {"keys": str(KEYS), "key_spaces": ["patients"]},
+}
 
 
 @pytest.fixture(scope="module")
-async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[DemoCluster]:
-    settings = ClusterSettings(
-        ("east", "west"), tmp_path_factory.mktemp("nodes"), delay_ms=2.0, node_count=2
-    )
-    made = DemoCluster(settings)
-    try:
-        await made.start()
-        yield made
-    finally:
-        await made.stop()
-
-
-@pytest.fixture
-def east(cluster: DemoCluster) -> DemoRegion:
-    return cluster.regions["east"]
-
-
-@pytest.fixture
-def west(cluster: DemoCluster) -> DemoRegion:
-    return cluster.regions["west"]
+def cluster(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("nodes")
+    with running_regions(folder, node_count=2, node_config=CONFIG) as cluster:
+        yield cluster
 
 
 async def ownership(node: NodeProcess) -> dict[str, Any]:
@@ -60,7 +53,7 @@ async def until_shared(nodes: list[NodeProcess], *counts: int) -> list[list[int]
         is_whole = sorted(p for held in found for p in held) == list(range(PARTITIONS))
         return is_whole and sorted(map(len, found)) == sorted(counts)
 
-    await until(are_shared, WAIT_S, f"{counts} partitions at {[n.name for n in nodes]}")
+    await eventually(are_shared, f"{counts} partitions at {[n.name for n in nodes]}", refusals=())
     return found
 
 
@@ -82,27 +75,22 @@ async def until_all(node: NodeProcess, prefix: str, count: int, value: Any) -> N
     expected = {f"{prefix}{i}": value for i in range(count)}
 
     async def are_there() -> bool:
-        try:
-            return await documents(node, prefix) == expected
-        except NodeError:
-            return False  # partitions are moving
+        return await documents(node, prefix) == expected
 
-    await until(are_there, WAIT_S, f"{count} entities {prefix} = {value} at {node.name}")
+    await eventually(are_there, f"{count} entities {prefix} = {value} at {node.name}")
 
 
-async def assert_in_order(region: DemoRegion) -> None:
+def assert_in_order(region: DemoRegion) -> None:
     """Check the region's replica topic; a record may stand there again, for `merge` to drop."""
-    log = KafkaLog({"bootstrap_servers": region.broker.bootstrap})
-    for partition, end in (await log.end_offsets(REPLICA)).items():
+    for partition, records in StockKafka(region.broker.bootstrap).records(REPLICA).items():
         seen: set[Origin] = set()
         last: dict[str, int] = {}
-        for record in (await log.read(REPLICA, partition, 0, end)).records:
+        for record in records:
             origin = read_origin(record.headers)
             assert origin.partition == partition
             assert origin in seen or origin.offset > last.get(origin.region, -1)
             seen.add(origin)
             last[origin.region] = max(origin.offset, last.get(origin.region, -1))
-    await log.close()
 
 
 async def test_nodes_share_partitions_and_each_answers_for_all(
@@ -161,7 +149,7 @@ async def test_a_node_that_stops_hands_over_and_comes_back(
     await write(east, "b/", 40, 3)
     for node in west.nodes:
         await until_all(node, "b/", 40, 3)
-    await assert_in_order(west)
+    assert_in_order(west)
 
 
 async def test_a_node_that_is_killed_is_replaced(east: DemoRegion, west: DemoRegion) -> None:
@@ -176,7 +164,7 @@ async def test_a_node_that_is_killed_is_replaced(east: DemoRegion, west: DemoReg
     await west.start_node(0)
     await until_shared(west.nodes, 2, 2)
     await until_all(first, "c/", 40, 2)
-    await assert_in_order(west)
+    assert_in_order(west)
 
 
 async def test_a_zombie_that_wakes_up_is_shut_out_and_joins_again(
@@ -197,6 +185,45 @@ async def test_a_zombie_that_wakes_up_is_shut_out_and_joins_again(
     for node in west.nodes:
         await until_all(node, "d/", 400, 3)
     assert second_before["holds"]
-    await assert_in_order(west)
+    assert_in_order(west)
     for node in (*east.nodes, *west.nodes):
         assert (await get_json(node.url, "/status"))["contradictions"] == {}
+
+
+async def follow(entities, table, wanted):
+    """Apply changes to a table until it is as wanted; return the last one's position."""
+    async for change in entities:
+        assert change.version > table.get(change.entity, (0, None))[0]
+        is_ours = change.entity.startswith(("vm-", "patients/"))
+        table[change.entity] = change.version, change.document if is_ours else None
+        if {name: document for name, (_, document) in table.items() if document} == wanted:
+            return change.position
+    raise AssertionError("the watch ended")
+
+
+async def test_a_watch_goes_on_at_another_node_and_misses_no_delete(west):
+    first, second = west.nodes
+    await until_shared(west.nodes, 2, 2)
+    wanted, table = {f"vm-{number}": {"n": number} for number in range(12)}, {}
+    async with Client(first.url) as before, Client(second.url) as after:
+        for name, document in wanted.items():
+            await before.put(name, document)
+        await before.put("patients/1", {"name": "Ann", "city": "Ghent"})
+        await before.patch("patients/1", {"/stay/ward": 4}, remove=["/city"])
+        wanted["patients/1"] = {"name": "Ann", "stay": {"ward": 4}}
+        async with contextlib.aclosing(before.watch(start="start")) as entities:
+            position = await follow(entities, table, wanted)
+            await first.stop()  # with the watch open
+        await until_shared([second], 4)
+
+        for number in range(6):
+            await after.delete(f"vm-{number}")
+            del wanted[f"vm-{number}"]
+        arguments = ["patients/1", "--wait-s", "120", "--json", "--url", second.url]
+        done = await asyncio.to_thread(CliRunner().invoke, erase, arguments)
+        report = json.loads(done.stdout.splitlines()[-1])
+        assert (report["readable"], report["unsearched"], done.exit_code) == ([], [], 0)
+        del wanted["patients/1"]
+
+        async with contextlib.aclosing(after.watch(start=position)) as entities:
+            await follow(entities, table, wanted)

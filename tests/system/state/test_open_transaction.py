@@ -10,24 +10,10 @@ from dwcp.client.http import get_json, get_text, post_json
 from schemas.errors import NodeError
 from schemas.partitioning import partition_of
 from streams.topics import STATE
-from tests.harness.waiting import until
-from tests.system.state.test_node import PARTITIONS, until_document
-
-pytestmark = pytest.mark.timeout(300)
+from tests.harness.asking import shown, until_document
 
 ENTITY = "held/1"
-PARTITION = partition_of(ENTITY, PARTITIONS)
-
-
-async def status_when(region, holds):
-    statuses = []
-
-    async def is_so():
-        statuses[:] = [await get_json(region.url, "/status")]
-        return holds(statuses[0])
-
-    await until(is_so, 90, f"the status of {region.name}")
-    return statuses[0]
+PARTITION = partition_of(ENTITY, 4)
 
 
 def cause(status, module):
@@ -55,7 +41,9 @@ async def test_both_regions_say_what_holds_a_partition_back(east, west):
         written = await post_json(
             east.url, "/state", {"entity": ENTITY, "document": {"by": "http"}}
         )
-        status = await status_when(east, lambda status: "'billing'" in cause(status, "state"))
+        status = await shown(
+            east.url, "/status", lambda status: "'billing'" in cause(status, "state")
+        )
         (row,) = status["open_transactions"]
         assert (row["partition"], row["state"]) == (PARTITION, "held_back")
         assert f"{STATE}/{PARTITION} from offset {row['offset']} " in cause(status, "state")
@@ -64,7 +52,9 @@ async def test_both_regions_say_what_holds_a_partition_back(east, west):
         metrics = await get_text(east.url, "/metrics")
         assert f'dwcp_open_transaction_seconds{{partition="{PARTITION}"}} 0.0' not in metrics
         assert f'dwcp_open_transaction_seconds{{partition="{PARTITION}"}}' in metrics
-        await status_when(west, lambda status: "open transaction may" in cause(status, "links"))
+        await shown(
+            west.url, "/status", lambda status: "open transaction may" in cause(status, "links")
+        )
         for region in (east, west):
             with pytest.raises(NodeError, match=r"from east are held back: .*an open transaction"):
                 await get_json(
@@ -74,5 +64,5 @@ async def test_both_regions_say_what_holds_a_partition_back(east, west):
         await asyncio.to_thread(producer.abort_transaction, 60)
 
     await until_document(west, ENTITY, {"by": "http"})
-    await status_when(east, lambda status: not status["open_transactions"])
-    await status_when(west, lambda status: not cause(status, "links"))
+    await shown(east.url, "/status", lambda status: not status["open_transactions"])
+    await shown(west.url, "/status", lambda status: not cause(status, "links"))

@@ -24,10 +24,8 @@ from dwcp.cli import main
 from dwcp.client.http import NodeAccess, get_json, get_text, post_json
 from dwcp.demo.cluster import DemoCluster, DemoRegion
 from schemas.errors import NodeError
+from tests.harness.asking import eventually
 from tests.harness.repository import ROOT
-from tests.harness.waiting import until
-
-pytestmark = [pytest.mark.timeout(180, func_only=True)]
 
 DEPLOY: Final = ROOT / "deploy"
 OFF: dict[str, dict[str, Any]] = {
@@ -89,7 +87,7 @@ async def test_modules_can_be_off_and_catch_up_when_they_are_on_again(
         await post_json(east.url, "/state", change, ACCESS)
         await post_json(west.url, "/state", change | {"entity": "given"})
 
-        await until(lambda: is_known(east.url, "given"), 30, "what west wrote to be in east")
+        await eventually(lambda: is_known(east.url, "given"), "what west wrote to be in east")
         off = [await refusal(east.url, path) for path in ("/placements", "/forecasts", "/mirror")]
         assert all("enabled: true" in text for text in off)
         assert "no group" in await refusal(east.url, "/kv/locks/a")
@@ -98,7 +96,7 @@ async def test_modules_can_be_off_and_catch_up_when_they_are_on_again(
 
     await east.stop_node()
     await east.start_node()
-    await until(lambda: is_known(west.url, "kept"), 30, "what east had kept to be in west")
+    await eventually(lambda: is_known(west.url, "kept"), "what east had kept to be in west")
 
 
 async def check_support(east: DemoRegion, west: DemoRegion, path: Path) -> None:
@@ -122,7 +120,7 @@ async def test_a_write_keeps_its_trace_in_every_region(east: DemoRegion, west: D
     async with aiohttp.ClientSession(headers=headers) as session:
         await session.post(f"{east.url}/state", json=body)
 
-    await until(lambda: is_known(west.url, "traced"), 30, "the change to be in west")
+    await eventually(lambda: is_known(west.url, "traced"), "the change to be in west")
     found = await get_json(west.url, "/state/traced?versions=1")
     assert [one["traces"] for one in found["versions"]] == [[trace]]
 
@@ -179,7 +177,7 @@ async def test_dashboard_and_alerts_find_their_metrics(
         return bool(found["data"]["result"])
 
     for query in queries:
-        await until(partial(is_answered, query), 60, query)
+        await eventually(partial(is_answered, query), query, refusals=())
     await log.close()
     groups = (await get_json(prometheus, "/api/v1/rules"))["data"]["groups"]
     rules = {rule["name"]: rule for group in groups for rule in group["rules"]}

@@ -1,7 +1,5 @@
 """While regions are cut off from each other, each key-space keeps the promise of its scope."""
 
-import pytest
-
 from connectors.kafka.log import KafkaLog
 from dwcp.client.http import post_json
 from dwcp.client.keys import Found, Keys
@@ -9,9 +7,7 @@ from dwcp.demo.cluster import DemoCluster
 from schemas.errors import LogUnavailableError
 from streams.consensus.io.topic import replay_all
 from streams.topics import LOG, LOG_SNAPSHOTS
-from tests.harness.waiting import until
-
-pytestmark = pytest.mark.timeout(300)
+from tests.harness.asking import eventually
 
 
 async def test_regional_keys_go_on_and_global_ones_converge_after_a_cut(
@@ -34,7 +30,7 @@ async def test_regional_keys_go_on_and_global_ones_converge_after_a_cut(
                 found = [[await keys.get(f"shared/{k}") for k in "abc"] for keys in (east, west)]
                 return found == [[Found("east", 0), Found("west", 0), Found(2, 0)]] * 2
 
-            await until(is_equal, 60, "both regions to know all")
+            await eventually(is_equal, "both regions to know all", refusals=())
     finally:
         cluster.heal("east")
     await keys_of_the_other_region_are_read_from_the_copy_of_its_log(cluster)
@@ -53,6 +49,6 @@ async def keys_of_the_other_region_are_read_from_the_copy_of_its_log(cluster: De
         return group.term > 0 and group.machine.get("jobs/count").value == "1"
 
     try:
-        await until(is_there, 60, "the copy of the other region's log")
+        await eventually(is_there, "the copy of the other region's log", refusals=())
     finally:
         await log.close()

@@ -15,10 +15,8 @@ from connectors.log import NewRecord, TopicSpec
 from dwcp.client.http import NodeAccess, get_json, get_text, post_json
 from dwcp.testing import Regions
 from schemas.errors import NodeError
+from tests.harness.asking import shown
 from tests.harness.repository import ROOT
-from tests.harness.waiting import until
-
-pytestmark = pytest.mark.timeout(600)
 
 GO = ROOT / "clients" / "go"
 TOKENS = {"read_token": "read-0123456789abcdef", "write_token": "write-0123456789abcdef"}
@@ -49,10 +47,7 @@ def client(region):
 
 
 async def shows(region, path, holds):
-    async def is_shown():
-        return holds(await get_json(region.url, path, ACCESS))
-
-    await until(is_shown, 60, f"{path} in {region.name}")
+    await shown(region.url, path, holds, ACCESS)
 
 
 def dwcp(region, *words):

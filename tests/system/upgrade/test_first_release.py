@@ -1,6 +1,7 @@
 """Programs, configuration files and Kafka clusters of the first release work unchanged."""
 
 import asyncio
+import contextlib
 import json
 import subprocess
 
@@ -17,9 +18,13 @@ from schemas.errors import ConfigError, LogError
 from streams.topics import BASELINES, TopicSettings, topic_specs
 from streams.web.deprecated import deprecated_metrics
 from tests.harness.clusters import InMemory
-from tests.harness.releases import FIRST, unpack_release
-from tests.harness.surface.observed import write_state
-from tests.harness.surface.regions import CURRENT, two_regions
+from tests.harness.regions import running
+from tests.harness.releases import CURRENT, FIRST, RELEASES, unpack_release
+from tests.harness.servers import call
+from tests.harness.surface import observed
+from tests.harness.surface.recorded import OBSERVED_KINDS, load_surface
+from tests.harness.upgrade.released_node import released_regions, request, until_shown
+from tests.harness.waiting import pause_s, until
 
 OLD_SECTIONS = {
     "group": {"exactly_once": False},
@@ -113,33 +118,65 @@ async def test_the_old_baselines_topic_is_altered_or_accepted(may_alter, policy,
     assert (topic.settings["cleanup.policy"], topic.settings["segment.ms"]) == (policy, "1234")
 
 
-@pytest.mark.timeout(400)
-async def test_regions_upgrade_with_the_same_command_files_and_kafka(tmp_path):
+@pytest.fixture(scope="module")
+def upgraded(tmp_path_factory):
+    """Two regions that have run the first release, and now run this one."""
+    folder = tmp_path_factory.mktemp("upgraded")
+    cluster = released_regions(folder, unpack_release(FIRST, folder), "region", OLD_SECTIONS)
+
+    async def upgrade(east, west):
+        await observed.write_state(east, west)
+        await request(east, "/baselines", {})
+        await request(east, "/state", {"entity": "vm-west", "type": "vm", "document": None})
+        await until_shown(west, "/state/vm-west", "error")
+        await asyncio.gather(east.stop_node(), west.stop_node())
+        east.nodes[0].release = west.nodes[0].release = CURRENT
+        await asyncio.gather(east.start_node(), west.start_node())
+
+    with running(cluster):
+        call(upgrade(*cluster.regions.values()))
+        yield cluster.regions.values()
+
+
+async def test_regions_upgrade_with_the_same_command_files_and_kafka(upgraded):
     from connectors.kafka import KafkaLog  # noqa: PLC0415 - the import is under test
     from connectors.producer import StateProducer  # noqa: PLC0415
 
-    first = unpack_release(FIRST, tmp_path)
-    async with two_regions(tmp_path, **OLD_SECTIONS) as (east, west):
-        await asyncio.gather(east.start(first, "region"), west.start(first, "region"))
-        await write_state(east, west)
-        await east.request("/baselines", {})
-        await east.request("/state", {"entity": "vm-west", "type": "vm", "document": None})
-        await west.until_shown("/state/vm-west", "error")
-        await asyncio.gather(east.stop(), west.stop())
+    east, _ = upgraded
+    async with KafkaLog({"bootstrap_servers": east.broker.bootstrap}) as log:
+        async with StateProducer(log, region="east", name="old", partition_count=4) as states:
+            await states.patch("vm-east", {"/cores": 2})
+        (baselines,) = await log.describe_topics([BASELINES])
+    for region in upgraded:
+        await until_shown(region, "/state/vm-east", "cores")
+        lines = (await request(region, "/state")).splitlines()
+        assert [json.loads(line)["document"] for line in lines] == [{"power": "on", "cores": 2}]
+    assert baselines.settings["cleanup.policy"] == "compact,delete"
+    assert json.loads(await request(east, "/")) == {"status": "OK"}
+    assert "hde.typed is deprecated" in (east.nodes[0].folder / "node.log").read_text()
+    bench = ("hde", "bench", "--topic", "dwcp.state", "--bootstrap", east.broker.bootstrap)
+    report = await asyncio.to_thread(subprocess.check_output, CURRENT.command(*bench, "--json"))
+    assert json.loads(report)["events"] == 3
 
-        await asyncio.gather(east.start(CURRENT, "region"), west.start(CURRENT, "region"))
 
-        async with KafkaLog({"bootstrap_servers": east.broker.bootstrap}) as log:
-            async with StateProducer(log, region="east", name="old", partition_count=4) as states:
-                await states.patch("vm-east", {"/cores": 2})
-            (baselines,) = await log.describe_topics([BASELINES])
-        for region in (east, west):
-            await region.until_shown("/state/vm-east", "cores")
-            lines = (await region.request("/state")).splitlines()
-            assert [json.loads(line)["document"] for line in lines] == [{"power": "on", "cores": 2}]
-        assert baselines.settings["cleanup.policy"] == "compact,delete"
-        assert json.loads(await east.request("/")) == {"status": "OK"}
-        assert "hde.typed is deprecated" in east.log.read_text()
-        bench = ("hde", "bench", "--topic", "dwcp.state", "--bootstrap", east.broker.bootstrap)
-        report = await asyncio.to_thread(subprocess.check_output, CURRENT.command(*bench, "--json"))
-        assert json.loads(report)["events"] == 3
+async def test_no_json_key_or_metric_of_any_release_is_removed(upgraded):
+    east, west = upgraded
+    recorded = set().union(*map(load_surface, RELEASES))
+    missing = {entry for entry in recorded if entry.startswith(OBSERVED_KINDS)}
+    await observed.write_state(east, west)
+    await observed.mirror_orders(east, west)
+
+    async def all_seen():
+        await pause_s(1)  # some keys appear only once links have taken samples
+        sources = {entry.partition(": ")[0] for entry in missing}
+        commands = [line for line in observed.COMMANDS if f"json dwcp {line}" in sources]
+        missing.difference_update(
+            await observed.http_surface(west),
+            await observed.command_surface(CURRENT, east, west, commands),
+        )
+        return not missing
+
+    with contextlib.suppress(TimeoutError):
+        await until(all_seen, 300, "every recorded entry")
+
+    assert not missing, "\n".join(sorted(missing))

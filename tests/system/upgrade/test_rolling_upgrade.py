@@ -5,16 +5,14 @@ import contextlib
 import os
 from unittest.mock import patch
 
-import pytest
 from aiokafka import AIOKafkaConsumer, TopicPartition
 
 import dwcp
 from dwcp.client.http import get_json, post_json
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from tests.harness.asking import eventually
+from tests.harness.regions import Regions, running
 from tests.harness.releases import SECOND, THIRD, unpack_release
-from tests.harness.upgrade.load import Load, StateLoad, TopicLoad, eventually
-
-pytestmark = pytest.mark.timeout(900)
+from tests.harness.upgrade.load import Load, StateLoad, TopicLoad
 
 OLD, RECENT, NEW = "0.1.0", "0.2.0", dwcp.__version__
 # Region, node, the version it restarts with, and whether it is killed rather than stopped.
@@ -97,7 +95,7 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
         RECENT: unpack_release(THIRD, tmp_path).env,
         NEW: {},
     }
-    cluster = DemoCluster(ClusterSettings(("east", "west"), tmp_path, delay_ms=2.0, node_count=2))
+    cluster = Regions(tmp_path, node_count=2)
     east, west = regions = cluster.regions.values()
     del east.nodes[1:]
     topics = [
@@ -111,9 +109,8 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
         await asyncio.gather(*(check_group(t, home, step) for t in topics for home in regions))
 
     async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(cluster.stop)
         with patch.dict(os.environ, environments[OLD]):
-            await cluster.start()
+            stack.enter_context(running(cluster))
         for load in loads:
             await load.start(stack)
         for region in regions:

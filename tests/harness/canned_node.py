@@ -1,0 +1,24 @@
+"""A stand-in for a node, for tests of the commands that ask one."""
+
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+from connectors.embedded.host import LOOPBACK
+
+
+class CannedNode(HTTPServer):
+    """Answers all requests alike, and keeps the tokens that it was shown."""
+
+    def __init__(self, status: int, body: bytes) -> None:
+        tokens: list[str | None] = []
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self) -> None:
+                tokens.append(self.headers["Authorization"])
+                self.send_response(status)
+                self.send_header("Content-Length", str(len(body)))
+                self.end_headers()
+                self.wfile.write(body)
+
+        super().__init__((LOOPBACK, 0), Handler)
+        self.tokens = tokens
+        self.url = f"http://{LOOPBACK}:{self.server_port}"
