@@ -7,7 +7,7 @@ from schemas.errors import NodeError
 from tests.harness.waiting import pause_s, until
 
 WAIT_S = 120  # only ends a hang
-PACE_S = 0.1
+PACE_S = 0.2
 _NO_TOKEN = NodeAccess()
 
 

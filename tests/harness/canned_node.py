@@ -1,5 +1,7 @@
 """A stand-in for a node, for tests of the commands that ask one."""
 
+import contextlib
+import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from connectors.embedded.host import LOOPBACK
@@ -22,3 +24,14 @@ class CannedNode(HTTPServer):
         super().__init__((LOOPBACK, 0), Handler)
         self.tokens = tokens
         self.url = f"http://{LOOPBACK}:{self.server_port}"
+
+    @contextlib.contextmanager
+    def answering(self):
+        """Answer during the block; outside of it the node only takes connections."""
+        thread = threading.Thread(target=self.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield
+        finally:
+            self.shutdown()
+            thread.join()

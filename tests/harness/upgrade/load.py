@@ -2,7 +2,8 @@
 
 import asyncio
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka import AIOKafkaProducer
+from confluent_kafka import OFFSET_BEGINNING, TopicPartition
 
 from connectors.kafka.log import KafkaLog
 from connectors.producer import StateProducer
@@ -55,7 +56,7 @@ class TopicLoad(Load):
         self.source, self.target = source, target
         self._counts = partition_counts
         self._partitions = [(t, p) for t, count in partition_counts.items() for p in range(count)]
-        self.copied = {TopicPartition(f"{source.name}.{t}", p): [] for t, p in self._partitions}
+        self.copied = {(f"{source.name}.{t}", p): [] for t, p in self._partitions}
 
     async def connect(self, stack):
         source, target = self.source.broker.bootstrap, self.target.broker.bootstrap
@@ -66,10 +67,13 @@ class TopicLoad(Load):
         await post_json(self.target.url, "/mirror", {"from": self.source.name, "topic": "*"})
         producer = AIOKafkaProducer(bootstrap_servers=source, enable_idempotence=True)
         self._producer = await stack.enter_async_context(producer)
-        consumer = AIOKafkaConsumer(
-            bootstrap_servers=target, isolation_level="read_committed", auto_offset_reset="earliest"
-        )
-        self._consumer = await stack.enter_async_context(consumer)
+        self._target = StockKafka(target)
+        config = {
+            "isolation.level": "read_committed",
+            "enable.partition.eof": False,
+            "fetch.wait.max.ms": 500,
+        }
+        self._consumer = stack.enter_context(self._target.consumer("load", config))
 
     async def write(self):
         value = str(self.written).encode()
@@ -78,13 +82,14 @@ class TopicLoad(Load):
 
     async def has_arrived(self, rounds):
         if not self._consumer.assignment():
-            if not {tp.topic for tp in self.copied} <= await self._consumer.topics():
+            if any(self._target.partition_count(topic) <= p for topic, p in self.copied):
                 return False
-            self._consumer.assign([*self.copied])
-        for tp, records in (await self._consumer.getmany(timeout_ms=500)).items():
-            for record in records:
-                assert int(record.value) == len(self.copied[tp]), f"{tp}: lost or repeated"
-                self.copied[tp].append(record.offset)
+            self._consumer.assign([TopicPartition(*tp, OFFSET_BEGINNING) for tp in self.copied])
+        for record in self._consumer.consume(100_000, timeout=0):
+            assert record.error() is None, record.error()
+            offsets = self.copied[tp := (record.topic(), record.partition())]
+            assert int(record.value()) == len(offsets), f"{tp}: lost or repeated"
+            offsets.append(record.offset())
         return all(len(offsets) >= rounds for offsets in self.copied.values())
 
 

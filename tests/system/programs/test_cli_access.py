@@ -1,7 +1,6 @@
 """What commands show to the nodes that they ask."""
 
 import json
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,16 +17,14 @@ def nodes(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[list[Cann
     """Two nodes, the first of which is not available; its token is saved."""
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     error = b'{"error": {"reason": "Unavailable", "message": "no leader"}}'
-    found = [CannedNode(503, error), CannedNode(200, b'{"value": 7, "version": 1}')]
-    threads = [threading.Thread(target=node.serve_forever, args=(0.01,)) for node in found]
-    for thread in threads:
-        thread.start()
-    run("context", "add", "eu", "--url", found[0].url, "--token", "secret")
-    yield found
-    for node, thread in zip(found, threads, strict=True):
-        node.shutdown()
-        thread.join()
-        node.server_close()
+    with (
+        CannedNode(503, error) as first,
+        CannedNode(200, b'{"value": 7, "version": 1}') as second,
+        first.answering(),
+        second.answering(),
+    ):
+        run("context", "add", "eu", "--url", first.url, "--token", "secret")
+        yield [first, second]
 
 
 def run(*words: str) -> str:

@@ -3,7 +3,6 @@
 import json
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -51,8 +50,6 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
         "eu-west": CannedNode(200, json.dumps(STATUS).encode()),
         "us-east": CannedNode(200, b""),
     }
-    answering = threading.Thread(target=nodes["eu-west"].serve_forever, args=(0.01,))
-    answering.start()
     folder = tmp_path / "dwcp" / "local"
     folder.mkdir(parents=True)
     holder = subprocess.Popen(
@@ -63,12 +60,9 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
         for name, node in nodes.items()
     ]
     (folder / "regions.json").write_text(json.dumps({"pid": holder.pid, "regions": regions}))
-    yield {name: node.url for name, node in nodes.items()}
-    holder.communicate(b"\n")
-    nodes["eu-west"].shutdown()
-    answering.join()
-    for node in nodes.values():
-        node.server_close()
+    with holder, nodes["us-east"], nodes["eu-west"], nodes["eu-west"].answering():
+        yield {name: node.url for name, node in nodes.items()}
+        holder.communicate(b"\n")
 
 
 def test_status_shows_who_answers_and_names_who_does_not(urls: dict[str, str]) -> None:

@@ -9,13 +9,11 @@ from typing import Any
 
 import aiohttp
 import pytest
-from aiokafka import AIOKafkaProducer
 from click.testing import CliRunner
 from dwcp_client import Client
 from prometheus_client.parser import text_string_to_metric_families
 
 from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord
 from connectors.producer import StateProducer
 from dwcp.cli import main
 from dwcp.client.http import get_json, get_lines
@@ -26,7 +24,8 @@ from schemas.errors import RecordTooLargeError
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams.topics import STATE
-from tests.harness.asking import eventually, until_document
+from tests.harness.asking import eventually, shown, until_document
+from tests.harness.stock import StockKafka
 
 PARTITIONS = 4
 
@@ -66,19 +65,11 @@ async def dead_letters(region: DemoRegion) -> dict[str, int]:
     return found
 
 
-async def append_raw(region: DemoRegion, entity: str, value: bytes | None) -> None:
+def append_raw(region: DemoRegion, entity: str, value: bytes | None) -> None:
     """Append to the partition of `entity` without any check of ours, compressed."""
-    producer = AIOKafkaProducer(
-        bootstrap_servers=region.broker.bootstrap,
-        compression_type="zstd",
-        max_request_size=32 << 20,
-    )
-    await producer.start()
-    try:
-        partition = partition_of(entity, PARTITIONS)
-        await producer.send_and_wait(STATE, value, entity.encode(), partition=partition)
-    finally:
-        await producer.stop()
+    config = {"compression.type": "zstd", "message.max.bytes": 32 << 20}
+    kafka = StockKafka(region.broker.bootstrap)
+    kafka.write(STATE, [(entity.encode(), value)], partition_of(entity, PARTITIONS), config)
 
 
 async def test_a_watcher_sees_what_the_other_region_writes(
@@ -99,15 +90,11 @@ async def test_a_watcher_sees_what_the_other_region_writes(
 
 async def skip_command(east: DemoRegion, west: DemoRegion) -> list[str]:
     """Return the command that a waiting region tells its operator."""
-    told = ""
 
-    async def is_told() -> bool:
-        nonlocal told
-        troubles = (await get_json(west.url, "/status"))["ownership"]["troubles"]
-        told = "".join(one["message"] for one in troubles.values())
-        return "dwcp state skip" in told
+    def advice(status: dict[str, Any]) -> str:
+        return "".join(trouble["message"] for trouble in status["ownership"]["troubles"].values())
 
-    await eventually(is_told, "a partition to wait", refusals=())
+    told = advice(await shown(west.url, "/status", lambda s: "dwcp state skip" in advice(s)))
     return [*told.partition("dwcp ")[2].split(), "--bootstrap", east.broker.bootstrap]
 
 
@@ -126,15 +113,13 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
         ],
     }
     elsewhere = next(e for e in map(str, range(99)) if partition_of(e, PARTITIONS) != 0)
-    await append_raw(east, "b/1", b"poison")
-    await append_raw(east, "b/1", None)
-    await append_raw(east, "b/1", b"\xc3\x01nobodys!" + b"x")
-    await append_raw(east, "b/1", encode_event("StateChange", dict(change("b/1")))[:-3])
-    await append_raw(east, "b/1", encode_event("StateBatch", batch))
-    log = KafkaLog({"bootstrap_servers": east.broker.bootstrap})
+    append_raw(east, "b/1", b"poison")
+    append_raw(east, "b/1", None)
+    append_raw(east, "b/1", b"\xc3\x01nobodys!" + b"x")
+    append_raw(east, "b/1", encode_event("StateChange", dict(change("b/1")))[:-3])
+    append_raw(east, "b/1", encode_event("StateBatch", batch))
     misplaced = encode_event("StateChange", dict(change(elsewhere)))
-    await log.append(STATE, 0, [NewRecord(None, misplaced)])
-    await log.close()
+    StockKafka(east.broker.bootstrap).write(STATE, [misplaced])
 
     skip = await skip_command(east, west)
     assert (await asyncio.to_thread(CliRunner().invoke, main, skip)).exit_code == 0
@@ -183,18 +168,12 @@ async def test_a_strangers_compressed_5_mb_cross_the_link_and_9_mb_are_a_dead_le
     """Zstd makes both small enough for the topic; the link takes records up to 8 MiB."""
     for entity, size in (("d/5", 5_000_000), ("d/9", 9_000_000)):
         text = json.dumps({"x": "y" * size})
-        await append_raw(
-            east, entity, encode_event("StateChange", dict(change(entity, document=text)))
-        )
-    await append_raw(east, "d/9", encode_event("StateChange", dict(change("d/9"))))
+        append_raw(east, entity, encode_event("StateChange", dict(change(entity, document=text))))
+    append_raw(east, "d/9", encode_event("StateChange", dict(change("d/9"))))
 
     await until_document(west, "d/9", {"is": "well"})
     assert len((await get_json(west.url, "/state/d/5"))["document"]["x"]) == 5_000_000
-
-    async def is_a_dead_letter() -> bool:
-        return (await dead_letters(east)).get("RecordTooLarge") == 1
-
-    await eventually(is_a_dead_letter, "the dead letter", refusals=())
+    await shown(east.url, "/status", lambda s: s["deadletters"].get("RecordTooLarge") == 1)
 
 
 async def test_a_restart_goes_on_from_snapshot_and_cursor(

@@ -10,13 +10,12 @@ import pytest
 from confluent_kafka import Producer
 from dwcp_client import Client, DwcpError
 
-from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord, TopicSpec
 from dwcp.client.http import NodeAccess, get_json, get_text, post_json
 from dwcp.testing import Regions
 from schemas.errors import NodeError
 from tests.harness.asking import shown
 from tests.harness.repository import ROOT
+from tests.harness.stock import StockKafka
 
 GO = ROOT / "clients" / "go"
 TOKENS = {"read_token": "read-0123456789abcdef", "write_token": "write-0123456789abcdef"}
@@ -86,9 +85,7 @@ async def test_50_concurrent_requests_never_overdraw_an_offer(regions):
 
 async def test_faust_s_pages_show_every_agent_and_need_a_token(regions):
     east = regions["east"]
-    log = KafkaLog({"bootstrap_servers": east.bootstrap})
-    await log.append("dwcp.tasks", 0, [NewRecord(b"graph", None)] * 3)
-    await log.close()
+    StockKafka(east.bootstrap).write("dwcp.tasks", [(b"graph", None)] * 3)
 
     def counts_all(stats):
         received = {row["agent"]: row["received"] for row in stats["nodes"][0]["agents"]}
@@ -104,9 +101,7 @@ async def test_faust_s_pages_show_every_agent_and_need_a_token(regions):
 
 async def test_clear_text_is_reported_withheld_and_found_by_erase(regions):
     east, west = regions["east"], regions["west"]
-    log = KafkaLog({"bootstrap_servers": east.bootstrap})
-    await log.create_topics([TopicSpec("visits", 1)])
-    await log.close()
+    StockKafka(east.bootstrap).create("visits")
     await post_json(west.url, "/mirror", {"from": "east", "topic": "visits"}, ACCESS)
     producer = Producer({"bootstrap.servers": east.bootstrap, "partitioner": "murmur2_random"})
     for topic in ("dwcp.state", "visits"):

@@ -14,16 +14,14 @@ import aiohttp
 import click
 import pytest
 from click.testing import CliRunner
-from confluent_kafka import Consumer, TopicPartition
 from dwcp_client import Client, DwcpError
 
-from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord, TopicSpec
 from dwcp.cli import main
 from dwcp.client.http import NodeAccess
 from dwcp.client.keys import Keys
 from dwcp.testing import Regions
 from tests.harness.repository import ROOT
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import pause_s, until, wait_until
 
 TOKENS = {"read_token": "read-0123456789abcdef", "write_token": "write-0123456789abcdef"}
@@ -260,15 +258,12 @@ def ticking(url):
         ticks.result()
 
 
-async def prepare(regions):
-    async with KafkaLog({"bootstrap_servers": regions["east"].bootstrap}) as log:
-        await log.create_topics([TopicSpec("orders", 1), TopicSpec("spare", 1)])
-        await log.append("orders", 0, [NewRecord(None, b"order")] * 3)
-    async with KafkaLog({"bootstrap_servers": regions["west"].bootstrap}) as log:
-        await log.create_topics([TopicSpec("visits", 1)])
-    settings = {"bootstrap.servers": regions["east"].bootstrap, "group.id": "billing"}
-    with contextlib.closing(Consumer(settings)) as consumer:
-        consumer.commit(offsets=[TopicPartition("orders", 0, 2)], asynchronous=False)
+def prepare(regions):
+    east, west = (StockKafka(region.bootstrap) for region in regions.values())
+    for kafka, topic in ((east, "orders"), (east, "spare"), (west, "visits")):
+        kafka.create(topic)
+    east.write("orders", [b"order"] * 3)
+    east.commit("billing", "orders", 2)
     images = regions.folder / "east" / "images"
     images.mkdir(exist_ok=True)
     (images / "disk.img").write_bytes(b"disk" * 4_096)
@@ -323,7 +318,7 @@ def test_every_command_and_call_works_under_two_tokens(regions, methods, tmp_pat
     for name, token in TOKENS.items():
         monkeypatch.setenv(f"DWCP_{name.upper()}", token)
     (tmp_path / "changes.jsonl").write_text('{"entity": "produced", "document": {}}\n')
-    asyncio.run(prepare(regions))
+    prepare(regions)
     places = {name: region.url for name, region in regions.items()}
     places |= {"config": east.config, **TOKENS}
 

@@ -5,13 +5,14 @@ import contextlib
 import os
 from unittest.mock import patch
 
-from aiokafka import AIOKafkaConsumer, TopicPartition
+from confluent_kafka import TopicPartition
 
 import dwcp
 from dwcp.client.http import get_json, post_json
 from tests.harness.asking import eventually
 from tests.harness.regions import Regions, running
 from tests.harness.releases import SECOND, THIRD, unpack_release
+from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import Load, StateLoad, TopicLoad
 
 OLD, RECENT, NEW = "0.1.0", "0.2.0", dwcp.__version__
@@ -65,28 +66,28 @@ async def check_group(load, home, step):
     next_round = min(map(len, load.copied.values())) - 1
     # Between the two bounds in a copy there are only transaction markers and aborted records.
     in_copy = {tp: (at[next_round - 1] + 1, at[next_round]) for tp, at in load.copied.items()}
-    in_source = {TopicPartition(t.partition(".")[2], p): (next_round,) * 2 for t, p in in_copy}
+    in_source = {(t.partition(".")[2], p): (next_round,) * 2 for t, p in in_copy}
     bounds = {load.source: in_source, load.target: in_copy}
     (away,) = bounds.keys() - {home}
-    group = f"readers-{home.name}"
+    group, elsewhere = f"readers-{home.name}", StockKafka(away.broker.bootstrap)
 
-    def consumer(region):
-        servers = region.broker.bootstrap
-        return AIOKafkaConsumer(bootstrap_servers=servers, group_id=group, enable_auto_commit=False)
+    def commit():
+        with StockKafka(home.broker.bootstrap).consumer(group) as consumer:
+            offsets = [TopicPartition(*tp, low) for tp, (low, _) in bounds[home].items()]
+            consumer.commit(offsets=offsets, asynchronous=False)
 
-    async with consumer(home) as at_home, consumer(away) as elsewhere:
-        at_home.assign([*bounds[home]])
-        await at_home.commit({tp: low for tp, (low, _) in bounds[home].items()})
+    def is_synced():
+        topics = {topic for topic, _ in bounds[away]}
+        commits = {topic: elsewhere.committed(group, topic) for topic in topics}
+        for (topic, partition), (low, high) in bounds[away].items():
+            offset = commits[topic][partition].offset if partition in commits[topic] else 0
+            assert offset <= high, f"{step}: {group} would skip records of {topic}/{partition}"
+            if offset < low:
+                return False
+        return True
 
-        async def is_synced():
-            for tp, (low, high) in bounds[away].items():
-                offset = await elsewhere.committed(tp) or 0
-                assert offset <= high, f"{step}: {group} would skip records of {tp}"
-                if offset < low:
-                    return False
-            return True
-
-        await eventually(is_synced, f"{step}: offsets of {group} in {load.name}")
+    await asyncio.to_thread(commit)
+    await eventually(lambda: asyncio.to_thread(is_synced), f"{step}: {group} in {load.name}")
 
 
 async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
