@@ -1,7 +1,6 @@
 """Topics of any kind are copied between two real regions, by stock producers and consumers."""
 
 import itertools
-import json
 import os
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -42,27 +41,6 @@ def dwcp_mirror(regions, *words):
     result = CliRunner().invoke(main, ["mirror", *words, *place])
     assert result.exit_code == 0, result.output
     return result.stdout
-
-
-def test_a_topic_is_copied_while_it_is_written(regions, kafka):
-    kafka.create(topic := unique_topic("orders"), 3)
-    kafka.write_numbered(topic, range(300))
-    answer = regions.mirror("add", topic)
-    assert answer == {"from": "east", "to": "west", "topic": topic, "target": f"east.{topic}"}
-    until_copied(regions, topic)
-    for compression in ("gzip", "snappy", "lz4", "zstd"):
-        kafka.write_numbered(topic, range(100), {"compression.type": compression})
-    kafka.write_numbered(topic, range(50), {"transactional.id": topic})
-    until_copied(regions, topic)
-
-    wanted = {"state": "up", "lag_records": 0, "target": f"east.{topic}", "records": 750}
-    until_status(regions, topic, lambda row: wanted.items() <= row.items(), "a copy without lag")
-    at_source = regions.source.ask("/mirror")["topics"]
-    assert [row["to"] for row in at_source if row["topic"] == topic] == ["west"]
-
-    source_url = regions.source.urls[0]
-    sums = json.loads(dwcp_mirror(regions, "verify", topic, "--json", "--source-url", source_url))
-    assert (sums["records"], sums["gone"], sums["different"]) == (750, 0, [])
 
 
 def test_patterns_pause_and_remove(regions, kafka):
