@@ -284,3 +284,7 @@ async def test_metrics_can_be_read_by_prometheus(east: DemoRegion) -> None:
         families = {f.name for f in text_string_to_metric_families(await answer.text())}
 
     assert {"dwcp_entities", "dwcp_link_up", "dwcp_changes_folded", "dwcp_deadletters"} <= families
+
+
+async def test_a_node_describes_its_api(east: DemoRegion) -> None:
+    assert "/status" in (await get_json(east.url, "/openapi.json"))["paths"]
