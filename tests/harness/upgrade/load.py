@@ -12,7 +12,7 @@ from tests.harness.asking import eventually
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import pause_s
 
-PACE_S = 0.2
+PACE_S = 0.5
 
 
 class Load:

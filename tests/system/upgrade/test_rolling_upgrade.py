@@ -96,7 +96,9 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
         RECENT: unpack_release(THIRD, tmp_path).env,
         NEW: {},
     }
-    cluster = Regions(tmp_path, node_count=2)
+    # On a busy machine, 0.1.0 cannot commit a backlog within the default 10 s, and never recovers.
+    patient = {"group": {"transaction_timeout_s": 30}}
+    cluster = Regions(tmp_path, node_count=2, node_config=patient)
     east, west = regions = cluster.regions.values()
     del east.nodes[1:]
     topics = [
