@@ -2,37 +2,17 @@
 
 import asyncio
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
+from aiokafka import AIOKafkaProducer
+from confluent_kafka import OFFSET_BEGINNING, TopicPartition
 
 from connectors.kafka.log import KafkaLog
 from connectors.producer import StateProducer
 from dwcp.client.http import get_json, get_lines, post_json
-from schemas.errors import NodeError
+from tests.harness.asking import eventually
 from tests.harness.stock import StockKafka
-from tests.harness.waiting import pause_s, until
+from tests.harness.waiting import pause_s
 
-DEADLINE_S = 120
-PACE_S = 0.2
-
-
-async def eventually(predicate, what):
-    """Like `until`, for nodes that may refuse requests during a rebalance."""
-    last_error = None
-
-    async def holds():
-        nonlocal last_error
-        try:
-            if await predicate():
-                return True
-        except NodeError as error:
-            last_error = error
-        await pause_s(PACE_S)
-        return False
-
-    try:
-        await until(holds, DEADLINE_S, what)
-    except TimeoutError as timeout:
-        raise timeout from last_error
+PACE_S = 0.5
 
 
 class Load:
@@ -76,7 +56,7 @@ class TopicLoad(Load):
         self.source, self.target = source, target
         self._counts = partition_counts
         self._partitions = [(t, p) for t, count in partition_counts.items() for p in range(count)]
-        self.copied = {TopicPartition(f"{source.name}.{t}", p): [] for t, p in self._partitions}
+        self.copied = {(f"{source.name}.{t}", p): [] for t, p in self._partitions}
 
     async def connect(self, stack):
         source, target = self.source.broker.bootstrap, self.target.broker.bootstrap
@@ -87,10 +67,13 @@ class TopicLoad(Load):
         await post_json(self.target.url, "/mirror", {"from": self.source.name, "topic": "*"})
         producer = AIOKafkaProducer(bootstrap_servers=source, enable_idempotence=True)
         self._producer = await stack.enter_async_context(producer)
-        consumer = AIOKafkaConsumer(
-            bootstrap_servers=target, isolation_level="read_committed", auto_offset_reset="earliest"
-        )
-        self._consumer = await stack.enter_async_context(consumer)
+        self._target = StockKafka(target)
+        config = {
+            "isolation.level": "read_committed",
+            "enable.partition.eof": False,
+            "fetch.wait.max.ms": 500,
+        }
+        self._consumer = stack.enter_context(self._target.consumer("load", config))
 
     async def write(self):
         value = str(self.written).encode()
@@ -99,13 +82,14 @@ class TopicLoad(Load):
 
     async def has_arrived(self, rounds):
         if not self._consumer.assignment():
-            if not {tp.topic for tp in self.copied} <= await self._consumer.topics():
+            if any(self._target.partition_count(topic) <= p for topic, p in self.copied):
                 return False
-            self._consumer.assign([*self.copied])
-        for tp, records in (await self._consumer.getmany(timeout_ms=500)).items():
-            for record in records:
-                assert int(record.value) == len(self.copied[tp]), f"{tp}: lost or repeated"
-                self.copied[tp].append(record.offset)
+            self._consumer.assign([TopicPartition(*tp, OFFSET_BEGINNING) for tp in self.copied])
+        for record in self._consumer.consume(100_000, timeout=0):
+            assert record.error() is None, record.error()
+            offsets = self.copied[tp := (record.topic(), record.partition())]
+            assert int(record.value()) == len(offsets), f"{tp}: lost or repeated"
+            offsets.append(record.offset())
         return all(len(offsets) >= rounds for offsets in self.copied.values())
 
 

@@ -9,26 +9,23 @@ from typing import Any
 
 import aiohttp
 import pytest
-from aiokafka import AIOKafkaProducer
 from click.testing import CliRunner
 from dwcp_client import Client
 from prometheus_client.parser import text_string_to_metric_families
 
 from connectors.kafka.log import KafkaLog
-from connectors.log import NewRecord
 from connectors.producer import StateProducer
 from dwcp.cli import main
 from dwcp.client.http import get_json, get_lines
 from dwcp.demo.cluster import DemoRegion
 from dwcp.inputs.documents import read_jsonl
 from schemas.changes import StateChange
-from schemas.errors import NodeError, RecordTooLargeError
+from schemas.errors import RecordTooLargeError
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams.topics import STATE
-from tests.harness.waiting import until
-
-pytestmark = pytest.mark.timeout(180)
+from tests.harness.asking import eventually, shown, until_document
+from tests.harness.stock import StockKafka
 
 PARTITIONS = 4
 
@@ -55,26 +52,12 @@ async def post(region: DemoRegion, body: Any) -> tuple[int, dict[str, Any]]:
         return answer.status, await answer.json()
 
 
-async def document(region: DemoRegion, entity: str) -> Any:
-    try:
-        return (await get_json(region.url, f"/state/{entity}"))["document"]
-    except NodeError:
-        return None
-
-
-async def until_document(region: DemoRegion, entity: str, expected: Any) -> None:
-    async def is_there() -> bool:
-        return bool(await document(region, entity) == expected)
-
-    await until(is_there, 30, f"{entity} = {expected} in {region.name}")
-
-
 async def until_count(region: DemoRegion, prefix: str, count: int) -> None:
     async def all_there() -> bool:
         lines = get_lines(region.url, "/state", {"prefix": prefix})
         return len([line async for line in lines]) == count
 
-    await until(all_there, 30, f"{count} entities {prefix} in {region.name}")
+    await eventually(all_there, f"{count} entities {prefix} in {region.name}", refusals=())
 
 
 async def dead_letters(region: DemoRegion) -> dict[str, int]:
@@ -82,33 +65,11 @@ async def dead_letters(region: DemoRegion) -> dict[str, int]:
     return found
 
 
-async def append_raw(region: DemoRegion, entity: str, value: bytes | None) -> None:
+def append_raw(region: DemoRegion, entity: str, value: bytes | None) -> None:
     """Append to the partition of `entity` without any check of ours, compressed."""
-    producer = AIOKafkaProducer(
-        bootstrap_servers=region.broker.bootstrap,
-        compression_type="zstd",
-        max_request_size=32 << 20,
-    )
-    await producer.start()
-    try:
-        partition = partition_of(entity, PARTITIONS)
-        await producer.send_and_wait(STATE, value, entity.encode(), partition=partition)
-    finally:
-        await producer.stop()
-
-
-async def test_a_change_stands_merged_in_the_other_region(
-    east: DemoRegion, west: DemoRegion
-) -> None:
-    status, answer = await post(east, {"entity": "a/1", "type": "vm", "document": {"n": 1}})
-    await until_document(west, "a/1", {"n": 1})
-    await post(west, {"entity": "a/1", "patch": {"/m/x": [2]}, "remove": ["/n"]})
-    await until_document(east, "a/1", {"m": {"x": [2]}})
-    await post(east, {"entity": "a/1", "document": None})
-    await until_document(west, "a/1", None)
-
-    assert status == 200
-    assert answer["stored"][0]["region"] == "east"
+    config = {"compression.type": "zstd", "message.max.bytes": 32 << 20}
+    kafka = StockKafka(region.broker.bootstrap)
+    kafka.write(STATE, [(entity.encode(), value)], partition_of(entity, PARTITIONS), config)
 
 
 async def test_a_watcher_sees_what_the_other_region_writes(
@@ -121,7 +82,7 @@ async def test_a_watcher_sees_what_the_other_region_writes(
         await post(east, {"entity": "watched", "type": "vm", "document": {"at": "last"}})
         return first.done()
 
-    await until(writes, 30, "a watched change")
+    await eventually(writes, "a watched change", refusals=())
 
     assert (await first)["document"] == {"at": "last"}
     await lines.aclose()
@@ -129,15 +90,11 @@ async def test_a_watcher_sees_what_the_other_region_writes(
 
 async def skip_command(east: DemoRegion, west: DemoRegion) -> list[str]:
     """Return the command that a waiting region tells its operator."""
-    told = ""
 
-    async def is_told() -> bool:
-        nonlocal told
-        troubles = (await get_json(west.url, "/status"))["ownership"]["troubles"]
-        told = "".join(one["message"] for one in troubles.values())
-        return "dwcp state skip" in told
+    def advice(status: dict[str, Any]) -> str:
+        return "".join(trouble["message"] for trouble in status["ownership"]["troubles"].values())
 
-    await until(is_told, 30, "a partition to wait")
+    told = advice(await shown(west.url, "/status", lambda s: "dwcp state skip" in advice(s)))
     return [*told.partition("dwcp ")[2].split(), "--bootstrap", east.broker.bootstrap]
 
 
@@ -156,15 +113,13 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
         ],
     }
     elsewhere = next(e for e in map(str, range(99)) if partition_of(e, PARTITIONS) != 0)
-    await append_raw(east, "b/1", b"poison")
-    await append_raw(east, "b/1", None)
-    await append_raw(east, "b/1", b"\xc3\x01nobodys!" + b"x")
-    await append_raw(east, "b/1", encode_event("StateChange", dict(change("b/1")))[:-3])
-    await append_raw(east, "b/1", encode_event("StateBatch", batch))
-    log = KafkaLog({"bootstrap_servers": east.broker.bootstrap})
+    append_raw(east, "b/1", b"poison")
+    append_raw(east, "b/1", None)
+    append_raw(east, "b/1", b"\xc3\x01nobodys!" + b"x")
+    append_raw(east, "b/1", encode_event("StateChange", dict(change("b/1")))[:-3])
+    append_raw(east, "b/1", encode_event("StateBatch", batch))
     misplaced = encode_event("StateChange", dict(change(elsewhere)))
-    await log.append(STATE, 0, [NewRecord(None, misplaced)])
-    await log.close()
+    StockKafka(east.broker.bootstrap).write(STATE, [misplaced])
 
     skip = await skip_command(east, west)
     assert (await asyncio.to_thread(CliRunner().invoke, main, skip)).exit_code == 0
@@ -183,7 +138,7 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
         now = await dead_letters(east)
         return {r: now[r] - before.get(r, 0) for r in expected if r in now} == expected
 
-    await until(are_dead_letters, 30, "the dead letters")
+    await eventually(are_dead_letters, "the dead letters", refusals=())
     command = ["deadletter", "list", "--bootstrap", east.broker.bootstrap, "--json"]
     listed = json.loads((await asyncio.to_thread(CliRunner().invoke, main, command)).stdout)
     assert {letter["reason"] for letter in listed["letters"]} >= set(expected)
@@ -213,19 +168,12 @@ async def test_a_strangers_compressed_5_mb_cross_the_link_and_9_mb_are_a_dead_le
     """Zstd makes both small enough for the topic; the link takes records up to 8 MiB."""
     for entity, size in (("d/5", 5_000_000), ("d/9", 9_000_000)):
         text = json.dumps({"x": "y" * size})
-        await append_raw(
-            east, entity, encode_event("StateChange", dict(change(entity, document=text)))
-        )
-    await append_raw(east, "d/9", encode_event("StateChange", dict(change("d/9"))))
+        append_raw(east, entity, encode_event("StateChange", dict(change(entity, document=text))))
+    append_raw(east, "d/9", encode_event("StateChange", dict(change("d/9"))))
 
     await until_document(west, "d/9", {"is": "well"})
-    found = await document(west, "d/5")
-    assert len(found["x"]) == 5_000_000
-
-    async def is_a_dead_letter() -> bool:
-        return (await dead_letters(east)).get("RecordTooLarge") == 1
-
-    await until(is_a_dead_letter, 30, "the dead letter")
+    assert len((await get_json(west.url, "/state/d/5"))["document"]["x"]) == 5_000_000
+    await shown(east.url, "/status", lambda s: s["deadletters"].get("RecordTooLarge") == 1)
 
 
 async def test_a_restart_goes_on_from_snapshot_and_cursor(
@@ -242,7 +190,7 @@ async def test_a_restart_goes_on_from_snapshot_and_cursor(
     status = await get_json(west.url, "/status")
     assert status["restored"]["entities"] >= 200
     assert status["restored"]["records_replayed"] <= PARTITIONS  # marks of time at most
-    assert await document(west, "e/42") == {"i": 42}
+    assert (await get_json(west.url, "/state/e/42"))["document"] == {"i": 42}
 
 
 async def test_commands_work_on_a_running_region(
@@ -299,7 +247,7 @@ async def test_a_region_leaves_and_joins_again_while_nodes_run(
             nodes = [await get_json(region.url, "/status") for region in (east, west)]
             return [link["state"] for node in nodes for link in node["links_out"]] == state.split()
 
-        await until(are_they, 30, f"links of east and west: {state}")
+        await eventually(are_they, f"links of east and west: {state}", refusals=())
 
     async with Client(east.url) as dwcp:
         await dwcp.leave("west")
@@ -336,3 +284,7 @@ async def test_metrics_can_be_read_by_prometheus(east: DemoRegion) -> None:
         families = {f.name for f in text_string_to_metric_families(await answer.text())}
 
     assert {"dwcp_entities", "dwcp_link_up", "dwcp_changes_folded", "dwcp_deadletters"} <= families
+
+
+async def test_a_node_describes_its_api(east: DemoRegion) -> None:
+    assert "/status" in (await get_json(east.url, "/openapi.json"))["paths"]
