@@ -13,7 +13,8 @@ __all__ = ["free_port", "kafka_broker", "unique_topic"]
 @pytest.fixture(scope="session")
 def kafka_broker(tmp_path_factory):
     """Run one broker for the whole session; tests use topics of their own and do not stop it."""
-    with running(new_broker(tmp_path_factory.mktemp("kafka"))) as broker:
+    settings = {"log.cleaner.backoff.ms": "500"}  # some tests wait for compaction
+    with running(new_broker(tmp_path_factory.mktemp("kafka"), settings)) as broker:
         yield broker
 
 

@@ -7,18 +7,7 @@ import pytest
 from dwcp.config.compliance import check_kafka
 from dwcp.config.region import parse_config
 from schemas.errors import ConfigError
-
-FILES = {"ca": "ca.pem", "cert": "a.pem", "key": "a.key"}
-WHOLE: dict[str, Any] = {
-    "region": "eu-west",
-    "compliance": True,
-    "peers": {"us-east": "10.0.0.1:7400"},
-    "link": {"tls": FILES},
-    "web": {"tls": FILES},
-    "kafka": {"client": {"security_protocol": "SSL"}},
-    "encryption": {"keys": "keys.json", "key_spaces": ["patients"]},
-    "residency": {"key_spaces": {"patients": []}},
-}
+from tests.harness.compliance import WHOLE
 
 
 def test_a_node_that_has_everything_may_start() -> None:

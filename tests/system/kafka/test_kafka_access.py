@@ -28,6 +28,7 @@ from streams import topics
 from streams.kafka_access import copying_access, node_access, producer_access
 from streams.topics import TopicSettings, log_specs, topic_specs
 from tests.harness.clusters import new_topic, values
+from tests.harness.compliance import WHOLE
 from tests.harness.polling import eventually
 from tests.harness.secured_kafka import (
     NODE,
@@ -39,7 +40,6 @@ from tests.harness.secured_kafka import (
 )
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
-from tests.unit.test_compliance import WHOLE
 
 pytestmark = pytest.mark.timeout(180)
 
