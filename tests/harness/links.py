@@ -26,7 +26,6 @@ from streams.move.io.mover import Mover
 from streams.replication import Origin, read_origin
 from streams.verify.io.channel import VerifyClient, VerifyServer
 from streams.verify.io.verifier import Verifier
-from tests.harness.faults.relays import relaying
 from tests.harness.kafka import free_port
 from tests.harness.memory_region import (
     PARTITION_COUNT,
@@ -36,7 +35,6 @@ from tests.harness.memory_region import (
 from tests.harness.waiting import until
 from transport.aio.stream_pool import StreamSettings
 from transport.aio.tls import LinkTls
-from transport.frame import Frame, FrameDecoder
 from transport.session.events import Identity, LinkSettings
 from transport.session.outbound import OutboundSession
 
@@ -292,27 +290,3 @@ async def shipping(
         yield link
     finally:
         await link.cut()
-
-
-@dataclass
-class Relay:
-    """Passes on frames of a link, and may change them on their way to the listener.
-
-    Attributes:
-        address: Of the listener.
-        tamper: Gets every frame of the sender and returns the bytes to pass on.
-    """
-
-    address: str
-    tamper: Callable[[Frame], bytes]
-
-    def listening(self, at: str = "") -> contextlib.AbstractAsyncContextManager[str]:
-        """Listen, at an address or wherever there is room, and return where."""
-        return relaying(self.address, self._forward, address=at)
-
-    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        decoder = FrameDecoder()
-        while data := await reader.read(1 << 16):
-            for frame in decoder.feed(data):
-                writer.write(self.tamper(frame))
-            await writer.drain()

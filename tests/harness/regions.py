@@ -29,8 +29,8 @@ class _Broker(KafkaBroker):
         await super().start()
 
 
-def new_broker(folder, settings=None, **options):
-    return pinned(_Broker(folder, port=free_port(), settings=settings, **options))
+def new_broker(folder, settings=None, *, port=None, **options):
+    return pinned(_Broker(folder, port=port or free_port(), settings=settings, **options))
 
 
 @contextlib.contextmanager

@@ -57,5 +57,5 @@ def add_site(app: web.Application) -> None:
 
 @functools.cache
 def _description() -> str:
-    """Parse on demand: it takes half a second, which every start of a node would pay."""
+    """Parse on demand: it takes a fifth of a second, which every start of a node would pay."""
     return json.dumps(yaml.safe_load((FOLDER.parent / "openapi.yaml").read_text()))

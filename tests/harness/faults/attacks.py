@@ -8,7 +8,6 @@ import ssl
 from collections.abc import AsyncIterator
 from typing import Final
 
-from tests.harness.faults.relays import copy, relaying
 from transport.aio.connection import split_address
 from transport.aio.tls import TlsFiles
 
@@ -82,23 +81,3 @@ async def silent(
         for one in opened:
             one.close()
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-
-
-class Tap:
-    """Passes bytes on between dialler and listener, and keeps what the dialler said.
-
-    Attributes:
-        said: Of each connection, what its dialler sent, in the order of dialling.
-    """
-
-    def __init__(self, address: str) -> None:
-        self._address = address
-        self.said: list[bytearray] = []
-
-    def listening(self) -> contextlib.AbstractAsyncContextManager[str]:
-        """Listen; yields the address to dial."""
-        return relaying(self._address, self._forward)
-
-    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.said.append(said := bytearray())
-        await copy(reader, writer, said.extend)

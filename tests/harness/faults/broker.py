@@ -1,11 +1,9 @@
 """A broker behind the fault proxy: clients that come by the proxy meet its faults."""
 
-from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.settings import front
 from tests.harness.faults.kafka_proxy import KafkaProxy
-from tests.harness.regions import pinned_link
-from tests.harness.servers import on_server_loop
+from tests.harness.regions import new_broker, pinned_link
 
 
 class FrontedBroker:
@@ -29,9 +27,9 @@ class FrontedBroker:
         port = await self.proxy.start()
         self.bootstrap = f"{LOOPBACK}:{port}"
         settings = front(self._port, port) | self._settings
-        self.broker = KafkaBroker(self.folder, port=self._direct_port, settings=settings)
-        await on_server_loop(self.broker.start())
+        self.broker = new_broker(self.folder, settings, port=self._direct_port)
+        await self.broker.start()
 
     async def stop(self):
         for server in filter(None, (self.proxy, self.broker)):
-            await on_server_loop(server.stop())
+            await server.stop()

@@ -7,13 +7,19 @@ byte. All of it happens on 127.0.0.1; nothing needs root.
 
 import array
 import asyncio
+import contextlib
 import fcntl
 import termios
+from collections import defaultdict
 from typing import Final, Literal
 
+from connectors.embedded.host import LOOPBACK, free_port
 from dwcp.demo.ends import End
 from dwcp.demo.lane import Lane, Piece, Source
 from dwcp.demo.shaper import Direction, ShapedLink
+from transport.aio.connection import split_address
+from transport.aio.listening import Listening
+from transport.frame import FrameDecoder
 
 Side = Literal["client", "target"]
 OneWay = Literal["forward", "backward"]
@@ -109,6 +115,35 @@ class FaultyLink(ShapedLink):
         (lane,) = self.lanes(direction)
         lane.tap = _Flip(lane, byte_count)
 
+    def record(self, direction: Direction = "forward") -> dict[Source, bytearray]:
+        """Return what passes from now on, by connection and side."""
+        recorded = defaultdict(bytearray)
+        for lane in self.lanes(direction):
+            lane.tap = lambda source, piece: recorded[source].extend(piece or b"") or True
+        return recorded
+
+    def rewrite_frames(self, tamper) -> None:
+        """Deliver `tamper(frame)` in place of each frame that a link's dialler sends."""
+        decoders = defaultdict(FrameDecoder)
+
+        def tap(source: Source, piece: Piece) -> bool:
+            for frame in decoders[source].feed(bytes(piece)) if piece else ():
+                source.deliver(tamper(frame))
+            return not piece
+
+        (lane,) = self.lanes("forward")
+        lane.tap = tap
+
+    async def listen(self) -> None:
+        """Accept connections at `address`, also after `refuse`."""
+        self._server = Listening(self._accept, on_error=lambda _: None)
+        await self._server.start(*split_address(self.address))
+
+    async def refuse(self) -> None:
+        """Reset all connections and accept no new ones, as a proxy does that has died."""
+        await self._server.stop()
+        self.reset()
+
     def _take(self, source: Source, piece: Piece) -> bool:
         assert isinstance(source, End)
         if piece is None:
@@ -116,6 +151,20 @@ class FaultyLink(ShapedLink):
         self.swallowed_bytes += len(piece)
         self._robbed.add(source)
         return False
+
+
+@contextlib.asynccontextmanager
+async def proxy_to(address, tamper=None):
+    """Yield a listening `FaultyLink` before an address."""
+    proxy = FaultyLink(*split_address(address))
+    proxy.address = f"{LOOPBACK}:{free_port()}"
+    if tamper:
+        proxy.rewrite_frames(tamper)
+    await proxy.listen()
+    try:
+        yield proxy
+    finally:
+        await proxy.stop()
 
 
 class _AtByte:

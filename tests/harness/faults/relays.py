@@ -1,4 +1,4 @@
-"""Loopback servers and relays that close every socket, at whatever moment they are stopped."""
+"""Loopback servers that close every socket, at whatever moment they are stopped."""
 
 import asyncio
 import contextlib
@@ -39,31 +39,6 @@ async def serving(talk, address=""):
 
 async def hang_up(_reader, _writer):
     """End the talk at once, as a server does that is starting or stopping."""
-
-
-async def copy(reader, writer, note=lambda _: None):
-    while data := await reader.read(1 << 16):
-        note(data)
-        writer.write(data)
-        await writer.drain()
-
-
-def relaying(target, forward=copy, backward=copy, address=""):
-    """Connect each client to `target`, until either direction ends."""
-
-    async def talk(reader, writer):
-        far_reader, far_writer = await asyncio.open_connection(*split_address(target))
-        pumps = [
-            asyncio.create_task(forward(reader, far_writer)),
-            asyncio.create_task(backward(far_reader, writer)),
-        ]
-        try:
-            await asyncio.wait(pumps, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            far_writer.transport.abort()  # first, because the wait may be cancelled too
-            await _cancel(pumps)
-
-    return serving(talk, address)
 
 
 async def _cancel(tasks):

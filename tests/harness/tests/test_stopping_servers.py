@@ -14,7 +14,6 @@ import pytest
 from dwcp.demo.shaper import ShapedLink
 from tests.harness.faults.kafka_proxy import KafkaProxy
 from tests.harness.faults.proxied import a_world, echo
-from tests.harness.faults.relays import relaying
 from tests.harness.kafka import free_port
 from transport.aio.connection import split_address
 from transport.aio.listening import Listening
@@ -27,13 +26,6 @@ async def listening():
     await asyncio.sleep(0)  # until it waits for a connection
     yield f"127.0.0.1:{port}"
     await server.stop()
-
-
-@contextlib.asynccontextmanager
-async def relay():
-    with socket.create_server(("127.0.0.1", 0)) as target:
-        async with relaying(f"127.0.0.1:{target.getsockname()[1]}") as address:
-            yield address
 
 
 @contextlib.asynccontextmanager
@@ -58,7 +50,7 @@ async def echo_server():
         yield f"127.0.0.1:{await world.serve(echo)}"
 
 
-@pytest.mark.parametrize("server", [listening, relay, shaper, kafka_proxy, echo_server])
+@pytest.mark.parametrize("server", [listening, shaper, kafka_proxy, echo_server])
 async def test_no_socket_leaks_in_whichever_turn_a_server_stops(server):
     with warnings.catch_warnings(record=True) as leaks:
         warnings.simplefilter("always", ResourceWarning)

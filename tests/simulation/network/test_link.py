@@ -19,12 +19,12 @@ from streams.links.io import listener as listener_module
 from streams.links.io.listener import LinkListener
 from streams.replication import encode_batch
 from tests.harness.faults.attacks import silent
+from tests.harness.faults.proxy import proxy_to
 from tests.harness.faults.relays import serving
 from tests.harness.links import (
     PARTITION_COUNT,
     SETTINGS,
     Region,
-    Relay,
     arrived,
     assert_same,
     has_all,
@@ -442,8 +442,7 @@ async def test_a_unit_damaged_before_its_checksum_is_fetched_again(
             frame = frame._replace(payload=flipped(frame.payload, damage[units]))
         return encode_frame(frame)
 
-    relay = Relay(iad.address, tamper)
-    async with relay.listening() as address, shipping(ams, "iad", address) as link:
+    async with proxy_to(iad.address, tamper) as proxy, shipping(ams, "iad", proxy.address) as link:
         for _ in range(15):
             await ams.produce(5)
             await arrived(iad, ams)
@@ -466,8 +465,7 @@ async def test_a_unit_damaged_on_the_wire_costs_the_data_stream_and_nothing_else
         is_hit = frame.type is FrameType.UNIT and units == 3
         return flipped(encode_frame(frame), -1) if is_hit else encode_frame(frame)
 
-    relay = Relay(iad.address, tamper)
-    async with relay.listening() as address, shipping(ams, "iad", address) as link:
+    async with proxy_to(iad.address, tamper) as proxy, shipping(ams, "iad", proxy.address) as link:
         for _ in range(10):
             await ams.produce(5)
             await arrived(iad, ams)
@@ -483,9 +481,8 @@ async def test_what_ended_a_session_is_told_until_the_next_one(
         data = encode_frame(frame)
         return flipped(data, -1) if frame.type is FrameType.HEARTBEAT else data
 
-    relay = Relay(iad.address, tamper)
     await ams.produce(1)
-    async with relay.listening() as address, shipping(ams, "iad", address):
+    async with proxy_to(iad.address, tamper) as proxy, shipping(ams, "iad", proxy.address):
         await until(lambda: receiver.refused.get("Checksum", 0) > 0, WAIT_S, "the damage")
         await until(lambda: receiver.status["ams", "ams-1"].state == "down", WAIT_S, "the end")
         assert receiver.status["ams", "ams-1"].error.startswith("Checksum: ")

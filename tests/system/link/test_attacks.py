@@ -19,7 +19,8 @@ import pytest
 from streams import topics
 from streams.links.io.listener import LinkListener
 from tests.harness.certs import CLUSTER, Certificates, expire
-from tests.harness.faults.attacks import Tap, drip, said_by, silent, trusting
+from tests.harness.faults.attacks import drip, said_by, silent, trusting
+from tests.harness.faults.proxy import proxy_to
 from tests.harness.links import PATIENT, WAIT_S, Link, Region, arrived, has_all, hello, shipping
 from tests.harness.waiting import until
 from transport.aio.connection import dial
@@ -199,16 +200,17 @@ async def test_a_peer_whose_certificate_has_expired_gets_nothing_either(
 
 async def test_replayed_bytes_of_a_whole_session_open_nothing(target: Target) -> None:
     """TLS' own protection: without the keys nobody can finish a handshake that was heard."""
-    tap = Tap(target.address)
     await target.link.cut()
-    async with tap.listening() as address, shipping(target.ams, "iad", address) as heard:
-        await target.ams.produce(20)
-        await until(has_all(target.iad, target.ams), WAIT_S, "the session that is heard")
-        assert heard.status.sessions == 1
+    async with proxy_to(target.address) as proxy:
+        recorded = proxy.record()
+        async with shipping(target.ams, "iad", proxy.address) as heard:
+            await target.ams.produce(20)
+            await until(has_all(target.iad, target.ams), WAIT_S, "the session that is heard")
+            assert heard.status.sessions == 1
     async with shipping(target.ams, "iad", target.address) as target.link:
         await target.link.up()
-        assert len(tap.said) == 2
-        for said in tap.said:
+        assert len(recorded) == 2
+        for said in recorded.values():
             assert len(said) > 500
             answer = await said_by(target.address, bytes(said))
             assert len(answer) < 5_000  # our half of a handshake, and an alert

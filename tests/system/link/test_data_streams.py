@@ -12,12 +12,12 @@ import pytest
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import PeerLinks
 from streams.links.shaping import Shape
+from tests.harness.faults.proxy import proxy_to
 from tests.harness.links import (
     PATIENT_STREAMS,
     WAIT_S,
     Link,
     Region,
-    Relay,
     arrived,
     assert_same,
     has_all,
@@ -164,9 +164,8 @@ async def test_two_addresses_of_one_node_are_paths_of_one_session(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
     """The second path dies and comes back, while the session goes on."""
-    relay = Relay(iad.address, encode_frame)
     async with contextlib.AsyncExitStack() as stack:
-        second = await stack.enter_async_context(relay.listening())
+        second = (await stack.enter_async_context(proxy_to(iad.address))).address
         link, other = await stack.enter_async_context(two_paths(ams, iad, second, 4))
         await until(lambda: bool(link.sessions or other.sessions), WAIT_S, "the session")
         if not link.sessions:
@@ -183,22 +182,27 @@ async def test_two_addresses_of_one_node_are_paths_of_one_session(
         assert link.status.sessions == 1
 
 
-async def test_a_path_dies_and_comes_back(ams: Region, iad: Region, receiver: LinkListener) -> None:
-    relay = PathRelay(iad.address)
+@pytest.fixture
+async def relay(iad):
+    """Another path to the same listener."""
+    async with proxy_to(iad.address) as proxy:
+        yield proxy
+
+
+async def test_a_path_dies_and_comes_back(ams, iad, receiver, relay):
     async with shipping(
         ams, "iad", iad.address, links=(links := PeerLinks()), streams=with_streams(4)
     ) as link:
         await until(has_streams(link, 4), WAIT_S, "the streams")
-        await relay.start()
         async with shipping(ams, "iad", relay.address, links=links) as other:
             await until(
                 lambda: sorted(spread(link).values()) == [2, 2], WAIT_S, "two streams on each"
             )
-            await relay.stop()
+            await relay.refuse()
             await until(lambda: spread(link)[iad.address] == 4, WAIT_S, "all on the first path")
             await ams.produce(20, value_bytes=5_000)
             await arrived(iad, ams)
-            await relay.start()
+            await relay.listen()
             await until(
                 lambda: sorted(spread(link).values()) == [2, 2], WAIT_S, "two streams on each again"
             )
@@ -206,45 +210,24 @@ async def test_a_path_dies_and_comes_back(ams: Region, iad: Region, receiver: Li
             await arrived(iad, ams)
 
             assert (link.status.sessions, other.status.sessions) == (1, 0)
-        await relay.stop()
     assert receiver.refused == {}
 
 
-class PathRelay:
-    """Another way to the same listener, at a fixed address, that can go away and come back."""
-
-    def __init__(self, target: str) -> None:
-        self._relay = Relay(target, encode_frame)
-        self._stack = contextlib.AsyncExitStack()
-        self.address = ""
-
-    async def start(self) -> None:
-        self.address = await self._stack.enter_async_context(self._relay.listening(self.address))
-
-    async def stop(self) -> None:
-        await self._stack.aclose()
-
-
-async def test_a_session_goes_on_by_another_path_when_its_own_dies(
-    ams: Region, iad: Region, receiver: LinkListener
-) -> None:
-    relay = PathRelay(iad.address)
-    await relay.start()
+async def test_a_session_goes_on_by_another_path_when_its_own_dies(ams, iad, receiver, relay):
     links = PeerLinks()
     async with shipping(ams, "iad", relay.address, links=links, streams=with_streams(2)) as first:
         await until(has_streams(first, 2), WAIT_S, "the first session")
         async with shipping(ams, "iad", iad.address, links=links) as second:
             await until(lambda: second.status.state == "path", WAIT_S, "the second path")
-            await relay.stop()
+            await relay.refuse()
             await ams.produce(20)
             await until(lambda: second.status.state == "up", WAIT_S, "a session by the other path")
             await arrived(iad, ams)
-            await relay.start()
+            await relay.listen()
             await until(lambda: first.status.state == "path", WAIT_S, "the first path again")
             await ams.produce(20)
             await arrived(iad, ams)
             assert len(receiver._takings) == 1
-        await relay.stop()
 
 
 async def test_a_stream_that_is_damaged_is_replaced(
@@ -261,10 +244,9 @@ async def test_a_stream_that_is_damaged_is_replaced(
             data[-1] ^= 1
         return bytes(data)
 
-    relay = Relay(iad.address, tamper)
     async with (
-        relay.listening() as address,
-        shipping(ams, "iad", address, streams=with_streams(3)) as link,
+        proxy_to(iad.address, tamper) as proxy,
+        shipping(ams, "iad", proxy.address, streams=with_streams(3)) as link,
     ):
         for _ in range(20):
             await ams.produce(3, value_bytes=3_000)

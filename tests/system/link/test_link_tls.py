@@ -1,14 +1,14 @@
 """Encrypted links over real sockets: identity, renewal while they stand."""
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 import pytest
 
 from streams import topics
 from tests.harness.certs import Certificates
-from tests.harness.faults.relays import copy, hang_up, relaying, serving
+from tests.harness.faults.proxy import proxy_to
+from tests.harness.faults.relays import hang_up, serving
 from tests.harness.links import WAIT_S, Region, arrived, shipping
 from tests.harness.waiting import until
 
@@ -54,17 +54,13 @@ async def test_records_arrive_over_an_encrypted_link_once_and_in_order(
 
 async def test_nothing_of_a_record_can_be_read_on_the_wire(ams: Region, iad: Region) -> None:
     """Only that: cryptography itself is OpenSSL's to test."""
-    seen = bytearray()
-    pipe = partial(copy, note=seen.extend)
-
     await ams.produce(5)
-    async with (
-        relaying(iad.address, pipe, pipe) as address,
-        iad.listening(),
-        shipping(ams, "iad", address),
-    ):
-        await arrived(iad, ams)
+    async with proxy_to(iad.address) as proxy, iad.listening():
+        recorded = proxy.record("both")
+        async with shipping(ams, "iad", proxy.address):
+            await arrived(iad, ams)
 
+    seen = b"".join(recorded.values())
     assert len(seen) > 1_000
     assert b"ams-1" not in seen
     assert b"DW" + bytes([1]) not in seen
