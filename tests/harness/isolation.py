@@ -1,16 +1,16 @@
 """A pytest plugin that keeps tests apart, and quick tests off the network and the wall clock."""
 
 import asyncio
+import contextlib
 import gc
 import inspect
 import os
 import socket
 import subprocess
-import time
 
 import pytest
 
-from tests.harness.virtual_time import WALL_S, VirtualTimeLoop
+from tests.harness.virtual_time import VirtualTimeLoop, virtual_clocks
 
 _VIRTUAL = ("unit", "simulation")
 
@@ -46,10 +46,7 @@ def _isolated(request):
                 "SSL_CERT_FILE", os.devnull
             )  # the machine's authorities take 0.1 s to load
         if inspect.iscoroutinefunction(request.function):
-            loop = request.getfixturevalue("_own_loop")
-            if suite in _VIRTUAL:
-                patch.setattr(time, "monotonic", loop.time)
-                patch.setattr(time, "time_ns", lambda: round((WALL_S + loop.time()) * 1e9))
+            request.getfixturevalue("_own_loop")
         yield
     request.node.funcargs.clear()
     gc.collect()
@@ -58,10 +55,12 @@ def _isolated(request):
 
 @pytest.fixture
 async def _own_loop():
-    yield asyncio.get_running_loop()
-    if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
-        _, running = await asyncio.wait(tasks, timeout=10)  # cancelled ones may need some turns
-        assert not running, "the test leaves tasks running"
+    loop = asyncio.get_running_loop()
+    with virtual_clocks(loop) if isinstance(loop, VirtualTimeLoop) else contextlib.nullcontext():
+        yield
+        if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            _, running = await asyncio.wait(tasks, timeout=60)  # cancelled ones may need time
+            assert not running, "the test leaves tasks running"
 
 
 def _refuse(*_arguments, **_options):

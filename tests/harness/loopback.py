@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.harness.network import Network, Path, VirtualSocket, virtual_sockets
-from tests.harness.virtual_time import WALL_S, VirtualCondition, virtual_process
+from tests.harness.virtual_time import VirtualCondition, virtual_process
 from tests.harness.waiting import until
 
 
@@ -135,7 +135,6 @@ async def loopback():
             sock_connect=network.connect,
         ),
         patch("threading.Condition", _Condition),
-        patch("time.time", lambda: WALL_S + loop.time()),
         patch("asyncio.run", _run_from_thread),
         patch("connectors.embedded.host.require_free_port", lambda _: None),
     ):

@@ -26,8 +26,8 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
-from tests.harness.polling import eventually
-from tests.harness.waiting import POLL_S, wait_until
+from tests.harness.polling import eventually, polls
+from tests.harness.waiting import wait_until
 
 TIMEOUT_S = 90
 _QUERY_S = 10
@@ -232,7 +232,7 @@ def unless_deleted():
 
 def _end_offsets(consumer, topic, deadline):
     """Ask again while a leader changes: librdkafka does not retry a query of watermarks."""
-    while True:
+    for _ in polls(deadline - time.monotonic()):
         try:
             return {
                 partition: consumer.get_watermark_offsets(
@@ -240,10 +240,9 @@ def _end_offsets(consumer, topic, deadline):
                 )[1]
                 for partition in consumer.list_topics(topic, _QUERY_S).topics[topic].partitions
             }
-        except KafkaException:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(POLL_S)
+        except KafkaException as error:
+            last_error = error
+    raise last_error
 
 
 def _wait(futures):

@@ -166,26 +166,31 @@ def _pause() -> None:
     loop.switch()
 
 
+def virtual_clocks(loop: asyncio.AbstractEventLoop) -> contextlib.AbstractContextManager[Any]:
+    """Give all code the loop's clock. Whatever is timed by the CPU's clock takes 0.1 ms."""
+    cpu_ns = itertools.count(step=100_000)
+    return patch.multiple(
+        "time",
+        monotonic=loop.time,
+        monotonic_ns=lambda: round(loop.time() * 1e9),
+        time=lambda: WALL_S + loop.time(),
+        time_ns=lambda: WALL_S * 1_000_000_000 + round(loop.time() * 1e9),
+        thread_time=lambda: next(cpu_ns) / 1e9,
+        thread_time_ns=cpu_ns.__next__,
+    )
+
+
 @contextlib.contextmanager
 def virtual_process(loop: VirtualTimeLoop) -> Iterator[None]:
     """Give all code the loop's clock, and threads that take turns."""
-
-    def now_ns() -> int:
-        return round(loop.time() * 1e9)
-
     with (
-        patch("time.monotonic", loop.time),
-        patch("time.monotonic_ns", now_ns),
-        patch("time.time_ns", lambda: WALL_S * 1_000_000_000 + now_ns()),
-        patch("threading.Thread", VirtualThread),
-        patch("threading.Condition", VirtualCondition),
+        virtual_clocks(loop),
+        patch.multiple("threading", Thread=VirtualThread, Condition=VirtualCondition),
     ):
         yield
 
 
 def run(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to its end in virtual time."""
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        loop = runner.get_loop()
-        with patch("time.time_ns", lambda: WALL_S * 1_000_000_000 + round(loop.time() * 1e9)):
-            return runner.run(main)
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner, virtual_clocks(runner.get_loop()):
+        return runner.run(main)

@@ -24,11 +24,12 @@ SOURCES: Final = python_files(*PACKAGES)
 EVERYWHERE: Final = python_files(*PACKAGES, "tests", "benchmarks", "examples")
 TESTS: Final = python_files("tests")
 
-# Where time is virtual, and the one module that waits in real time.
+# Where time is virtual, and the modules that wait in real time.
 SLEEPERS: Final = (
     "tests/simulation/",
     "tests/harness/simulated/",
     "tests/harness/network.py",
+    "tests/harness/polling.py",
     "tests/harness/waiting.py",
 )
 # Hosts that may be named in a URL: everybody's, or nobody's.

@@ -34,7 +34,6 @@ from streams.state.snapshot import MERGED_KEY, encode_bucket
 from streams.web.merged_metrics import merged_metrics
 from tests.harness.events import delete, patch, put
 from tests.harness.simulated.merged import AGREED, PARTITIONS, REGION, SETTINGS, Region, add
-from tests.harness.virtual_time import VirtualTimeLoop, virtual_process
 from tests.harness.waiting import pause_s
 
 NAMES = [f"vm-{number}" for number in range(12)]
@@ -42,21 +41,10 @@ PARTITION = partition_of("a", len(PARTITIONS))
 
 
 @pytest.fixture
-def simulate():
-    """Run a scenario in virtual time."""
-    with (
-        asyncio.Runner(loop_factory=VirtualTimeLoop) as runner,
-        virtual_process(runner.get_loop()),
-        mock.patch("time.thread_time", return_value=0.0),
-    ):
-        yield runner.run
-
-
-def scenario(test):
-    def run(simulate):
-        simulate(test(Region()))
-
-    return run
+async def region():
+    yield Region()
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:  # of all nodes, also a peer's
+        task.cancel()
 
 
 def health(node):
@@ -75,7 +63,6 @@ async def write_slowly(region, *changes):
         await pause_s(1)
 
 
-@scenario
 async def test_every_kind_of_change_is_published(region):
     await region.restart()
     discard = {"path": "/tags", "operation": "discard", "value": "x"}
@@ -101,7 +88,6 @@ async def test_every_kind_of_change_is_published(region):
     assert region.seen == {}
 
 
-@scenario
 async def test_changes_in_quick_succession_share_records(region):
     await region.restart()
     for _ in range(1_000):
@@ -113,7 +99,6 @@ async def test_changes_in_quick_succession_share_records(region):
     assert 10 < len(region.seen["a"]) < 100
 
 
-@scenario
 async def test_a_type_is_published_even_if_its_write_is_hidden(region):
     await region.restart()
     old_stamp = (time.time_ns() // 1_000_000 - 100) << 16
@@ -122,7 +107,6 @@ async def test_a_type_is_published_even_if_its_write_is_hidden(region):
     assert region.table() == {"a": ("vm", {})}
 
 
-@scenario
 async def test_it_is_filled_once_and_restarts_write_nothing(region):
     region.write(*(add(f"vm-{number}") for number in range(1_200)))
     await region.restart(None)
@@ -136,7 +120,6 @@ async def test_it_is_filled_once_and_restarts_write_nothing(region):
     assert [len(records) for records in region.seen.values()] == [1] * 1_200
 
 
-@scenario
 async def test_what_happened_while_it_was_off_is_made_good(region):
     region.write(put("same"), put("changed"), put("forgotten"))
     await region.restart()
@@ -186,7 +169,6 @@ def test_its_acl_is_listed_only_when_it_is_on():
     assert topics.MERGED in {access.name for access in node_access(REGION, merged_topic=True)}
 
 
-@scenario
 async def test_it_waits_for_the_other_nodes_and_says_so(region):
     region.write(add("a"))
     await region.restart(Assignment(frozenset()))
@@ -203,7 +185,6 @@ async def test_it_waits_for_the_other_nodes_and_says_so(region):
     assert region.counts("a") == [1, 2, 3, 4]
 
 
-@scenario
 async def test_a_successor_publishes_no_less_than_a_zombie_has(region):
     await region.restart()
     await write_slowly(region, add("a"))
@@ -221,7 +202,6 @@ async def test_a_successor_publishes_no_less_than_a_zombie_has(region):
     assert region.counts("a") == [1, 2, 3, 4]
 
 
-@scenario
 async def test_a_zombie_neither_writes_nor_fences_back(region):
     await region.restart()
     zombie = region.node
@@ -240,7 +220,6 @@ async def test_a_zombie_neither_writes_nor_fences_back(region):
     assert region.cluster._epochs == epochs
 
 
-@scenario
 async def test_aborted_records_are_superseded_though_the_committed_ones_are_right(region):
     region.write(add("a"))
     await region.restart()
@@ -256,7 +235,6 @@ async def test_aborted_records_are_superseded_though_the_committed_ones_are_righ
     region.check()
 
 
-@scenario
 async def test_aborted_records_are_remembered_until_all_are_superseded(region):
     names = [name for name in NAMES if partition_of(name, len(PARTITIONS)) == 0]
     await region.restart()
@@ -277,24 +255,19 @@ async def test_aborted_records_are_remembered_until_all_are_superseded(region):
 
 
 @pytest.mark.parametrize("loss", ["recreated", "deleted", "truncated", "emptied"])
-def test_lost_records_are_written_again_with_higher_versions(simulate, loss):
-    async def lose():
-        region = Region()
-        region.write(add("a"))
-        await region.restart()
-        {
-            "recreated": lambda: region.cluster.recreate(topics.MERGED),
-            "deleted": lambda: region.cluster.delete(topics.MERGED),
-            "truncated": lambda: region.cluster.cut_end(topics.MERGED, PARTITION, 0),
-            "emptied": lambda: region.cluster.truncate(topics.MERGED, PARTITION, 99),
-        }[loss]()
-        await pause_s(10)
-        region.check()
-
-    simulate(lose())
+async def test_lost_records_are_written_again_with_higher_versions(region, loss):
+    region.write(add("a"))
+    await region.restart()
+    {
+        "recreated": lambda: region.cluster.recreate(topics.MERGED),
+        "deleted": lambda: region.cluster.delete(topics.MERGED),
+        "truncated": lambda: region.cluster.cut_end(topics.MERGED, PARTITION, 0),
+        "emptied": lambda: region.cluster.truncate(topics.MERGED, PARTITION, 99),
+    }[loss]()
+    await pause_s(10)
+    region.check()
 
 
-@scenario
 async def test_versions_need_only_one_of_topic_snapshot_and_clock(region):
     region.write(add("a"))
     await region.restart()
@@ -312,7 +285,6 @@ async def test_versions_need_only_one_of_topic_snapshot_and_clock(region):
     region.check()
 
 
-@scenario
 async def test_no_version_is_used_before_it_is_reserved(region):
     with (
         mock.patch.object(merged_publisher, "time", mock.Mock(wraps=time, time_ns=lambda: 0)),
@@ -326,7 +298,6 @@ async def test_no_version_is_used_before_it_is_reserved(region):
     region.check()
 
 
-@scenario
 async def test_versions_rise_through_an_offset_reset(region):
     await region.restart()
     await write_slowly(region, add("a"), add("a"))
@@ -354,34 +325,29 @@ async def peer_state(*changes):
 
 
 @pytest.mark.parametrize("way", ["verify", "transfer"])
-def test_state_from_a_peer_is_published_once_a_kill_cannot_undo_it(simulate, way):
-    async def repair():
-        region = Region()
-        region.write(add("a"))
-        await region.restart()
-        theirs, entity = await peer_state(add("a", 5))
-        record = entity_record(entity, theirs.vector)
-        for slot in record["merged"][0]["slots"]:
-            slot["region"] = "fra"
-        if way == "verify":
-            state, copy = region.node.replica.store.partitions[PARTITION], PartitionState(0, 1)
-            load_entity(copy, record)
-            copy.entities["a"].join(state.entities["a"])
-            state.replace(copy.entities["a"])
-        else:
-            await region.node.replica.take_bucket(PARTITION, entity.bucket, [record], {"fra": 1})
-        await pause_s(1)
-        assert region.counts("a") == [1, 6]
+async def test_state_from_a_peer_is_published_once_a_kill_cannot_undo_it(region, way):
+    region.write(add("a"))
+    await region.restart()
+    theirs, entity = await peer_state(add("a", 5))
+    record = entity_record(entity, theirs.vector)
+    for slot in record["merged"][0]["slots"]:
+        slot["region"] = "fra"
+    if way == "verify":
+        state, copy = region.node.replica.store.partitions[PARTITION], PartitionState(0, 1)
+        load_entity(copy, record)
+        copy.entities["a"].join(state.entities["a"])
+        state.replace(copy.entities["a"])
+    else:
+        await region.node.replica.take_bucket(PARTITION, entity.bucket, [record], {"fra": 1})
+    await pause_s(1)
+    assert region.counts("a") == [1, 6]
 
-        await region.restart()
+    await region.restart()
 
-        region.check()
-        assert region.counts("a") == [1, 6]
-
-    simulate(repair())
+    region.check()
+    assert region.counts("a") == [1, 6]
 
 
-@scenario
 async def test_a_transfer_that_brings_nothing_new_writes_nothing(region):
     region.write(add("a"))
     await region.restart()
@@ -395,7 +361,6 @@ async def test_a_transfer_that_brings_nothing_new_writes_nothing(region):
     assert region.counts("a") == [1]
 
 
-@scenario
 async def test_merge_functions_apply_and_a_new_one_rewrites_what_it_changes(region):
     region.write(patch("a", {"path": "/v", "operation": "concurrent", "value": 3}), put("b"))
     await region.restart()
@@ -409,7 +374,6 @@ async def test_merge_functions_apply_and_a_new_one_rewrites_what_it_changes(regi
     assert not region.failures
 
 
-@scenario
 async def test_a_document_that_is_too_large_holds_up_no_other(region):
     spec = topics.merged_spec(SETTINGS)
     region.cluster.create(replace(spec, settings={**spec.settings, "max.message.bytes": "1000"}))
@@ -425,7 +389,6 @@ async def test_a_document_that_is_too_large_holds_up_no_other(region):
     region.check()
 
 
-@scenario
 async def test_without_its_acl_state_goes_on_and_nothing_piles_up(region):
     denial = KafkaAccessError("Kafka does not allow us DESCRIBE on topic dwcp.merged")
     with mock.patch.object(MemoryLog, "create_topics", side_effect=denial):
@@ -440,7 +403,6 @@ async def test_without_its_acl_state_goes_on_and_nothing_piles_up(region):
     region.check()
 
 
-@scenario
 async def test_a_write_that_hangs_shows_in_health(region):
     await region.restart()
     region.cluster.leaderless.add((topics.MERGED, PARTITION))
@@ -462,51 +424,42 @@ async def test_a_write_that_hangs_shows_in_health(region):
         (2, "delete", "policy"),
     ],
 )
-def test_a_foreign_topic_is_left_alone(simulate, partition_count, policy, cause):
-    async def meet():
-        region = Region()
-        region.cluster.create(
-            TopicSpec(topics.MERGED, partition_count, 1, {"cleanup.policy": policy})
-        )
-        region.cluster.append(topics.MERGED, 0, NewRecord(b"theirs", b"value"))
-        before = region.cluster.offsets(topics.MERGED)
-        region.write(*map(put, NAMES))
-        await region.restart()
-        await pause_s(100)
+async def test_a_foreign_topic_is_left_alone(region, partition_count, policy, cause):
+    region.cluster.create(TopicSpec(topics.MERGED, partition_count, 1, {"cleanup.policy": policy}))
+    region.cluster.append(topics.MERGED, 0, NewRecord(b"theirs", b"value"))
+    before = region.cluster.offsets(topics.MERGED)
+    region.write(*map(put, NAMES))
+    await region.restart()
+    await pause_s(100)
 
-        assert region.cluster.offsets(topics.MERGED) == before
-        assert cause in health(region.node)
-        assert "state.partition_count" not in health(region.node)
-
-    simulate(meet())
+    assert region.cluster.offsets(topics.MERGED) == before
+    assert cause in health(region.node)
+    assert "state.partition_count" not in health(region.node)
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_kills_zombies_and_aborts_at_random(simulate, seed):
-    async def storm():
-        region = Region(seed)
-        dice, region.lag_s = region.dice, 0.02
-        nodes = [region.start()]
-        for _ in range(60):
-            for name in dice.choices(NAMES, k=5):
-                region.write(dice.choice([add, add, add, put, delete])(name))
-                await pause_s(dice.expovariate(10))
-            node, fault = dice.choice(nodes[-3:]), dice.randrange(10)
-            if fault <= 2:
-                (region.node.kill, region.node.is_awake.clear, lambda: None)[fault]()
-                nodes.append(region.start(dice.choice([AGREED, AGREED, AGREED, None])))
-            elif fault == 3:
-                node.is_awake.set()
-            elif fault == 4:
-                node.log.aborts = 2
-            elif fault == 5:
-                event = node.is_folding
-                (event.set, event.clear)[event.is_set()]()
-        region.start()
-        await pause_s(60)
+async def test_kills_zombies_and_aborts_at_random(region, seed):
+    region.dice.seed(seed)
+    dice, region.lag_s = region.dice, 0.02
+    nodes = [region.start()]
+    for _ in range(60):
+        for name in dice.choices(NAMES, k=5):
+            region.write(dice.choice([add, add, add, put, delete])(name))
+            await pause_s(dice.expovariate(10))
+        node, fault = dice.choice(nodes[-3:]), dice.randrange(10)
+        if fault <= 2:
+            (region.node.kill, region.node.is_awake.clear, lambda: None)[fault]()
+            nodes.append(region.start(dice.choice([AGREED, AGREED, AGREED, None])))
+        elif fault == 3:
+            node.is_awake.set()
+        elif fault == 4:
+            node.log.aborts = 2
+        elif fault == 5:
+            event = node.is_folding
+            (event.set, event.clear)[event.is_set()]()
+    region.start()
+    await pause_s(60)
 
-        region.check()
-        for name in region.seen:
-            assert region.counts(name) == sorted(region.counts(name))
-
-    simulate(storm())
+    region.check()
+    for name in region.seen:
+        assert region.counts(name) == sorted(region.counts(name))

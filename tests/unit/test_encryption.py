@@ -23,7 +23,7 @@ from schemas.errors import DecryptionError, InvalidChangeError
 from streams import topics
 from streams.state.io.replica import Replica
 from streams.topics import TopicSettings, topic_specs
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 MASTER = Key("m1", b"m" * 32)
 JOSE = jwe.JWERegistry(algorithms=["dir", "A256GCM", "DEF"])
@@ -104,7 +104,10 @@ async def test_keys_rotate_and_master_keys_are_replaced(tmp_path: Path) -> None:
     log, file = await new_log(), tmp_path / "keys.json"
     add_master_key(file)
     async with region(log, read_master_keys(file), rotate_s=0) as keys:
-        texts = [await keys.encrypt("patients/1", b"%d" % n) for n in range(3)]
+        texts = []
+        for number in range(3):
+            texts.append(await keys.encrypt("patients/1", b"%d" % number))
+            await pause_s(1)
     assert len({text.partition(".")[0] for text in texts}) == 3
     old = read_master_keys(file)
     add_master_key(file)

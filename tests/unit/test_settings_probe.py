@@ -7,28 +7,24 @@ from dwcp.node.settings_probe import SettingsProbe
 from streams import topics
 from streams.settings_topic import save_setting
 from tests.harness.statuses import health
-from tests.harness.virtual_time import run
 from tests.harness.waiting import pause_s
 
 
-def test_damaged_settings_degrade_health_until_they_are_readable_again():
-    async def scenario():
-        cluster = MemoryCluster(lambda: 0)
-        log = MemoryLog(cluster)
-        await log.create_topics(topics.topic_specs(topics.TopicSettings(1)))
-        await save_setting(log, "peer/us", {})
-        probe = SettingsProbe(log)
-        probing = asyncio.create_task(probe.run())
-        await pause_s(20)
-        assert health(kafka_trouble=probe.trouble) == {}
-        cluster.corrupt(topics.SETTINGS, 0, 0)
-        await pause_s(20)
-        state, cause = health(kafka_trouble=probe.trouble)["kafka"]
-        assert state == "degraded"
-        assert cause.startswith("CorruptBatch: dwcp.settings")
-        cluster.recreate(topics.SETTINGS)
-        await pause_s(20)
-        assert health(kafka_trouble=probe.trouble) == {}
-        probing.cancel()
-
-    run(scenario())
+async def test_damaged_settings_degrade_health_until_they_are_readable_again():
+    cluster = MemoryCluster(lambda: 0)
+    log = MemoryLog(cluster)
+    await log.create_topics(topics.topic_specs(topics.TopicSettings(1)))
+    await save_setting(log, "peer/us", {})
+    probe = SettingsProbe(log)
+    probing = asyncio.create_task(probe.run())
+    await pause_s(20)
+    assert health(kafka_trouble=probe.trouble) == {}
+    cluster.corrupt(topics.SETTINGS, 0, 0)
+    await pause_s(20)
+    state, cause = health(kafka_trouble=probe.trouble)["kafka"]
+    assert state == "degraded"
+    assert cause.startswith("CorruptBatch: dwcp.settings")
+    cluster.recreate(topics.SETTINGS)
+    await pause_s(20)
+    assert health(kafka_trouble=probe.trouble) == {}
+    probing.cancel()

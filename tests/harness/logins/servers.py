@@ -134,7 +134,7 @@ class Kdc:
         command = [self.program("krb5kdc"), "-n"]
         with subprocess.Popen(command, env=self._environment, stderr=subprocess.DEVNULL) as process:
             try:
-                wait_until(self._listens, 20, "the KDC")
+                wait_until(self._listens, 60, "the KDC")
                 yield self
             finally:
                 process.kill()

@@ -13,27 +13,8 @@ from connectors.embedded.host import LOOPBACK, free_port
 from dwcp import local
 from dwcp.cli import main
 from dwcp.client import http
-from streams.links.status import SenderStatus
 from tests.harness.canned_node import CannedNode
-
-STATUS = {
-    "region": "eu-west",
-    "node": "eu-west-1",
-    "version": "1",
-    "is_ready": True,
-    "modules": {},
-    "ownership": {"holds": [0, 1]},
-    "entities": 0,
-    "changes_folded": {},
-    "deadletters": {},
-    "lag": {},
-    "visible_ms": {"p50": 0, "p99": 0},
-    "links_out": [
-        SenderStatus(
-            "us-east", "h:1", raw_bytes=10, wire_bytes=20, rtt_ms=60, encoding="window"
-        ).to_json()
-    ],
-}
+from tests.harness.statuses import STATUS
 
 
 def run(*words: str) -> Result:
