@@ -48,8 +48,6 @@ warm-up: $(VENV)/.dev ## Fetch Kafka and archive its classes once, so that broke
 test: warm-up ## Unit, simulation and repository tests, and a short pass on real Kafka.
 	$(BIN)/python -m pytest $(PARALLEL) $(ARGS)
 
-# These wait much of their time, so they get a worker more.
-test-slow: JOBS = 3
 test-slow: warm-up ## The system tests: real brokers, sockets and processes.
 	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness --ignore tests/system/smoke $(ARGS)
 
