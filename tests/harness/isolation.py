@@ -24,10 +24,13 @@ def pytest_asyncio_loop_factories(item):
     return {"loop": VirtualTimeLoop if _suite(item) in _VIRTUAL else asyncio.new_event_loop}
 
 
+def pytest_configure():
+    gc.set_threshold(100_000)  # as in a node
+
+
 def pytest_collection_finish():
     gc.collect()
     gc.freeze()
-    gc.set_threshold(100_000)  # as in a node
 
 
 @pytest.fixture(autouse=True)

@@ -2,7 +2,9 @@
 
 import ast
 import functools
+import re
 import subprocess
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -38,18 +40,13 @@ def name_of(path: Path) -> str:
     return path.relative_to(ROOT).as_posix()
 
 
-@functools.cache
-def tree_of(path: Path) -> ast.Module:
-    """Parse a module, once."""
-    return ast.parse(path.read_text(), str(path))
+def nodes_of(path: Path, hint: str) -> Iterable[ast.AST]:
+    """Return a module's syntax nodes; none unless `hint` matches, as parsing all would be slow."""
+    text = text_of(path)
+    return ast.walk(ast.parse(text, str(path))) if re.search(hint, text) else ()
 
 
 @functools.cache
-def nodes_of(path: Path) -> tuple[ast.AST, ...]:
-    """Return the calls and exception handlers of a module."""
-    return tuple(n for n in ast.walk(tree_of(path)) if isinstance(n, ast.Call | ast.ExceptHandler))
-
-
 def text_of(path: Path) -> str:
     """Return a file's text, empty for one that is none."""
     try:

@@ -15,7 +15,7 @@ PAGES: Final = {("get", "/"), ("get", "/console/{name}")}  # for browsers
 
 def routes() -> Iterator[tuple[str, str]]:
     """Yield method and path of every `router.add_get("/path", ...)` and `add_post`."""
-    calls = (node for path in python_files("streams") for node in nodes_of(path))
+    calls = (node for path in python_files("streams") for node in nodes_of(path, "router"))
     for node in calls:
         match node:
             case ast.Call(ast.Attribute(router, name), [ast.Constant(str(path)), *_]):

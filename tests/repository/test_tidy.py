@@ -6,7 +6,6 @@ An exemption is a line in a table here, with its reason beside it.
 import ast
 import os
 import re
-from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -17,7 +16,6 @@ from tests.harness.repository import (
     nodes_of,
     python_files,
     text_of,
-    tree_of,
 )
 
 SOURCES: Final = python_files(*PACKAGES)
@@ -45,11 +43,8 @@ HOSTS: Final = {
 
 
 def test_every_module_says_what_it_is() -> None:
-    first_lines = {
-        name_of(path): (ast.get_docstring(tree_of(path)) or "").partition("\n")[0]
-        for path in SOURCES
-    }
-    silent = [name for name, line in first_lines.items() if not line.endswith((".", ":", "?"))]
+    sentence = re.compile(r'(#.*\n)*r?""".*[.:?](""")?\n')
+    silent = [name_of(path) for path in SOURCES if not sentence.match(text_of(path))]
 
     assert not silent, "begin with a docstring, its first line a sentence"
 
@@ -80,7 +75,7 @@ def test_no_error_is_swallowed() -> None:
     found = [
         f"{name_of(path)}:{getattr(node, 'lineno', 0)}"
         for path in EVERYWHERE
-        for node in nodes_of(path)
+        for node in nodes_of(path, r"except *:|\b(Base)?Exception\b")
         if swallows(node)
     ]
 
@@ -98,7 +93,7 @@ def is_sleep(node: ast.AST) -> bool:
 
 
 def test_no_test_sleeps() -> None:
-    sleeping = [name_of(path) for path in TESTS if any(map(is_sleep, nodes_of(path)))]
+    sleeping = [name_of(path) for path in TESTS if any(map(is_sleep, nodes_of(path, r"sleep\(")))]
 
     assert not [name for name in sleeping if not name.startswith(SLEEPERS)], "use `until`"
 
@@ -111,15 +106,13 @@ def test_no_test_module_is_imported() -> None:
 
 def test_nothing_of_the_machine_it_was_written_on_is_in_a_file() -> None:
     """Absolute paths and package indexes belong to a machine, not to the repository."""
-    homes = re.compile(r"(?<![\w.})/])/(work|root|home|opt|srv|mnt|Users)/[\w.]")
+    homes = r"/(?<![\w.})/]/)(work|root|home|opt|srv|mnt|Users)/[\w.]+"
     indexes = [host for name, value in os.environ.items() if (host := index_host(name, value))]
-    found = []
-    for path in committed_files():
-        for number, line in enumerate(text_of(path).splitlines(), start=1):
-            if path == Path(__file__):
-                continue
-            if homes.search(line) or any(host in line for host in indexes):
-                found.append(f"{name_of(path)}:{number}: {line.strip()[:100]}")
+    found = [
+        f"{name_of(path)}: {match[0]}"
+        for path in committed_files()
+        for match in re.finditer("|".join([homes, *map(re.escape, indexes)]), text_of(path))
+    ]
 
     assert not found
 
