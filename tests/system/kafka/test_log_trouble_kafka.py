@@ -1,6 +1,7 @@
 """Log trouble on a real Kafka: topics cut, made anew, overrun, grown; one node, its own broker.
 
 Each test leaves the node without trouble for the next, but for the last.
+tests/simulation/test_log_trouble.py has the same in memory.
 """
 
 from pathlib import Path
@@ -13,15 +14,15 @@ from connectors.producer import StateProducer
 from dwcp.client.http import get_json, get_lines
 from dwcp.demo.node import NodeProcess
 from schemas.errors import NodeError
+from schemas.registry import decode_event
 from streams.state.io.offset_reset import accept
-from streams.topics import STATE, TopicSettings, topic_specs
+from streams.state.snapshot import MANIFEST_KEY
+from streams.topics import SNAPSHOTS, STATE, TopicSettings, topic_specs
+from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running
 from tests.harness.servers import call, pinned
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
-
-# tests/simulation/test_log_trouble.py has the same in memory.
-pytestmark = pytest.mark.timeout(240)
 
 PARTITIONS = 2
 WAIT_S = 60.0
@@ -87,6 +88,23 @@ class Site:
             await accept(log, "east", partition, {}, has_peers=False)
         await log.close()
 
+    def until_snapshots_are_complete(self):
+        last_offsets = {p: max(records) for p, records in self.kafka.read(STATE).items()}
+
+        def are_complete():
+            manifests = {
+                partition: decode_event(record.value)[1]
+                for partition, records in self.kafka.read(SNAPSHOTS).items()
+                for record in records.values()
+                if record.key == MANIFEST_KEY
+            }
+            return all(
+                p in manifests and manifests[p]["state_offset"] > offset
+                for p, offset in last_offsets.items()
+            )
+
+        eventually(are_complete, "snapshots of all records")
+
     async def has_folded_all(self) -> bool:
         numbers = {line["document"]["n"] async for line in get_lines(self.node.url, "/state", {})}
         return numbers == {*range(self.written - 20, self.written)}
@@ -111,6 +129,7 @@ async def site(shared_site: Site) -> Site:
 
 
 async def test_a_topic_deleted_and_made_again_is_named_and_accepted(site: Site) -> None:
+    site.until_snapshots_are_complete()  # what only the topic holds is deleted with it
     site.kafka.delete(STATE)
     log = site.log
     specs = [s for s in topic_specs(TopicSettings(partition_count=PARTITIONS)) if s.name == STATE]
