@@ -45,9 +45,8 @@ def _isolated(request):
                 patch.setattr(socket.socket, method, _refuse)
         if suite in _VIRTUAL:
             patch.setattr(subprocess.Popen, "__init__", _refuse)
-            patch.setenv(
-                "SSL_CERT_FILE", os.devnull
-            )  # the machine's authorities take 0.1 s to load
+            # Loading the machine's CA certificates takes 0.1 s for each TLS context.
+            patch.setenv("SSL_CERT_FILE", os.devnull)
         if inspect.iscoroutinefunction(request.function):
             request.getfixturevalue("_own_loop")
         yield
