@@ -36,7 +36,7 @@ Exit code 1: something is at risk or unknown, a node did not answer, or nothing 
 @json_option
 def readiness(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
     """Show what would be lost if a region went now, and which consumer groups could move."""
-    from streams.mirror import readiness as model  # noqa: PLC0415 - `dwcp --help` stays fast
+    from streams.mirror.status import readiness as model  # noqa: PLC0415 - `dwcp --help` stays fast
 
     answers, silent = asyncio.run(get_from_all(urls, "/mirror/readiness?scope=views", access))
     views = {view["region"]: view for answer in answers for view in answer["views"]}

@@ -53,7 +53,7 @@ def show_rows(rows: list[Row]) -> None:
 
 def not_synced_groups(answers: list[dict[str, Any]]) -> list[Row]:
     """Return one row for each selected group that is not synced, the worst first."""
-    from streams.mirror.group_reports import joined_not_synced  # noqa: PLC0415 - a fast `--help`
+    from streams.mirror.offset_sync.reports import joined_not_synced  # noqa: PLC0415 - a fast `--help`
 
     return joined_not_synced(answer.get("groups_not_synced", ()) for answer in answers)
 
@@ -76,8 +76,8 @@ def show_left_out(topics: Iterable[Row], groups: Iterable[Row]) -> None:
 
 def is_well(rows: list[Row], left_out: Iterable[Row], groups: Iterable[Row]) -> bool:
     """Tell whether something is mirrored, and nothing is at risk or unknown."""
-    from streams.mirror.group_reports import needs_attention  # noqa: PLC0415 - a fast `--help`
-    from streams.mirror.readiness import Verdict, topic_verdict  # noqa: PLC0415
+    from streams.mirror.offset_sync.reports import needs_attention  # noqa: PLC0415 - a fast `--help`
+    from streams.mirror.status.readiness import Verdict, topic_verdict  # noqa: PLC0415
 
     return (
         bool(rows)

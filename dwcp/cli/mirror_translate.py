@@ -12,7 +12,7 @@ from dwcp.cli.client import access_options, region_url, region_url_option
 from dwcp.cli.mirror_status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client.http import get_json
-from streams.mirror.partition_offsets import parse_offsets
+from streams.mirror.translation.partition_offsets import parse_offsets
 
 ASKED_TOGETHER: Final = 32  # partitions; a node compares records for each
 

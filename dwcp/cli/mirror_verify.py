@@ -14,7 +14,7 @@ from dwcp.cli.client import access_options, named_url, region_url, region_url_op
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess, get_json
 from schemas.errors import ConfigError, NodeError
-from streams.mirror.overruns import application_ids
+from streams.mirror.positions.overruns import application_ids
 
 POLL_S: Final = 1.0
 RUN_OFFSETS: Final = 10_000

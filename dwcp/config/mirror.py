@@ -20,11 +20,11 @@ from dwcp.config.rule_names import (
 )
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
-from streams.mirror.groups import Home
-from streams.mirror.io.mirror import MirrorSettings
-from streams.mirror.io.registry import Registry
-from streams.mirror.patterns import Pattern
-from streams.mirror.rules import Rule, make_rule
+from streams.mirror.groups.homes import Home
+from streams.mirror.mirror import MirrorSettings
+from streams.mirror.registry.client import Registry
+from streams.mirror.rules.patterns import Pattern
+from streams.mirror.rules.rules import Rule, make_rule
 
 _URL: Final = re.compile(r"https?://[^@\s]+")
 

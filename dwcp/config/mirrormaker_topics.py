@@ -5,7 +5,7 @@ from typing import Annotated
 from pydantic import Field
 
 from dwcp.config.access import Section
-from streams.mirror.mirrormaker_records import MirrorMakerTopics
+from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 
 _NamePart = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]*$", max_length=100)]
 _Interval = Annotated[float, Field(ge=0.1, allow_inf_nan=False)]

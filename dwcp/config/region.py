@@ -36,8 +36,8 @@ from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 from streams.federation.peers import check_address
 from streams.links.shaping import SHARE_MAX
-from streams.mirror.commands import check_target_is_free
-from streams.mirror.rules import CONTROL_TOPICS, Rule, make_rule, target_name
+from streams.mirror.rules.commands import check_target_is_free
+from streams.mirror.rules.rules import CONTROL_TOPICS, Rule, make_rule, target_name
 
 _PORT_MAX = 65_535
 

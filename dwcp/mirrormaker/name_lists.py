@@ -8,7 +8,7 @@ from typing import Final
 
 from dwcp.mirrormaker.model import Scope, shown
 from schemas.errors import InvalidChangeError
-from streams.mirror.patterns import Pattern
+from streams.mirror.rules.patterns import Pattern
 
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
 _TOKEN: Final = re.compile(

@@ -11,9 +11,9 @@ from dwcp.config.region import KafkaConfig, RegionConfig
 from dwcp.node.access import kafka_client
 from dwcp.node.links import mirror_through_tunnels
 from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
-from streams.mirror.io.direct import DirectSource
-from streams.mirror.io.fallback import copy_from_kafka
-from streams.mirror.io.mirror import Mirror
+from streams.mirror.mirror import Mirror
+from streams.mirror.routes.direct import DirectSource
+from streams.mirror.routes.fallback import copy_from_kafka
 
 
 class Fallbacks:

@@ -8,9 +8,9 @@ from streams.gossip.io.exchange import Exchange, ExchangeSettings
 from streams.gossip.io.receiver import StateReceiver
 from streams.gossip.io.sender import StateSender
 from streams.links.channel import InboundFactory, OutboundFactory
-from streams.mirror.io import tunnelled
-from streams.mirror.io.channel import MirrorReceiver, MirrorSender
-from streams.mirror.io.mirror import Mirror
+from streams.mirror.mirror import Mirror
+from streams.mirror.routes import tunnel as tunnelled
+from streams.mirror.routes.link import MirrorReceiver, MirrorSender
 from streams.move.io.channel import ImageReceiver, ImageSender
 from streams.move.io.mover import Mover
 from streams.verify.io.channel import VerifyClient, VerifyServer

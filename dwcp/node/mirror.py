@@ -9,8 +9,8 @@ from connectors.encryption import KEYS_TOPIC
 from connectors.log import Log
 from dwcp.config.region import RegionConfig
 from streams.app import AppSettings, follow_assignment, nodes
-from streams.mirror.io.fallback import publish_switch
-from streams.mirror.io.mirror import Mirror
+from streams.mirror.mirror import Mirror
+from streams.mirror.routes.fallback import publish_switch
 from streams.ownership.assignment import MIRROR
 from streams.web.mirror import add_routes
 from streams.web.server.forwarding import Forwarder

@@ -7,7 +7,14 @@ from typing import Final
 
 from schemas.errors import DwcpError
 from streams.gossip.io.tunnels import Tunnel, Tunnels
-from streams.mirror.io.queries import TIMEOUT_S, Json, Queries, QueryClient, QueryError, QueryServer
+from streams.mirror.protocol.queries import (
+    TIMEOUT_S,
+    Json,
+    Queries,
+    QueryClient,
+    QueryError,
+    QueryServer,
+)
 
 SERVICE: Final = "query"
 

@@ -10,7 +10,7 @@ from dwcp.config.region import RegionConfig
 from dwcp.node.region_queries import RegionQueries
 from streams.clear_text.io.search import RemainsSearch
 from streams.gossip.io.exchange import Exchange
-from streams.mirror.io.mirror import Mirror
+from streams.mirror.mirror import Mirror
 from streams.resources.io.lending import Lending
 from streams.service_logs.io.replicator import Replicator
 from streams.web import remains, resources

@@ -19,9 +19,9 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.io.inspector import LogRange
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.io.queries import QueryError
+from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.mirror import Mirror
+from streams.mirror.protocol.queries import QueryError
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
 

@@ -19,10 +19,10 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.io.cutover import Order, promote, reverse
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.io.queries import Json
-from streams.mirror.status import Row
+from streams.mirror.cutover.commands import Order, promote, reverse
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.copy_status import Row
+from streams.mirror.protocol.queries import Json
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import Forwarder
 

@@ -11,9 +11,14 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.group_reports import move_report
-from streams.mirror.group_rules import own_line, plain_name, spelled_group
-from streams.mirror.group_selection import (
+from streams.mirror.cutover.promotion import acl_warnings
+from streams.mirror.groups.homes import Home
+from streams.mirror.groups.names import own_line, plain_name, spelled_group
+from streams.mirror.groups.rounds import for_each
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.offset_sync.reports import move_report
+from streams.mirror.offset_sync.selection import (
     BATCH_GROUPS,
     Choice,
     brief_report,
@@ -21,13 +26,8 @@ from streams.mirror.group_selection import (
     rule_report,
     stored_report,
 )
-from streams.mirror.groups import Home
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.io.rounds import for_each
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.patterns import is_pattern, regex_hint
-from streams.mirror.promotion import acl_warnings
-from streams.mirror.rules import match_rules
+from streams.mirror.rules.patterns import is_pattern, regex_hint
+from streams.mirror.rules.rules import match_rules
 
 log = structlog.get_logger(__name__)
 

@@ -25,12 +25,12 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.group_reports import joined_groups, sync_state, unmatched_rules
-from streams.mirror.group_rules import plain_name
-from streams.mirror.group_selection import UNCHECKED_GROUPS, Choice
-from streams.mirror.groups import Home, Homes, matches
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.patterns import Pattern
+from streams.mirror.groups.homes import Home, Homes, matches
+from streams.mirror.groups.names import plain_name
+from streams.mirror.mirror import Mirror
+from streams.mirror.offset_sync.reports import joined_groups, sync_state, unmatched_rules
+from streams.mirror.offset_sync.selection import UNCHECKED_GROUPS, Choice
+from streams.mirror.rules.patterns import Pattern
 from streams.web.failover import Failover, Order
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import FORWARDED, Forwarder

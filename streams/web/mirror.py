@@ -25,12 +25,12 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, LogError
-from streams.mirror.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
-from streams.mirror.group_reports import joined_not_synced
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.rules import Rule, is_control, make_rule, target_name
-from streams.mirror.status import joined_rows, legacy_row
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.copy_status import joined_rows, legacy_row
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.offset_sync.reports import joined_not_synced
+from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
+from streams.mirror.rules.rules import Rule, is_control, make_rule, target_name
 from streams.web.checksums import add_checksum_routes
 from streams.web.cutover import add_cutover_routes, settle_region
 from streams.web.groups import GroupRoutes

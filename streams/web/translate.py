@@ -14,8 +14,12 @@ import asyncio
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.partition_offsets import PARTITIONS_MAX, TranslatedOffset, parse_offsets
+from streams.mirror.mirror import Mirror
+from streams.mirror.translation.partition_offsets import (
+    PARTITIONS_MAX,
+    TranslatedOffset,
+    parse_offsets,
+)
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
 _UNANSWERED = TranslatedOffset(None, reason="the node that mirrors it does not answer: try again")

@@ -9,12 +9,12 @@ import pytest
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError
-from streams.mirror import offsets
-from streams.mirror.group_positions import HomeGroup
-from streams.mirror.groups import Home
-from streams.mirror.io import stored_homes
-from streams.mirror.io.timing import now_s
-from streams.mirror.movement import QUIET_S
+from streams.mirror.groups import stored_homes
+from streams.mirror.groups.home_positions import HomeGroup
+from streams.mirror.groups.homes import Home
+from streams.mirror.model.timing import now_s
+from streams.mirror.offset_sync.movement import QUIET_S
+from streams.mirror.positions import offset_map as offsets
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
 from tests.harness.simulated.mirrormaker import CHECKPOINTS, checkpoints

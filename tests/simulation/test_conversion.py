@@ -19,7 +19,7 @@ from schemas.framing import merged_entity, schema_id_of
 from schemas.input_forms import change_header, change_schemas, form_of
 from schemas.registry import FOLDER, encode_event
 from streams import topics
-from streams.mirror.io.registry import Registry
+from streams.mirror.registry.client import Registry
 from streams.state.io import converter
 from streams.state.io.operators import dead_letters, skip_record
 from streams.state.io.schema_ids import SchemaIds

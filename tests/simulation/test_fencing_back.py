@@ -8,8 +8,8 @@ import pytest
 from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError, WriterFencedError
 from streams import topics
-from streams.mirror.io.slots import Slot, Slots
-from streams.mirror.positions import claim_key
+from streams.mirror.positions.records import claim_key
+from streams.mirror.positions.slots import Slot, Slots
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.ownership.io.membership import Membership
 from streams.state.io.ownership import PartitionOwnership

@@ -9,8 +9,8 @@ from connectors.log import NewRecord, TopicAcl, TopicSpec
 from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError
 from streams import topics
-from streams.mirror.io import provisioner
-from streams.mirror.rules import Rule
+from streams.mirror.rules.rules import Rule
+from streams.mirror.topics import provisioner
 from tests.harness.simulated.mirror_files import IDENTITY
 from tests.harness.simulated.mirror_regions import COPY, Cluster
 from tests.harness.waiting import pause_s

@@ -7,13 +7,13 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryGroups, MemoryLog
-from streams.mirror.group_positions import HomeGroup
-from streams.mirror.groups import Home
-from streams.mirror.io.direct import DirectSource
-from streams.mirror.io.group_sync import HOMES
-from streams.mirror.io.mirror import Mirror, MirrorSettings
-from streams.mirror.readiness import readiness, region_view
-from streams.mirror.rules import Rule
+from streams.mirror.groups.home_positions import HomeGroup
+from streams.mirror.groups.homes import Home
+from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.offset_sync.group_sync import HOMES
+from streams.mirror.routes.direct import DirectSource
+from streams.mirror.rules.rules import Rule
+from streams.mirror.status.readiness import readiness, region_view
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
@@ -216,7 +216,7 @@ async def test_commands_for_one_source_leave_the_other_file_alone(regions, path,
 
 
 async def test_bytes_and_latency_are_measured_for_each_topic(regions, monkeypatch):
-    monkeypatch.setattr("streams.mirror.io.writer.wall_ms", lambda: 10_000)
+    monkeypatch.setattr("streams.mirror.target.writer.wall_ms", lambda: 10_000)
     regions.produce(regions.east, "a b", time_ms=7_000)
     row = await regions.mirror("")
     assert (row["timed_records"], row["latency_sum_s"]) == (2, 6.0)

@@ -11,10 +11,10 @@ from connectors.memory import MemoryLog
 from dwcp.cli.mirror_status import show_rows
 from schemas.errors import LogUnavailableError
 from streams import topics
-from streams.mirror.io.direct import DirectSource
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.readiness import readiness, region_view
-from streams.mirror.rules import Rule
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.routes.direct import DirectSource
+from streams.mirror.rules.rules import Rule
+from streams.mirror.status.readiness import readiness, region_view
 from streams.web.mirror_metrics import mirror_metrics
 from tests.harness.simulated.mirror_regions import COPY, share
 from tests.harness.waiting import pause_s

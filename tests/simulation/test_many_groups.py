@@ -11,9 +11,9 @@ from connectors.log import TopicSpec
 from dwcp.cli import main, mirror_groups
 from schemas.errors import InvalidChangeError, NodeError
 from streams import topics
-from streams.mirror.groups import Home
-from streams.mirror.io import group_sync
-from streams.mirror.rules import Rule
+from streams.mirror.groups.homes import Home
+from streams.mirror.offset_sync import group_sync
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s

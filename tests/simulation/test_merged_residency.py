@@ -5,8 +5,8 @@ import pytest
 from dwcp.config.region import RegionConfig
 from dwcp.node.mirror import make_mirror
 from schemas.errors import InvalidChangeError
-from streams.mirror.chains import merged_refusal
-from streams.mirror.rules import Rule, make_rule
+from streams.mirror.rules.rules import Rule, make_rule
+from streams.mirror.source.chains import merged_refusal
 from streams.residency import Residency
 from streams.topics import MERGED
 from tests.harness.simulated.mirror_routes import LINE, mirroring, row, values

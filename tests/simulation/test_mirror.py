@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from connectors.log import NewRecord
-from streams.mirror.io.cutover import Order, promote
+from streams.mirror.cutover.commands import Order, promote
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from tests.harness.mutants.mirror_mutants import MIRRORING
 from tests.harness.mutants.mutants import hunt

@@ -4,8 +4,8 @@ import pytest
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.rules import Rule
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 

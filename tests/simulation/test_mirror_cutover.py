@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from connectors.log import TopicSpec
 from dwcp.cli import mirror_cutover, mirror_verify
 from schemas.errors import InvalidChangeError
-from streams.mirror.groups import Home
+from streams.mirror.groups.homes import Home
 from tests.harness.simulated.mirror_commands import (
     HOMEWARD,
     OUTWARD,

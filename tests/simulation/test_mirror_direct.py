@@ -5,7 +5,7 @@ import pytest
 from connectors.log import NewRecord, TopicAcl, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.access_errors import KafkaAccessError
-from streams.mirror.rules import Rule
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
 from tests.harness.waiting import pause_s
 

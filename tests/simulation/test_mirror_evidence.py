@@ -9,10 +9,10 @@ from connectors.memory import MemoryLog, MemoryWriter
 from connectors.memory_reader import MemoryBatchReader
 from connectors.regions import claim_region
 from schemas.errors import LogUnavailableError
-from streams.mirror.io.fallback import copy_from_kafka, publish_switch
-from streams.mirror.io.upstream import Upstream
-from streams.mirror.rules import Rule
-from streams.mirror.status import joined_rows
+from streams.mirror.model.copy_status import joined_rows
+from streams.mirror.routes.fallback import copy_from_kafka, publish_switch
+from streams.mirror.rules.rules import Rule
+from streams.mirror.target.upstream import Upstream
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 

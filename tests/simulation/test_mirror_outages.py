@@ -7,10 +7,10 @@ from connectors.log import NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryLog
 from connectors.record_batch import build_batch, read_records, sealed
 from schemas.errors import InvalidChangeError
-from streams.mirror.commands import plan_resume
-from streams.mirror.io.mirror import Mirror, MirrorSettings
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.rules import Rule
+from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.rules.commands import plan_resume
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 

@@ -11,10 +11,10 @@ from connectors.log import TopicSpec
 from connectors.memory import MemoryGroups, MemoryLog
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
-from streams.mirror.groups import Home
-from streams.mirror.io import upstream
-from streams.mirror.problems import Cause, Problem
-from streams.mirror.readiness import Verdict, topic_verdict
+from streams.mirror.groups.homes import Home
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.status.readiness import Verdict, topic_verdict
+from streams.mirror.target import upstream
 from tests.harness.simulated.mirror_commands import promote, reverse, row_in, translated, verify
 from tests.harness.simulated.mirror_files import IDENTITY
 from tests.harness.simulated.mirror_regions import SOURCE, Cluster, reading

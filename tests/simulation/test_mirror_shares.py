@@ -10,7 +10,7 @@ from connectors.memory import MemoryCluster, MemoryLog
 from connectors.record_batch import build_batch
 from schemas.errors import LogUnavailableError, WriterFencedError
 from streams import topics
-from streams.mirror.io.slots import Position, Slots, Stored
+from streams.mirror.positions.slots import Position, Slots, Stored
 from streams.ownership.assignment import (
     CAPABILITIES,
     MIRROR,
@@ -115,7 +115,7 @@ async def test_a_survivor_takes_over_positions_and_fences_the_expelled_node():
     successor = nodes[0].of("east", 1)
     await successor.open()
 
-    assert successor.positions == {write.place: write.position for write in writes}
+    assert successor.positions == {write.tp: write.position for write in writes}
     with pytest.raises(WriterFencedError):
         await slots[1].commit(writes[1:])
     with pytest.raises(LogUnavailableError, match="revoked"):

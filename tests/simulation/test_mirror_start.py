@@ -6,10 +6,10 @@ import pytest
 
 from connectors.log import TopicSpec
 from schemas.errors import InvalidChangeError
-from streams.mirror.groups import Home
-from streams.mirror.io import takeover
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.mirrormaker_records import (
+from streams.mirror.groups.homes import Home
+from streams.mirror.mirrormaker import takeover
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.protocol.mirrormaker_records import (
     CheckpointKey,
     GroupCheckpoint,
     checkpoint_record,

@@ -12,9 +12,10 @@ from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from schemas.errors import LogUnavailableError
 from streams import settings_topic, topics
-from streams.mirror.io import cutover, restore
-from streams.mirror.rules import Rule
-from streams.mirror.status import joined_rows
+from streams.mirror.cutover import commands as cutover
+from streams.mirror.model.copy_status import joined_rows
+from streams.mirror.routes import restore
+from streams.mirror.rules.rules import Rule
 from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.settings_topic import load_settings, save_setting
 from tests.harness.simulated.mirror_commands import (

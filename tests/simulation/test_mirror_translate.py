@@ -7,8 +7,8 @@ from click.testing import CliRunner
 
 from dwcp.cli import mirror_translate
 from schemas.errors import InvalidChangeError
-from streams.mirror import offsets
-from streams.mirror.io.timing import wall_ms
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.positions import offset_map as offsets
 from tests.harness.simulated.mirror_commands import translated
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s

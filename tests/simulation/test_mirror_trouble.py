@@ -14,8 +14,8 @@ from connectors.memory import MemoryLog, MemoryWriter
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError, NoLeaderError
 from streams import topics
-from streams.mirror.groups import Home
-from streams.mirror.rules import Rule
+from streams.mirror.groups.homes import Home
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror_orders import (
     ORDERS,
     PARTITIONS,
@@ -147,7 +147,7 @@ async def test_only_records_that_are_too_large_are_left_out_one_at_a_time(
     small = " ".join(f"{number:050}" for number in range(20))  # too large as one batch
 
     if limited == "link":
-        monkeypatch.setattr("streams.mirror.io.shipper.BATCH_BYTES_MAX", 300)
+        monkeypatch.setattr("streams.mirror.source.shipper.BATCH_BYTES_MAX", 300)
     settings = {"max.message.bytes": "300" if limited == "copy" else "9000"}
     copying.west.create(TopicSpec("east.orders", PARTITIONS, 1, settings))
     copying.write(f"{small} {'x' * 400} between {'y' * 400}")

@@ -10,9 +10,9 @@ import pytest
 from connectors.log import NewRecord
 from dwcp.cli import mirror_verify
 from schemas.errors import InvalidChangeError
-from streams.mirror.offsets import OffsetMap
-from streams.mirror.rules import Rule
-from streams.mirror.slot_contents import SlotContents
+from streams.mirror.positions.offset_map import OffsetMap
+from streams.mirror.positions.slot_contents import SlotContents
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror_commands import verify
 from tests.harness.simulated.mirror_orders import ORDERS, restart_target
 from tests.harness.waiting import pause_s

@@ -10,7 +10,7 @@ from connectors.memory import MemoryLog
 from dwcp.config.mirror import MirrorConfig
 from dwcp.mirrormaker.translation import translate
 from schemas.errors import LogUnavailableError
-from streams.mirror.rules import match_rules, target_name
+from streams.mirror.rules.rules import match_rules, target_name
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
 from tests.harness.simulated.mirrormaker import CHECKPOINTS, checkpoints, unread
 from tests.harness.waiting import pause_s

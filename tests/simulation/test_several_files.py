@@ -7,7 +7,7 @@ import pytest
 from connectors.memory import MemoryLog
 from schemas.errors import InvalidChangeError
 from streams.audit import write_act
-from streams.mirror.rules import Rule, stored_rule
+from streams.mirror.rules.rules import Rule, stored_rule
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror_files import IDENTITY
 from tests.harness.simulated.mirror_regions import Cluster

@@ -15,7 +15,7 @@ from dwcp.node.link_settings import session_settings
 from streams.forecast.forecaster import LinkForecaster
 from streams.links.baselines import train
 from streams.links.control import STATE, LinkControl
-from streams.mirror.units import Range, UnitReader, UnitWriter, unit_modes
+from streams.mirror.protocol.units import Range, UnitReader, UnitWriter, unit_modes
 from tests.harness.changes import ChangeDice
 from transport.amst.capacity import Capacity
 from transport.amst.samples import SAMPLE_NS, LinkSampler, StreamReading

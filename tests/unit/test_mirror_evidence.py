@@ -4,12 +4,14 @@ import itertools
 from dataclasses import replace
 
 from connectors.log import TopicInfo
-from streams.mirror.evidence import Surroundings, plainly_up, status_of
-from streams.mirror.partition import Partition, Phase, SourceReport, Start, Transitions
-from streams.mirror.positions import Position
-from streams.mirror.problems import Cause, Problem
-from streams.mirror.rules import Rule
-from streams.mirror.topic import MirroredTopic, SourceTopic
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.source_topic import SourceTopic
+from streams.mirror.positions.records import Position
+from streams.mirror.protocol.messages import SourceReport, Start
+from streams.mirror.rules.rules import Rule
+from streams.mirror.target.evidence import Surroundings, plainly_up, status_of
+from streams.mirror.target.partition import Partition, Phase, Transitions
+from streams.mirror.topics.topic import MirroredTopic
 
 NOW_S = 100.0
 RULE = Rule("a", "orders")

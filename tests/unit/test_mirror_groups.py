@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from streams.mirror.group_reports import move_report, unmatched_rules
-from streams.mirror.groups import Home, Homes
-from streams.mirror.patterns import Pattern
+from streams.mirror.groups.homes import Home, Homes
+from streams.mirror.offset_sync.reports import move_report, unmatched_rules
+from streams.mirror.rules.patterns import Pattern
 
 
 def test_the_pattern_that_says_most_of_a_group_tells_its_home() -> None:

@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from streams.mirror.commit_markers import marker_notes
+from streams.mirror.cutover.commit_markers import marker_notes
 
 
 def remedy_topic(warning):

@@ -5,8 +5,15 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from streams.forecast.catch_up import CatchUp, Trend
-from streams.mirror.io.outlook import MirrorOutlook
-from streams.mirror.status import CATCHING_UP, DOWN, UP, CopyStatus, joined_rows, topic_row
+from streams.mirror.model.copy_status import (
+    CATCHING_UP,
+    DOWN,
+    UP,
+    CopyStatus,
+    joined_rows,
+    topic_row,
+)
+from streams.mirror.status.outlook import MirrorOutlook
 
 START_S = 1_790_000_000
 

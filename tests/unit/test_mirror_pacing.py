@@ -2,7 +2,7 @@
 
 import pytest
 
-from streams.mirror.pacing import INTERVALS_MAX, THIN_BYTES, commit_intervals, flush_intervals
+from streams.mirror.model.pacing import INTERVALS_MAX, THIN_BYTES, commit_intervals, flush_intervals
 
 
 @pytest.mark.parametrize("partition_count", [1, 60, 200, 300, 3_000])

@@ -9,9 +9,9 @@ import yaml
 
 from dwcp.config.mirror import MirrorConfig
 from schemas.errors import InvalidChangeError
-from streams.mirror.groups import Home, Homes
-from streams.mirror.patterns import Pattern, parse
-from streams.mirror.rules import Rule, make_rule, rule_for, target_name
+from streams.mirror.groups.homes import Home, Homes
+from streams.mirror.rules.patterns import Pattern, parse
+from streams.mirror.rules.rules import Rule, make_rule, rule_for, target_name
 
 NAMES = ["".join(name) for size in range(1, 5) for name in itertools.product("abA.", repeat=size)]
 

@@ -1,6 +1,6 @@
 """What is copied, and what a copy is like."""
 
-from streams.mirror.rules import Rule, Rules, refusal, rule_for
+from streams.mirror.rules.rules import Rule, Rules, refusal, rule_for
 
 
 def test_a_copy_is_not_copied_again_so_there_is_no_loop_over_any_number_of_regions() -> None:

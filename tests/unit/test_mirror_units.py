@@ -15,7 +15,7 @@ from connectors.record_batch import (
     read_records,
     rebuilt,
 )
-from streams.mirror.units import Range, UnitReader, UnitWriter
+from streams.mirror.protocol.units import Range, UnitReader, UnitWriter
 
 ZSTD = 4
 

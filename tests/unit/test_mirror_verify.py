@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.cli import main, mirror_verify
-from streams.mirror.io.checksums import checksum
+from streams.mirror.inspection.checksums import checksum
 
 FIRST, SECOND = (NewRecord(b"k", value, (("h", b"1"),), 5) for value in (b"a", None))
 

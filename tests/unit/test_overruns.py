@@ -2,8 +2,8 @@
 
 import pytest
 
-from streams.mirror.overruns import application_ids, loss_ahead, read_loss, with_gap
-from streams.mirror.rules import RULES, Rule, Rules, stored_rule
+from streams.mirror.positions.overruns import application_ids, loss_ahead, read_loss, with_gap
+from streams.mirror.rules.rules import RULES, Rule, Rules, stored_rule
 
 OTHER = "RecordsSkipped: `resume --at next` passed over records of t/0"
 

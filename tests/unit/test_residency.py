@@ -7,8 +7,8 @@ from typing import Any
 
 from connectors.log import LogRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
-from streams.mirror.io.source import MirrorSource, SourceSettings
-from streams.mirror.rules import Rules
+from streams.mirror.rules.rules import Rules
+from streams.mirror.source.session import MirrorSource, SourceSettings
 from streams.residency import Residency
 from streams.state.outcomes import Position
 from streams.state.partition import PartitionState

@@ -9,10 +9,10 @@ import pytest
 from connectors.log import NewRecord
 from connectors.record_batch import ZSTD, build_batch, read_header, read_records
 from schemas.registry import Record
-from streams.mirror.io.registry import Registry
-from streams.mirror.io.schemas import SchemaTranslator
-from streams.mirror.rules import Rule
-from streams.mirror.schema_ids import OpenedBatch, SchemaId, without_id
+from streams.mirror.registry.client import Registry
+from streams.mirror.registry.schema_ids import OpenedBatch, SchemaId, without_id
+from streams.mirror.registry.schema_translator import SchemaTranslator
+from streams.mirror.rules.rules import Rule
 from tests.harness.virtual_time import run
 
 

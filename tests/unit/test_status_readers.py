@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from dwcp.cli import main
 from dwcp.cli.mirror_status import show_rows
 from dwcp.cli.output import console
-from streams.mirror.group_reports import move_report
+from streams.mirror.offset_sync.reports import move_report
 from streams.web.console.merging import join_nodes, join_regions
 from streams.web.console.recorder import Recorder
 from streams.web.mirror_metrics import mirror_metrics

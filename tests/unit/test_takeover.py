@@ -5,8 +5,8 @@ import itertools
 import json
 
 from connectors.log import LogRecord
-from streams.mirror.alignment import Digest
-from streams.mirror.takeover import (
+from streams.mirror.inspection.alignment import Digest
+from streams.mirror.mirrormaker.resume_offset import (
     AmbiguousError,
     find_resume_offset,
     offset_of_source,

@@ -15,7 +15,7 @@ import structlog
 from connectors.producer import StateProducer
 from schemas.consensus_errors import UnavailableError
 from schemas.errors import DwcpError
-from streams.mirror.io.queries import Json, Queries
+from streams.mirror.protocol.queries import Json, Queries
 from streams.resources import account
 from streams.resources.account import Grant, GrantRefusedError, Grants
 

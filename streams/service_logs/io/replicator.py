@@ -12,9 +12,9 @@ from typing import Any, Final
 
 from connectors.log import Log
 from schemas.errors import InvalidChangeError, LogError
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.io.queries import Json, Queries
-from streams.mirror.rules import Rule
+from streams.mirror.mirror import Mirror
+from streams.mirror.protocol.queries import Json, Queries
+from streams.mirror.rules.rules import Rule
 from streams.service_logs.io.catalog import LOGS_MAX, LogCatalog, topic_of
 from streams.settings_topic import follow_settings, load_settings, save_setting
 from streams.topics import SERVICE_LOGS

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from streams.mirror.status import Row
+from streams.mirror.model.copy_status import Row
 
 Json = dict[str, Any]
 Ends = Mapping[tuple[str, str, int], int]

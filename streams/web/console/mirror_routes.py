@@ -20,10 +20,10 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, LogError, NodeError
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.readiness import readiness, region_view
-from streams.mirror.rules import rule_for
-from streams.mirror.status import Row
+from streams.mirror.model.copy_status import Row
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.rules.rules import rule_for
+from streams.mirror.status.readiness import readiness, region_view
 from streams.web.console.consumer_lag import commits, joined_lags, lags
 from streams.web.console.federation import Federation
 from streams.web.console.mirror_survey import MirrorSurvey, Shared

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from streams.mirror.group_reports import unmatched_rules
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.io.timing import now_s, wall_ms
-from streams.mirror.status import Row, joined_rows
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.copy_status import Row, joined_rows
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.offset_sync.reports import unmatched_rules
 from streams.web.console.topic_history import TopicHistory
 from streams.web.groups import surveyed_groups
 from streams.web.server.forwarding import KNOWN_S, Forwarder

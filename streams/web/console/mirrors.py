@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from streams.mirror.status import STATES
+from streams.mirror.model.copy_status import STATES
 from streams.web.console.happenings import Happening, Level
 
 Json = dict[str, Any]

@@ -24,7 +24,7 @@ from aiohttp import web
 
 from connectors.log import Log
 from schemas.errors import InvalidChangeError
-from streams.mirror.io.mirror import Mirror
+from streams.mirror.mirror import Mirror
 from streams.node import Gossip
 from streams.state.entity import Entity
 from streams.state.io.replica import Replica

@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from streams.mirror.problems import BAD_RECORD, POSITION_LOST, Cause
-from streams.mirror.readiness import brief_topic
-from streams.mirror.rules import BATCH_BYTES_MAX, SAFEGUARDS
-from streams.mirror.status import Row
+from streams.mirror.model.copy_status import Row
+from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, Cause
+from streams.mirror.rules.rules import BATCH_BYTES_MAX, SAFEGUARDS
+from streams.mirror.status.readiness import brief_topic
 
 Json = dict[str, Any]
 

@@ -6,7 +6,7 @@ from array import array
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from streams.mirror.status import Row
+from streams.mirror.model.copy_status import Row
 
 SPAN_S_MAX: Final = 3_600
 SAMPLES_MAX: Final = 240  # of one topic; beyond that, the older half is thinned

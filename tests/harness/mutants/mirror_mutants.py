@@ -4,8 +4,8 @@ from typing import Final
 
 from tests.harness.mutants.planting import Mutant
 
-_SLOT: Final = "streams.mirror.io.slots:Slot"
-_PARTITION: Final = "streams.mirror.partition:Partition"
+_SLOT: Final = "streams.mirror.positions.slots:Slot"
+_PARTITION: Final = "streams.mirror.target.partition:Partition"
 
 MIRRORING: Final = (
     Mutant(  # found in the real code
@@ -22,7 +22,7 @@ MIRRORING: Final = (
     ),
     Mutant(
         "mirror: positions are stored behind the records, not with them",
-        "streams.mirror.io.slots:_commit",
+        "streams.mirror.positions.slots:_commit",
         "slot_tps, checkpoint)",
         "slot_tps, lambda written: [[] for _ in checkpoint(written)]); "
         "await writer.append_all([Append(*tp, records) for tp, records in "
@@ -48,13 +48,13 @@ MIRRORING: Final = (
     ),
     Mutant(
         "mirror: ranges whose schemas are known overtake others",
-        "streams.mirror.io.upstream:Upstream._translate",
+        "streams.mirror.target.upstream:Upstream._translate",
         "async with self._turns.setdefault(partition, asyncio.Lock()):",
         "async with asyncio.Lock():",
     ),
     Mutant(  # found in the real code
         "mirror: a promotion waits two seconds, not for the transactions in flight",
-        "streams.mirror.io.cutover:promote",
+        "streams.mirror.cutover.commands:promote",
         "await settle()",
         "await asyncio.sleep(2)",
     ),

@@ -26,19 +26,18 @@ from unittest.mock import patch
 from structlog.testing import capture_logs
 
 from connectors.kafka.claims import Claim
-from connectors.log import LogRecord, NewRecord, TopicSpec
+from connectors.log import LogRecord, NewRecord, TopicPartition, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.errors import DwcpError, InvalidChangeError, LogError, SchemaRegistryError
 from schemas.registry import Record, decode_bare, encode_bare
 from streams import topics
-from streams.mirror.io import cutover
-from streams.mirror.io.mirror import Mirror, MirrorSettings
-from streams.mirror.io.registry import Registry
-from streams.mirror.io.slots import Place
-from streams.mirror.io.source import MirrorSource
-from streams.mirror.io.upstream import Upstream
-from streams.mirror.messages import SourceNode
-from streams.mirror.rules import Rule
+from streams.mirror.cutover import commands as cutover
+from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.protocol.messages import SourceNode
+from streams.mirror.registry.client import Registry
+from streams.mirror.rules.rules import Rule
+from streams.mirror.source.session import MirrorSource
+from streams.mirror.target.upstream import Upstream
 from tests.harness.simulated.broker import FakeBroker
 from tests.harness.simulated.mirror_group import Group, deal
 from tests.harness.virtual_time import run
@@ -160,7 +159,7 @@ class World:
     schedule: Schedule
     failed_sessions: int = 0
     overruns: int = 0
-    written: dict[Place, list[bytes]] = field(default_factory=dict)
+    written: dict[TopicPartition, list[bytes]] = field(default_factory=dict)
     lost: set[bytes] = field(default_factory=set)
     dice: random.Random = field(init=False)
     east: MemoryCluster = field(init=False)
@@ -250,7 +249,7 @@ class World:
                     return
             await asyncio.sleep(1)
 
-    def copied(self, place: Place) -> list[bytes | None]:
+    def copied(self, place: TopicPartition) -> list[bytes | None]:
         """Return what a consumer of committed records reads in a copy."""
         return [record.value for record in self._copy(place)]
 
@@ -295,7 +294,7 @@ class World:
     def _is_promoted(self, topic: str) -> bool:
         return self.schedule.promotes and topic == PROMOTED
 
-    def _copy(self, place: Place) -> list[LogRecord]:
+    def _copy(self, place: TopicPartition) -> list[LogRecord]:
         tp = (place[0] if self._is_promoted(place[0]) else f"east.{place[0]}", place[1])
         if not self.west.has(*tp):
             return []

@@ -10,8 +10,8 @@ from pathlib import Path
 from connectors.memory import MemoryLog
 from dwcp.config.region import parse_config
 from dwcp.mirrormaker.translation import translate
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.status import joined_rows
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.copy_status import joined_rows
 from streams.ownership import assignment
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.simulated.mirror_regions import direct_source

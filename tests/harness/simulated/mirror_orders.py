@@ -1,8 +1,8 @@
 """Two topics of several partitions, for `Regions` with a slow Kafka and a small window."""
 
 from connectors.log import TopicSpec
-from streams.mirror.io.registry import Registry
-from streams.mirror.rules import Rule
+from streams.mirror.registry.client import Registry
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror_regions import SlowLog
 
 TOPICS = ("orders", "payments")

@@ -21,13 +21,13 @@ from connectors.memory import MemoryCluster, MemoryLog, MemoryWriter
 from dwcp.config.mirror import MirrorConfig
 from streams import topics
 from streams.audit import read_acts
-from streams.mirror.commands import plan_resume
-from streams.mirror.groups import Home
-from streams.mirror.io.direct import DirectSource
-from streams.mirror.io.group_sync import HOMES
-from streams.mirror.io.mirror import Mirror
-from streams.mirror.io.timing import wall_ms
-from streams.mirror.rules import Rule
+from streams.mirror.groups.homes import Home
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.offset_sync.group_sync import HOMES
+from streams.mirror.routes.direct import DirectSource
+from streams.mirror.rules.commands import plan_resume
+from streams.mirror.rules.rules import Rule
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.settings_topic import load_settings
 from streams.web.mirror import add_routes

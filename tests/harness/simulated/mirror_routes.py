@@ -29,7 +29,7 @@ async def mirroring(edges, rules, **residencies):
     for topic in ("orders", topics.LOG, topics.MERGED):
         federation["a"].cluster.create(TopicSpec(topic, 1))
         federation["a"].cluster.append(topic, 0, NewRecord(b"patients/1", b"first"))
-    with patch("streams.mirror.io.catalog.LIST_S", 1):  # each hop has to find its new topic
+    with patch("streams.mirror.source.catalog.LIST_S", 1):  # each hop has to find its new topic
         federation.start()
         await federation.sleep(6)
     return federation

@@ -3,7 +3,7 @@
 import json
 
 from connectors.log import NewRecord, TopicSpec
-from streams.mirror.mirrormaker_records import read_checkpoint
+from streams.mirror.protocol.mirrormaker_records import read_checkpoint
 from tests.harness.simulated.mirror_regions import COPY
 
 CHECKPOINTS = "east.checkpoints.internal"

@@ -11,10 +11,10 @@ import random
 
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import LogUnavailableError
-from streams.mirror import offsets
-from streams.mirror.group_reports import move_report
-from streams.mirror.groups import Home
-from streams.mirror.rules import Rule
+from streams.mirror.groups.homes import Home
+from streams.mirror.offset_sync.reports import move_report
+from streams.mirror.positions import offset_map as offsets
+from streams.mirror.rules.rules import Rule
 from tests.harness.waiting import pause_s
 
 OTHER = {"east": "west", "west": "east"}

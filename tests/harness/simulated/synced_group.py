@@ -4,7 +4,7 @@ import contextlib
 
 import pytest
 
-from streams.mirror.groups import Home
+from streams.mirror.groups.homes import Home
 from tests.harness.simulated.mirror_regions import SOURCE, reading
 
 either_route = pytest.mark.parametrize("is_direct", [False, True], ids=["linked", "direct"])

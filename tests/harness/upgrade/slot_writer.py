@@ -17,8 +17,12 @@ from connectors.kafka.transactions import Transactions
 from connectors.log import NewRecord
 from connectors.record_batch import ZSTD, build_batch
 from schemas.errors import LogError
-from streams.mirror.io.slots import Position, Slot, Stored
 from streams.ownership import assignment
+
+try:
+    from streams.mirror.positions.slots import Position, Slot, Stored
+except ImportError:  # an earlier release
+    from streams.mirror.io.slots import Position, Slot, Stored
 
 
 async def write_next(slot, topic, partition):

@@ -8,9 +8,9 @@ from dwcp.config.region import parse_config
 from dwcp.node.fallbacks import Fallbacks
 from streams.federation.peers import Peer
 from streams.gossip.io.kafka_fallback import FallbackSettings
-from streams.mirror.io.fallback import copy_from_kafka
-from streams.mirror.io.mirror import Mirror, MirrorSettings
-from streams.mirror.rules import Rule
+from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.routes.fallback import copy_from_kafka
+from streams.mirror.rules.rules import Rule
 from tests.harness.links import (
     PARTITION_COUNT,
     Region,

@@ -11,8 +11,8 @@ from typing import Final
 from connectors.kafka.log import KafkaLog
 from schemas.errors import DwcpError
 from streams import topics
-from streams.mirror.io.mirror import Mirror, MirrorSettings
-from streams.mirror.rules import Rule
+from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.rules.rules import Rule
 from tests.harness.simulated.mirror import session
 from tests.harness.waiting import pause_s
 from tests.soak.kills.strangers import PATTERN

@@ -12,10 +12,10 @@ from aiohttp.test_utils import TestServer
 from connectors.log import NewRecord
 from connectors.record_batch import ZSTD, build_batch, read_records
 from schemas.errors import SchemaRegistryError
-from streams.mirror.io.checksums import digest
-from streams.mirror.io.registry import Registry
-from streams.mirror.io.schemas import SchemaTranslator, describe_schema
-from streams.mirror.rules import Rule
+from streams.mirror.inspection.checksums import digest
+from streams.mirror.registry.client import Registry
+from streams.mirror.registry.schema_translator import SchemaTranslator, describe_schema
+from streams.mirror.rules.rules import Rule
 
 RULES = {"domainRules": [{"name": "encrypt", "kind": "TRANSFORM", "type": "ENCRYPT"}]}
 LOOKS_FRAMED = b"\0\0\0\0\x01 but is plain Avro"
@@ -191,7 +191,7 @@ async def test_a_target_that_cannot_hold_the_schema_is_named(registries, field, 
 
 
 async def test_an_older_source_node_leaves_guids_as_they_are(registries, monkeypatch):
-    monkeypatch.setattr("streams.mirror.io.schemas.FOLLOWER_S", 0)
+    monkeypatch.setattr("streams.mirror.registry.schema_translator.FOLLOWER_S", 0)
     source, target = registries
     headers = (guid_header(source.add("orders-value", schema="order")),)
 

@@ -13,7 +13,7 @@ from schemas.errors import WriterFencedError
 from streams import topics
 from streams.app import follow_assignment
 from streams.faust_driver import PromptTransport
-from streams.mirror.io.slots import Position, Slot, Slots, Stored
+from streams.mirror.positions.slots import Position, Slot, Slots, Stored
 from streams.ownership.assignment import CAPABILITIES, Member
 from streams.ownership.io.assignor import SharingAssignor
 from tests.harness.kafka import unique_topic

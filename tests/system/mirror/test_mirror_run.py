@@ -11,7 +11,7 @@ from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
 from connectors.embedded.host import free_port
-from streams.mirror.mirrormaker_records import read_checkpoint
+from streams.mirror.protocol.mirrormaker_records import read_checkpoint
 from tests.harness.mirror_run import IDENTITY, two_clusters
 from tests.harness.polling import eventually
 from tests.harness.releases import THIRD, unpack_release

@@ -8,7 +8,7 @@ import pytest
 from connectors.embedded.broker import KafkaBroker
 from connectors.log import TopicSpec
 from streams import topics
-from streams.mirror.io.slots import Position, Slot, Stored
+from streams.mirror.positions.slots import Position, Slot, Stored
 from tests.harness.clusters import OnKafka
 from tests.harness.kafka import unique_topic
 

@@ -4,8 +4,8 @@ import json
 import subprocess
 import sys
 
-from streams.mirror.patterns import Pattern
-from streams.mirror.rules import RULES, Rule, Rules, stored_rule
+from streams.mirror.rules.patterns import Pattern
+from streams.mirror.rules.rules import RULES, Rule, Rules, stored_rule
 from tests.harness.releases import SECOND, unpack_release
 
 EXTENDED = [

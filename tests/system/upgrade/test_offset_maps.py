@@ -8,8 +8,7 @@ from connectors.log import LogRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.record_batch import rebuilt
 from streams import topics
-from streams.mirror import slot_contents
-from streams.mirror.io import slots
+from streams.mirror.positions import slot_contents, slots
 from tests.harness.releases import SECOND, unpack_release
 
 PLACE = ("orders", 0)

@@ -14,8 +14,8 @@ from click.testing import CliRunner
 from dwcp.cli import main
 from dwcp.client import http
 from schemas.errors import NodeError
-from streams.mirror.io.mirror import Mirror, MirrorSettings
-from streams.mirror.status import CopyStatus, topic_row
+from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.web.mirror import add_routes
 from streams.web.server.forwarding import FORWARDED
 from tests.harness.memory_region import (

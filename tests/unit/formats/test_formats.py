@@ -11,10 +11,10 @@ from connectors.log import LogRecord
 from schemas import registry
 from schemas.errors import PeerRefusedError
 from schemas.registry import decode_bare, encode_bare, event_header, fingerprint_of, wire_schema
-from streams.mirror import rules
-from streams.mirror.offsets import OffsetMap
-from streams.mirror.positions import Position, map_record, position_record, read_positions
-from streams.mirror.rules import RULES, Rule, Rules, stored_rule
+from streams.mirror.positions.offset_map import OffsetMap
+from streams.mirror.positions.records import Position, map_record, position_record, read_positions
+from streams.mirror.rules import rules
+from streams.mirror.rules.rules import RULES, Rule, Rules, stored_rule
 from streams.ownership import assignment
 from streams.state.snapshot import SnapshotReader
 from tests.harness.sessions import AMS, IAD, frames, inbound, outbound, tell

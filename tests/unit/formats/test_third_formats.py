@@ -7,8 +7,8 @@ import pytest
 
 from connectors.log import LogRecord
 from schemas.registry import event_header, fingerprint_of, wire_schema
-from streams.mirror.positions import position_record, read_positions
-from streams.mirror.rules import RULES, Rules, stored_rule
+from streams.mirror.positions.records import position_record, read_positions
+from streams.mirror.rules.rules import RULES, Rules, stored_rule
 from streams.ownership import assignment
 from transport.messages import supported_capabilities
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from streams.mirror.patterns import Pattern
+from streams.mirror.rules.patterns import Pattern
 
 IDENTITY = "replication.policy.class=org.apache.kafka.connect.mirror.IdentityReplicationPolicy\n"
 AWS_POLICY = "com.amazonaws.kafka.samples.CustomMM2ReplicationPolicy"

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streams.mirror.alignment import Digest, Window, align, compare
+from streams.mirror.inspection.alignment import Digest, Window, align, compare
 
 
 def log(letters):

@@ -20,7 +20,7 @@ from connectors.record_batch import (
     scan_fetch,
     sealed,
 )
-from streams.mirror.units import Range, UnitReader, UnitWriter
+from streams.mirror.protocol.units import Range, UnitReader, UnitWriter
 
 TP = ("orders", 0)
 PAYLOADS = st.none() | st.binary(max_size=40)

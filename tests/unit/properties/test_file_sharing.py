@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streams.mirror.rules import Rule
-from streams.mirror.sharing import Label, Selection, Worker, find_copiers
+from streams.mirror.rules.rules import Rule
+from streams.mirror.sharing.selection import Label, Selection, Worker, find_copiers
 
 TOPICS = ("x", "y", "dwcp.keys")
 rules = st.builds(

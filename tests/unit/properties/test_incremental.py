@@ -10,15 +10,15 @@ from hypothesis import strategies as st
 
 from connectors.kafka.wire import Remembered, TopicRows, UsualTail
 from connectors.log import LogRecord
-from streams.mirror.offsets import OffsetMap, Span
-from streams.mirror.positions import (
+from streams.mirror.groups.rotation import PER_ROUND_MIN, RECENT_ROUNDS, ROUNDS, Rotation
+from streams.mirror.positions.offset_map import OffsetMap, Span
+from streams.mirror.positions.records import (
     Position,
     map_record,
     map_update,
     position_record,
     read_positions,
 )
-from streams.mirror.rotation import PER_ROUND_MIN, RECENT_ROUNDS, ROUNDS, Rotation
 
 PLACE, POSITION = ("orders", 0), Position(0, "source", "target")
 NUMBERS = st.integers(-1, 1)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from connectors.log import LogRecord
 from connectors.record_batch import read_records, rebuilt
-from streams.mirror.units import Range, fitted, largest_batch
+from streams.mirror.protocol.units import Range, fitted, largest_batch
 
 LIMIT = 500
 END = 100

@@ -5,8 +5,8 @@ from unittest.mock import patch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streams.mirror import offsets
-from streams.mirror.offsets import OffsetMap, Span
+from streams.mirror.positions import offset_map as offsets
+from streams.mirror.positions.offset_map import OffsetMap, Span
 
 # Batches of a log: offsets of their records, with gaps as compaction and markers leave them.
 BATCHES = st.lists(

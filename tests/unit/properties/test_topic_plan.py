@@ -6,10 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connectors.log import SettingSource, TopicAcl, TopicDescription, TopicInfo
-from streams.mirror.patterns import Pattern, PatternIndex
-from streams.mirror.plan import TargetCluster, TargetTopic, plan_topic
-from streams.mirror.rules import Rule
-from streams.mirror.topic import SourceTopic
+from streams.mirror.model.source_topic import SourceTopic
+from streams.mirror.rules.patterns import Pattern, PatternIndex
+from streams.mirror.rules.rules import Rule
+from streams.mirror.topics.plan import TargetCluster, TargetTopic, plan_topic
 
 VALUES = {  # the first is Kafka's default
     "cleanup.policy": ["delete", "compact", "compact,delete"],

@@ -1,0 +1,1 @@
+"""`dwcp mirror promote`, and failback with `dwcp mirror reverse`."""

@@ -1,0 +1,182 @@
+"""Carries out `dwcp mirror promote` and `dwcp mirror reverse`."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
+from streams.mirror.cutover.commit_markers import marker_notes
+from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.copy_status import CATCHING_UP, UP, Row
+from streams.mirror.model.problems import Cause
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.protocol.queries import Json, QueryError
+from streams.mirror.rules.rules import match_rules, selection
+
+QUIET_S: Final = 2.0  # for which the source must not have grown
+BEGIN_S: Final = 20.0  # for reversed partitions to store their first position
+POLL_S: Final = 0.5
+ANSWER_S: Final = 8.0  # a lost region must not hold up a forced promotion for long
+
+Status = Callable[[], Awaitable[list[Row]]]
+"""Returns the rows of all nodes."""
+
+
+class Order(NamedTuple):
+    """What the operator asked for; `topic` is a name, a glob, or the pattern of a rule."""
+
+    source: str
+    topic: str
+    force: bool = False
+    dry_run: bool = False
+
+    def goes_ahead(self, problems: Sequence[str]) -> bool:
+        """Tell whether anything is to be changed."""
+        return not self.dry_run and (self.force or not problems)
+
+
+async def promote(
+    mirror: Mirror, order: Order, status: Status, settle: Callable[[], Awaitable[None]]
+) -> Json:
+    """Stop mirroring same-named topics for good; `settle` is `Settler.settle_region`.
+
+    Raises:
+        InvalidChangeError: There is no such mirror topic.
+        LogError: This region's Kafka is unavailable, or a mirrored record may still be committed.
+    """
+    source = order.source
+    await mirror.read_rules()
+    names = await mirror.reverser.same_named(source, order.topic)
+    # A topic that has no mirror topic yet is the one that lacks the most.
+    selected = selection(mirror.rules_of(source), order.topic)
+    unfilled = (
+        row["topic"]
+        for row in await status()
+        if row["from"] == source and row["partitions"] and row["cause"] != Cause.REFUSED
+    )
+    names = sorted({*names, *filter(selected.matches, unfilled)})
+    rules = match_rules(mirror.rules_of(source), names)
+    topics = [name for name, rule in rules.items() if rule.same_name]
+    if not topics:
+        remedy = (
+            f"no such topic is mirrored from {source} with --same-name; "
+            "other mirror topics need no promotion: use `dwcp mirror remove`"
+        )
+        raise InvalidChangeError("topic", order.topic, remedy)
+    mirror.require_current_nodes("topic", order.topic)
+    earlier = _ends(await _source_partitions(mirror, source, topics))
+
+    async def our_rows() -> list[Row]:
+        return [row for row in await status() if row["from"] == source and row["topic"] in topics]
+
+    async def report() -> Json:
+        rows = await our_rows()
+        at_source = await _source_partitions(mirror, source, topics) if earlier else []
+        doubts = await mirror.reverser.doubts(source, at_source)
+        return promotion_report(topics, rows, earlier, _ends(at_source), doubts)
+
+    await asyncio.sleep(QUIET_S if earlier else 0)
+    result = await report()
+    pending = [name for name in topics if not rules[name].promoted]
+    # A repeated command settles again: the first may have failed at that.
+    if order.goes_ahead(result["problems"] if pending else ()):
+        await mirror.change_all(
+            replace(mirror.covering_rule(source, name), paused=True, promoted=True)
+            for name in pending
+        )
+        try:
+            await settle()
+        except LogError as error:
+            text = "the promotion is stored, but mirrored records may still arrive"
+            remedy = "repeat the command, and start no producer before it succeeds"
+            raise LogUnavailableError(f"{text} ({error}): {remedy}") from error
+        result, pending = await report(), []  # a late producer may have written meanwhile
+    result["warnings"] += acl_warnings((rules[name] for name in topics), mirror.inspector.region)
+    return result | {"notes": marker_notes(topics), "topics": topics, "promoted": not pending}
+
+
+async def reverse(mirror: Mirror, order: Order, status: Status) -> Json:
+    """Mirror topics that were promoted in another region back into their originals here.
+
+    Raises:
+        InvalidChangeError: They are not promoted, or share no past with the topics here.
+        LogError: A Kafka is unavailable, or there is no link.
+    """
+    source, reverser = order.source, mirror.reverser
+    mirror.require_current_nodes("topic", order.topic)
+    await mirror.read_rules()
+    topics = await reverser.promoted_topics(source, order.topic)
+    # Under an earlier rule, a takeover may have found the place of only some partitions.
+    unplaced = {
+        row["topic"]
+        for row in await status()
+        if row["from"] == source
+        for entry in row["partitions"].values()
+        if entry.get("cause") in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
+    }
+    positions = await reverser.positions(source)
+    # After a restore, the rule and its positions are those of the topic that was lost.
+    for row in await mirror.inspector.partitions(source, topics):
+        position = positions.get((row["topic"], row["partition"]))
+        if position is not None and position.topic_id != row["topic_id"]:
+            unplaced.add(row["topic"])
+    plans = {name: reverser.stored(source, name) for name in topics if name not in unplaced}
+    done = {name: plan for name, plan in plans.items() if plan}
+    pending = [await reverser.plan(source, name, positions) for name in topics if name not in done]
+    problems = [text for plan in pending for text in plan.problems]
+    warnings = [f"{name} is mirrored from {source} already" for name in done]
+    if pending and order.goes_ahead(problems):
+        # A rule that was added earlier has stopped, because the topic holds records.
+        await mirror.change_all(
+            (replace(plan.rule, resume_at="again", resumed_ms=wall_ms()) for plan in pending),
+            {plan.rule.key: plan.reversal for plan in pending if plan.reversal},
+        )
+        warnings += await _await_begin(source, {plan.rule.topic for plan in pending}, status)
+    unreplicated = [
+        {
+            "topic": plan.rule.topic,
+            "partition": number,
+            "from_offset": partition.target,
+            "to_offset": partition.target_end,
+            "records": partition.unreplicated,
+        }
+        for plan in (*done.values(), *pending)
+        for number, partition in enumerate(plan.reversal.partitions if plan.reversal else ())
+        if partition.unreplicated
+    ]
+    return {
+        "topics": topics,
+        "problems": problems,
+        "warnings": warnings,
+        "unreplicated": unreplicated,
+        "reversed": not pending or order.goes_ahead(problems),
+    }
+
+
+async def _await_begin(source: str, topics: Collection[str], status: Status) -> list[str]:
+    """Wait until reversed topics are being mirrored; say which are not."""
+    deadline_s = now_s() + BEGIN_S
+    while True:
+        await asyncio.sleep(POLL_S)
+        rows = {row["topic"]: row for row in await status() if row["from"] == source}
+        held_up = {
+            name: rows.get(name, {}).get("reason") or "it is starting"
+            for name in sorted(topics)
+            if rows.get(name, {}).get("state") not in (UP, CATCHING_UP)
+        }
+        if not held_up or now_s() >= deadline_s:
+            return [f"{name} is not being mirrored yet: {why}" for name, why in held_up.items()]
+
+
+async def _source_partitions(mirror: Mirror, source: str, topics: Sequence[str]) -> list[Json]:
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            return await mirror.inspector.partitions(source, topics)
+    except (QueryError, TimeoutError):
+        return []
+
+
+def _ends(rows: Sequence[Json]) -> SourceEnds:
+    return {(row["topic"], row["partition"]): row["high_watermark"] for row in rows}

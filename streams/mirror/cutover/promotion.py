@@ -1,0 +1,76 @@
+"""Whether a same-named mirror topic holds all of its source, and may be promoted. Pure."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from datetime import timedelta
+from typing import Any
+
+from connectors.log import TopicPartition
+from streams.mirror.model.copy_status import Row
+from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
+from streams.mirror.rules.rules import Rule
+
+SourceEnds = Mapping[TopicPartition, int]
+"""The high watermark of each source partition that answered."""
+
+
+def promotion_report(
+    topics: Sequence[str],
+    rows: Sequence[Row],
+    earlier: SourceEnds,
+    ends: SourceEnds,
+    doubts: Mapping[TopicPartition, str],
+) -> dict[str, Any]:
+    """Return the `problems`, `warnings` and offsets `not_copied`, as JSON values.
+
+    Args:
+        topics: Those to promote.
+        rows: Their status on all nodes.
+        earlier: The source's ends a moment ago; lag 0 means little while producers write.
+        ends: Its ends now.
+        doubts: Why a position is worthless, which status learns later or, in a pause, never.
+    """
+    entries = {
+        (row["topic"], int(number)): entry
+        for row in rows
+        for number, entry in row["partitions"].items()
+    }
+    problems, not_copied = [], []
+    for tp in sorted({*entries, *ends, *((topic, 0) for topic in topics)}):
+        entry, end = entries.get(tp, {}), ends.get(tp)
+        offset = entry.get("offset")
+        if problem := next(_problems(entry, earlier.get(tp), end), doubts.get(tp)):
+            problems.append(f"{tp[0]}/{tp[1]}: {problem}")
+        if offset is None or offset != end:
+            count = None if offset is None or end is None or end < offset else end - offset
+            not_copied.append(
+                {"topic": tp[0], "partition": tp[1], "from_offset": offset, "offsets": count}
+            )
+    warnings = [text for row in rows for text in row.get("warnings", ())]
+    return {"problems": problems, "warnings": warnings, "not_copied": not_copied}
+
+
+def acl_warnings(rules: Iterable[Rule], region: str) -> list[str]:
+    """Say which rights are missing where an operator may think that all ACLs follow."""
+    text = (
+        f"only the read ACLs of topics are copied: if {region} enforces ACLs, grant those for "
+        "groups, writes and transactional ids before the clients start there"
+    )
+    return [text] if any(rule.follow_acls for rule in rules) else []
+
+
+def _problems(entry: Row, earlier: int | None, end: int | None) -> Iterator[str]:
+    offset = entry.get("offset")
+    status = ": ".join(
+        filter(None, (entry.get("state", "no node reports it"), entry.get("reason")))
+    )
+    if end is None:
+        rest = "its latest records" if offset is None else f"any records from offset {offset} on"
+        age_s = entry.get("stored_age_s")
+        age = "" if age_s is None else f" (stored {timedelta(seconds=round(age_s))} ago)"
+        yield f"the source does not answer, so {rest} may be missing{age}"
+    elif offset is None or offset > end or entry.get("cause") in OFFSETS_INCOMPARABLE:
+        yield f"its lag is unknown ({status})"
+    elif end != earlier:
+        yield "producers still write to the source: stop them first"
+    elif offset < end:
+        yield f"source offsets {offset} to {end - 1} are not mirrored ({status})"

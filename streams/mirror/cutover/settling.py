@@ -1,0 +1,125 @@
+"""Ends the transactions that were begun under an earlier rule.
+
+A rule that stops a topic takes effect on each node when that node reads it, and a transaction in
+flight then still commits, perhaps much later: after a quota, or when a lost Produce is retried.
+Producers that start meanwhile would see older records land behind theirs. So after storing such a
+rule, a command asks each node to *settle*: to read the rule, finish its transaction, and claim its
+slots anew, which fences the nodes that have left the group.
+
+If a node does not confirm that, the command fences all writers of the source region. A writer
+reads the rules after each claim, so the one that claims after the fence knows the new rule. The
+other topics of that source pause until their writers have claimed again.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final
+
+import structlog
+
+from connectors.log import Log, TopicPartition
+from schemas.errors import LogError, LogUnavailableError
+from streams import topics
+from streams.kafka_access import group_of
+from streams.mirror.positions.shared_writer import SharedWriter
+from streams.mirror.positions.slots import Slot, Slots, writer_id
+
+log = structlog.get_logger(__name__)
+
+SETTLE_S: Final = 10.0  # for the nodes to confirm
+FENCE_S: Final = 30.0
+POLL_S: Final = 0.05
+
+AskOthers = Callable[[], Coroutine[Any, Any, bool]]
+"""Has the region's other nodes settle, and tells whether all of them confirmed it."""
+
+
+class Settler:
+    """For the writers of one node; `read_rules` waits for the rules that are stored by now."""
+
+    def __init__(
+        self, log_: Log, region: str, slots: Slots, read_rules: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._log = log_
+        self._region = region
+        self._slots = slots
+        self._read_rules = read_rules
+        self._fencing = asyncio.Lock()  # fences share a transactional id
+
+    async def settle(self, source: str) -> None:
+        """Return when this node can commit nothing that the rules forbid; raises LogError."""
+        await self._read_rules()
+        slots = self._slots
+        numbers = [n for n in range(slots.count) if slots.share or slots.owns(source, "", n)]
+        own = [slots.get(source, number) for number in numbers]
+        # A node that writes nothing has not noticed if a stale one has claimed after it.
+        await asyncio.gather(*map(Slot.close, own))
+        await _open_all(own)
+        # An expelled node does not know all who write now.
+        await slots.get(source, 0).shared.membership.confirm()
+
+    async def settle_region(self, source: str, ask_others: AskOthers) -> None:
+        """As `settle`, for all nodes; the positions that anybody reads afterwards are final.
+
+        Raises:
+            LogError: A transaction may still commit.
+        """
+        try:
+            async with asyncio.timeout(FENCE_S):
+                if not await self._is_confirmed(source, ask_others):
+                    log.warning("mirror.fencing", source=source)
+                    async with self._fencing:
+                        await self._fence(source)
+                await self._await_markers()
+        except TimeoutError:
+            text = f"the transactions that mirror {source} have not ended in {FENCE_S:g} s"
+            raise LogUnavailableError(text) from None
+
+    async def _is_confirmed(self, source: str, ask_others: AskOthers) -> bool:
+        is_confirmed = False
+        try:
+            async with asyncio.timeout(SETTLE_S), asyncio.TaskGroup() as tasks:
+                tasks.create_task(self.settle(source))
+                others = tasks.create_task(ask_others())
+            is_confirmed = others.result()
+        except* (LogError, TimeoutError) as errors:
+            log.info("mirror.not_settled", source=source, error=repr(errors.exceptions[0]))
+        return is_confirmed
+
+    async def _fence(self, source: str) -> None:
+        """A claim keeps writers from committing; a new epoch also refuses their late Produce."""
+        writer = SharedWriter(self._log, f"{group_of(self._region)}-mirror-{source}-fence")
+        if (share := self._slots.share) is not None:
+            for number in range(1, share.total):
+                other = share._replace(number=number)
+                await writer.fence(writer_id(self._region, source, 0, other))
+        slots = [
+            Slot(self._log, self._region, source, number, shared=writer)
+            for number in range(self._slots.count)
+        ]
+        try:
+            await _open_all(slots)  # without a share, each also takes its slot's transactional id
+        finally:
+            await asyncio.gather(*map(Slot.close, slots))
+
+    async def _await_markers(self) -> None:
+        """Kafka confirms a commit before it writes the markers that make it readable."""
+        ends: dict[TopicPartition, int] = {}
+        tps = [(topics.MIRROR, number) for number in range(self._slots.count)]
+        while True:
+            pending = []
+            for tp, offsets in (await self._log.partition_offsets(tps)).items():
+                if isinstance(offsets, LogError):
+                    raise offsets
+                if offsets.last_stable_offset < ends.setdefault(tp, offsets.high_watermark):
+                    pending.append(tp)
+            if not (tps := pending):
+                return
+            await asyncio.sleep(POLL_S)
+
+
+async def _open_all(slots: list[Slot]) -> None:
+    """Opening waits for a slot's transaction, and aborts it if its writer has failed."""
+    for error in await asyncio.gather(*map(Slot.open, slots), return_exceptions=True):
+        if error is not None:
+            raise error

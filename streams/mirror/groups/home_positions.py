@@ -1,0 +1,167 @@
+"""Where a consumer group stands at its home, as other regions learn it. Pure."""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from operator import itemgetter
+from typing import Any, Final, NamedTuple
+
+from schemas.registry import Record
+from streams.mirror.groups.internal_topics import InternalTopic
+from streams.mirror.model.origin import Origin
+
+OWN: Final = "dwcp"  # stands for the protocol type of the groups in which DWCP's nodes share work
+
+
+class HomePosition(NamedTuple):
+    """A group's position in one partition. Nodes of release 0.1.0 report only `offset`.
+
+    Attributes:
+        offset: Translated to the origin's offsets; None if the reporting node cannot do that.
+        name: The topic that the group reads at its home: the origin, or a mirror topic.
+        committed: Its offset in that topic; None if it has committed only in other partitions.
+        topic_id: Of the origin topic that `offset` belongs to.
+        copied_to: If `name` is a mirror topic, the origin's offset that it has reached.
+        is_owner: The reporting node is in charge of the partition, so its word counts.
+        error: Why there is no `offset`.
+    """
+
+    offset: int | None
+    name: str = ""
+    committed: int | None = None
+    metadata: str = ""
+    topic_id: str = ""
+    copied_to: int | None = None
+    is_compacted: bool = False
+    is_owner: bool = False
+    error: str = ""
+
+    def commit_json(self) -> dict[str, Any]:
+        """Return the commit as the home's Kafka has it."""
+        return {"home_topic": self.name, "home_committed": self.committed}
+
+
+_FIELDS: Final = itemgetter(*HomePosition._fields)
+
+
+@dataclass(frozen=True, slots=True)
+class HomeGroup:
+    """A group at its home; with members, it may have committed more since.
+
+    Attributes:
+        protocol: Kafka's protocol type; None if its home runs a release that does not tell.
+        other_topics: Origin region and topic of the progress that `positions` does not hold.
+        has_joined: `has_members` stands for members, not only for an open transaction.
+        internal_topics: Of a Kafka Streams application; None if its home's release does not tell.
+    """
+
+    has_members: bool
+    positions: Mapping[Origin, HomePosition] = field(default_factory=dict)
+    error: str = ""
+    protocol: str | None = ""
+    other_topics: tuple[tuple[str, str], ...] = ()
+    has_joined: bool = False
+    internal_topics: tuple[InternalTopic, ...] | None = None
+
+    def reads_only_copies_of(self, region: str) -> bool:
+        """Tell whether all its offsets were left out for being on mirror topics of a region."""
+        return self.protocol != "share" and {at for at, _ in self.other_topics} == {region}
+
+    def why_not_synced(
+        self, home: str, region: str, is_mirrored: Callable[[str, str], bool]
+    ) -> dict[str, str]:
+        """Explain a group without positions to `region`, by one of three keys of its row.
+
+        With `error`, progress would be lost; with `left_out`, none; with `doubt`, nobody knows.
+        """
+        if self.positions or self.error or (self.other_topics and home == region):
+            return {}
+        if self.protocol is None:
+            return {"doubt": f"it has no offsets, or is a share group: upgrade {home} to tell"}
+        lost = [t for at, t in self.other_topics if at == region or is_mirrored(at, t)]
+        if self.protocol == "share" and lost:
+            return {
+                "error": f"it is a share group: its progress in {', '.join(lost)} cannot be "
+                f"synced, so in {region} it would start at share.auto.offset.reset; "
+                "exclude it from the rule to accept that"
+            }
+        if self.protocol == OWN:
+            reason = "it is DWCP's own group"
+        elif self.reads_only_copies_of(region):
+            reason = f"it reads only mirror topics of {region}, whose offsets need a failover"
+        elif self.other_topics:
+            reason = "it reads only topics that are not mirrored"
+        elif self.protocol in ("", "consumer", "streams", "share"):
+            reason = "it has no committed offsets"
+        else:
+            reason = f"it has the protocol type {self.protocol}, and no consumer offsets"
+        return {"left_out": reason}
+
+    @property
+    def offsets(self) -> dict[Origin, int]:
+        """The committed positions that are known, in the origins' offsets."""
+        return {
+            origin: position.offset
+            for origin, position in self.positions.items()
+            if position.offset is not None and position.committed is not None
+        }
+
+    def to_record(self, group: str) -> Record:
+        """Return it as a `MirrorGroup`, in which only `has_members` can prevent a failover."""
+        has_error = bool(self.error) or any(position.error for position in self.positions.values())
+        offsets = [{**origin._asdict(), "offset": at} for origin, at in self.offsets.items()]
+        return {"group": group, "has_members": self.has_members or has_error, "offsets": offsets}
+
+    def to_json(self) -> dict[str, Any]:
+        """Return it for a query reply."""
+        positions = [[origin, position._asdict()] for origin, position in self.positions.items()]
+        return {
+            "has_members": self.has_members,
+            "positions": positions,
+            "error": self.error,
+            "protocol": self.protocol,
+            "other_topics": self.other_topics,
+            "has_joined": self.has_joined,
+            "internal_topics": self.internal_topics,
+        }
+
+    @classmethod
+    def from_json(cls, report: Mapping[str, Any]) -> "HomeGroup":
+        """Read what `to_json` returned."""
+        positions = {
+            Origin(*origin): HomePosition(*_FIELDS(fields))
+            for origin, fields in report["positions"]
+        }
+        others = (*((region, topic) for region, topic in report.get("other_topics", ())),)
+        internal = report.get("internal_topics")
+        return cls(
+            report["has_members"],
+            positions,
+            report["error"],
+            report.get("protocol"),
+            others,
+            report.get("has_joined", False),
+            None if internal is None else (*(InternalTopic(*topic) for topic in internal),),
+        )
+
+
+def merge_replies(replies: Iterable[Mapping[str, HomeGroup]]) -> dict[str, HomeGroup]:
+    """Merge the groups that the nodes of a region report."""
+    merged: dict[str, HomeGroup] = {}
+    for name, group in (item for reply in replies for item in reply.items()):
+        before = merged.setdefault(name, group)
+        if before is group:
+            continue
+        positions = dict(before.positions)
+        for origin, position in group.positions.items():
+            if position.is_owner or origin not in positions:
+                positions[origin] = position
+        told = [g.internal_topics for g in (before, group) if g.internal_topics is not None]
+        merged[name] = replace(
+            before if group.protocol is None else group,
+            has_members=before.has_members or group.has_members,
+            positions=positions,
+            error=before.error or group.error,
+            has_joined=before.has_joined or group.has_joined,
+            internal_topics=(*sorted(set().union(*told)),) if told else None,
+        )
+    return merged

@@ -1,0 +1,1 @@
+"""Reads and compares the records of any region: hashes, checksums, `dwcp mirror verify`."""

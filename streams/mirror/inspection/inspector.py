@@ -1,0 +1,216 @@
+"""Looks at the topics of any region: ours in Kafka, the others' through their nodes.
+
+Only metadata and hashes cross the link, and none of a topic that may not go to the asking region.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Callable, Sequence
+from typing import Any, Final, NamedTuple
+
+from connectors.log import Log, PartitionOffsets, TopicDescription
+from connectors.record_batch import read_header, read_records
+from schemas.errors import LogError, LogUnavailableError, ResidencyError
+from streams.mirror.inspection.alignment import Digest, Window
+from streams.mirror.inspection.checksums import checksum, digest
+from streams.mirror.inspection.reader_acls import readers
+from streams.mirror.protocol.queries import Json, Queries
+from streams.mirror.registry.schema_ids import without_id
+
+RECORDS_MAX: Final = 100_000  # of one window
+BYTES_PER_RECORD: Final = 2_000  # a window of larger records holds fewer
+FETCH_S: Final = 10.0
+CHECKSUM_S: Final = 55.0  # the CLI waits 60 s
+
+
+class LogRange(NamedTuple):
+    """Offsets [start, end) of a partition; without `end`, up to the last stable offset."""
+
+    topic: str
+    partition: int
+    start: int
+    end: int | None = None
+
+
+class Inspector:
+    """Asks and answers. All methods raise `LogError`.
+
+    Args:
+        region: Ours.
+        log_: The region's log.
+        queries: Reaches the other regions.
+        refusal: Given one of our topics and a region, says why that region may not see it.
+    """
+
+    def __init__(
+        self, region: str, log_: Log, queries: Queries, refusal: Callable[[str, str], str]
+    ) -> None:
+        self.region = region
+        self.queries = queries
+        self.refusal = refusal
+        self._log = log_
+        queries.handlers |= {
+            "window": self._answer_window,
+            "bounds": self._answer_bounds,
+            "offsets_at": self._answer_offsets_at,
+            "checksum": self._answer_checksum,
+            "partitions": self._answer_partitions,
+            "describe": self._answer_describe,
+            "readers": self._answer_readers,
+        }
+
+    async def window(self, region: str, range_: LogRange, limit: int = RECORDS_MAX) -> Window:
+        """Return digests of about the first `limit` records that still exist in a range."""
+        if region != self.region:
+            reply = await self.queries.ask(region, "window", {"range": range_, "limit": limit})
+            return Window([Digest(*fields) for fields in reply["records"]], reply["unread_offsets"])
+        range_ = await self.existing(range_)
+        end, room_bytes = range_.end or 0, limit * BYTES_PER_RECORD
+        digests: list[Digest] = []
+        async with contextlib.aclosing(self.batches(range_)) as batches:
+            async for batch in batches:
+                if len(digests) >= limit or room_bytes <= 0:
+                    return Window(digests, end - read_header(batch).base_offset)
+                digests += (digest(record) for record in read_records(batch) if record.offset < end)
+                room_bytes -= len(batch)
+                await asyncio.sleep(0)  # hashing must not hold up heartbeats
+        return Window(digests)
+
+    async def bounds(self, region: str, topic: str, partition: int) -> PartitionOffsets:
+        """Return where a partition starts and ends."""
+        if region != self.region:
+            reply = await self.queries.ask(
+                region, "bounds", {"range": LogRange(topic, partition, 0)}
+            )
+            return PartitionOffsets(*(reply[name] for name in PartitionOffsets._fields))
+        bounds = (await self._log.partition_offsets([(topic, partition)]))[topic, partition]
+        if isinstance(bounds, LogError):
+            raise bounds
+        return bounds
+
+    async def offsets_at(
+        self, region: str, topic: str, partition: int, times_ms: Sequence[int]
+    ) -> list[int]:
+        """Return for each time the first offset that is not older, or else the end."""
+        if region != self.region:
+            arguments = {"range": LogRange(topic, partition, 0), "times_ms": times_ms}
+            return [*(await self.queries.ask(region, "offsets_at", arguments))["offsets"]]
+        return [
+            (await self._log.offsets_at(topic, {partition: max(0, int(time_ms))}))[partition]
+            for time_ms in times_ms
+        ]
+
+    async def existing(self, range_: LogRange) -> LogRange:
+        """Cut a range down to the offsets that our log has."""
+        tp = (range_.topic, range_.partition)
+        bounds = await self.bounds(self.region, *tp)
+        end = bounds.last_stable_offset if range_.end is None else range_.end
+        return LogRange(
+            *tp, max(range_.start, bounds.start_offset), min(end, bounds.high_watermark)
+        )
+
+    async def batches(self, range_: LogRange) -> AsyncGenerator[bytes, None]:
+        """Yield the committed batches of a range that `existing` returned."""
+        topic, partition, offset, end = range_
+        if end is None or offset >= end:
+            return
+        reader = await self._log.open_batches()
+        try:
+            reader.follow(topic, partition, offset)
+            while offset < end:
+                async with asyncio.timeout(FETCH_S):
+                    fetches = await reader.read()
+                for fetched in fetches:
+                    for batch in fetched.batches:
+                        if read_header(batch).base_offset < end:
+                            yield batch
+                    if fetched.error is not None:
+                        raise fetched.error
+                    offset = fetched.to_offset
+        except TimeoutError:
+            text = f"{topic}/{partition} has no leader, or an open transaction at offset {offset}"
+            raise LogUnavailableError(text) from None
+        finally:
+            await reader.close()
+
+    async def checksum(self, region: str, range_: LogRange, *, without_ids: bool) -> Any:
+        """See `checksums.checksum`."""
+        if region != self.region:
+            arguments = {"range": range_, "without_ids": without_ids}
+            return (await self.queries.ask(region, "checksum", arguments, CHECKSUM_S))["sum"]
+        topic, partition, start, end = range_
+        part = without_id if without_ids else bytes
+        return await checksum(self._log, topic, partition, (start, end or 0), part)
+
+    async def partitions(self, region: str, topics: Sequence[str]) -> list[Json]:
+        """Return topic id, start and high watermark of each partition that reports them."""
+        if region != self.region:
+            return [*(await self.queries.ask(region, "partitions", {"topics": topics}))["rows"]]
+        described = await self._log.inspect_topics(topics)
+        topic_ids = {
+            (name, partition): description.info.topic_id
+            for name, description in described.items()
+            if isinstance(description, TopicDescription)
+            for partition in range(description.info.partition_count)
+        }
+        return [
+            {"topic": tp[0], "partition": tp[1], "topic_id": topic_ids[tp], **bounds._asdict()}
+            for tp, bounds in (await self._log.partition_offsets([*topic_ids])).items()
+            if isinstance(bounds, PartitionOffsets)
+        ]
+
+    async def describe(self, region: str, topic: str) -> Json:
+        """Return a topic's effective settings, replicas and partitions."""
+        if region != self.region:
+            return {**(await self.queries.ask(region, "describe", {"topic": topic}))["topic"]}
+        description = (await self._log.inspect_topics([topic])).get(topic)
+        if not isinstance(description, TopicDescription):
+            raise description or LogUnavailableError(f"{region} has no topic {topic}")
+        return {
+            "settings": {**description.effective_settings},
+            "partition_count": description.info.partition_count,
+            "replication_factor": description.replication_factor,
+            "under_replicated": description.under_replicated,
+            "partitions": await self.partitions(region, [topic]),
+        }
+
+    async def readers(self, region: str, topic: str) -> list[Json]:
+        """Return the ACLs that allow or deny reading a topic."""
+        if region != self.region:
+            return [*(await self.queries.ask(region, "readers", {"topic": topic}))["acls"]]
+        return readers(await self._log.topic_acls(), topic)
+
+    async def _answer_describe(self, peer: str, query: Json) -> Json:
+        return {"topic": await self.describe(self.region, self._visible(peer, query["topic"]))}
+
+    async def _answer_readers(self, peer: str, query: Json) -> Json:
+        return {"acls": await self.readers(self.region, self._visible(peer, query["topic"]))}
+
+    async def _answer_bounds(self, peer: str, query: Json) -> Json:
+        return (await self.bounds(self.region, *self._permitted(peer, query)[:2]))._asdict()
+
+    async def _answer_offsets_at(self, peer: str, query: Json) -> Json:
+        topic, partition, *_ = self._permitted(peer, query)
+        return {"offsets": await self.offsets_at(self.region, topic, partition, query["times_ms"])}
+
+    async def _answer_window(self, peer: str, query: Json) -> Json:
+        limit = min(query["limit"], RECORDS_MAX)
+        return (await self.window(self.region, self._permitted(peer, query), limit))._asdict()
+
+    async def _answer_checksum(self, peer: str, query: Json) -> Json:
+        range_ = self._permitted(peer, query)
+        return {"sum": await self.checksum(self.region, range_, without_ids=query["without_ids"])}
+
+    async def _answer_partitions(self, peer: str, query: Json) -> Json:
+        topics = [topic for topic in map(str, query["topics"]) if not self.refusal(topic, peer)]
+        return {"rows": await self.partitions(self.region, topics)}
+
+    def _permitted(self, peer: str, query: Json) -> LogRange:
+        topic, partition, start, end = query["range"]
+        name = self._visible(peer, topic)
+        return LogRange(name, int(partition), int(start), None if end is None else int(end))
+
+    def _visible(self, peer: str, topic: object) -> str:
+        if refusal := self.refusal(str(topic), peer):
+            raise ResidencyError(refusal)
+        return str(topic)

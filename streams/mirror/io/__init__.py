@@ -1,1 +1,0 @@
-"""The parts of the mirror that wait for Kafka and for the link."""

@@ -1,0 +1,1 @@
+"""Stands in for MirrorMaker 2: heartbeats, checkpoints, and taking over its offsets."""

@@ -1,0 +1,174 @@
+"""Reads what a takeover from MirrorMaker 2 rests on: its offsets, and the ends of both logs."""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Sequence
+from typing import Final
+
+from connectors.log import Log, PartitionOffsets
+from connectors.record_batch import read_records
+from connectors.records import records_until
+from streams.mirror.inspection.alignment import Digest
+from streams.mirror.inspection.checksums import digest
+from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.mirrormaker.resume_offset import (
+    AmbiguousError,
+    StoredOffsets,
+    find_resume_offset,
+    first_gap,
+    is_offsets_topic,
+    offset_of_source,
+    read_offsets,
+)
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.timing import now_s
+from streams.mirror.rules.rules import Rule
+from streams.mirror.target.partition import Partition
+from streams.mirror.topics.topic import MirroredTopic
+
+TAILS: Final = (1_000, 10_000, 100_000)  # offsets compared; the next size if one does not settle it
+PAGE: Final = 10_000  # records per query
+SEARCHED_MAX: Final = 2_000_000  # source records before the first one of the tail
+CACHE_S: Final = 2.0
+
+
+class Takeover:
+    """Finds where MirrorMaker stopped. All coroutines raise `LogError`."""
+
+    def __init__(self, log_: Log, inspector: Inspector) -> None:
+        self._log = log_
+        self._inspector = inspector
+        self._cache: dict[str, tuple[float, StoredOffsets | None]] = {}
+        self._reading = asyncio.Lock()
+
+    async def stored_offsets(self, rule: Rule) -> StoredOffsets | None:
+        """Return MirrorMaker's offsets; None if this cluster has no topic for them."""
+        async with self._reading:
+            read_s, offsets = self._cache.get(rule.mm2_offsets, (-math.inf, None))
+            if now_s() - read_s > CACHE_S:
+                offsets = await self._read_offsets(rule.mm2_offsets)
+                self._cache[rule.mm2_offsets] = (now_s(), offsets)
+            return offsets
+
+    async def names(self, topic: MirroredTopic) -> bool:
+        """Tell whether MirrorMaker has stored an offset for any partition of a topic."""
+        offsets = await self.stored_offsets(topic.rule) or {}
+        return any(
+            _stored_offset(offsets, topic, number) is not None
+            for number in range(topic.source.info.partition_count)
+        )
+
+    async def resume_offset(
+        self, partition: Partition, target: PartitionOffsets, source: PartitionOffsets
+    ) -> int | None:
+        """Return the source offset to continue at, given the bounds of both partitions.
+
+        Returns:
+            None if MirrorMaker has left neither a record nor an offset.
+
+        Raises:
+            AmbiguousError: The records do not tell.
+        """
+        topic = partition.topic
+        stored = _stored_offset(
+            await self.stored_offsets(topic.rule) or {}, topic, partition.number
+        )
+        if stored is not None and stored > source.high_watermark:
+            raise AmbiguousError(
+                f"its stored offset {stored} is beyond the source's end, {source.high_watermark}: "
+                "the source topic was recreated or truncated",
+                None,
+            )
+        for size in TAILS:
+            start = max(target.start_offset, target.high_watermark - size)
+            is_last = start == target.start_offset or size == TAILS[-1]
+            tail_range = LogRange(*partition.target, start, target.high_watermark)
+            try:
+                offset = await self._compare(partition, tail_range, source, stored)
+            except AmbiguousError:
+                if is_last:
+                    raise
+                continue
+            # MirrorMaker may have died while it repeated the records since its stored offset.
+            # Only a tail that reaches back beyond those shows how far its previous run came.
+            if offset is not None and (is_last or offset - (stored or 0) < size // 2):
+                return offset
+        return stored  # retention has emptied the mirror partition
+
+    async def _compare(
+        self,
+        partition: Partition,
+        tail_range: LogRange,
+        source: PartitionOffsets,
+        stored: int | None,
+    ) -> int | None:
+        topic = partition.topic
+        tail, oldest_ms = await self._tail(tail_range)
+        if not tail:
+            return None
+        (start,) = await self._inspector.offsets_at(topic.rule.source, *partition.tp, [oldest_ms])
+        if oldest_ms <= 0:  # Kafka's time index skips records without a timestamp
+            start = source.start_offset
+        start = max(start, (stored or 0) - 4 * max(len(tail), TAILS[0]))
+        source_range = LogRange(*partition.tp, start, source.last_stable_offset)
+        records = await self._around(topic.rule.source, source_range, tail)
+        if not records and stored == source.start_offset:
+            return stored  # retention has removed exactly what was mirrored
+        is_compacted = topic.tombstone_ms is not None
+        offset = find_resume_offset(records, tail, stored, is_compacted=is_compacted)
+        # Going back to it would repeat all that follows, so that is left to the operator.
+        if not is_compacted and (gap := first_gap(records, tail, offset)) is not None:
+            text = (
+                f"MirrorMaker left records of {topic.name}/{partition.number} out, such as that "
+                f"at offset {gap}; `dwcp mirror resume` clears this warning"
+            )
+            partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
+        return offset
+
+    async def _tail(self, range_: LogRange) -> tuple[list[Digest], int]:
+        """Return the records of a range here, and their lowest timestamp."""
+        digests, times_ms = [], set()
+        async with contextlib.aclosing(self._inspector.batches(range_)) as batches:
+            async for batch in batches:
+                for record in read_records(batch):
+                    digests.append(digest(record))
+                    times_ms.add(record.record_time_ms)
+                await asyncio.sleep(0)  # hashing must not hold up heartbeats
+        return digests, min(times_ms, default=0)
+
+    async def _around(self, region: str, range_: LogRange, tail: Sequence[Digest]) -> list[Digest]:
+        """Return source records from the first that the tail holds until well after the last."""
+        contents = {record.content for record in tail}
+        margin = max(len(tail), TAILS[0])
+        records: list[Digest] = []
+        searched = since_match = 0
+        while searched < SEARCHED_MAX and since_match < margin and len(records) < 4 * margin:
+            page = await self._inspector.window(region, range_, min(margin, PAGE))
+            for record in page.records:
+                if records or record.content in contents:
+                    records.append(record)
+                    since_match = 0 if record.content in contents else since_match + 1
+                else:
+                    searched += 1
+            if not page.unread_offsets or not page.records:
+                break
+            range_ = range_._replace(start=page.records[-1].offset + 1)
+        return records
+
+    async def _read_offsets(self, named: str) -> StoredOffsets | None:
+        names = [named] if named else [*filter(is_offsets_topic, await self._log.list_topics())]
+        # Asked by name, Kafka reports a missing right instead of hiding the topic.
+        existing = await self._log.inspect_topics(names) if names else {}
+        newest = {}
+        for name in existing:
+            starts, ends = await self._log.start_offsets(name), await self._log.end_offsets(name)
+            async for _, record in records_until(self._log, name, starts, ends):
+                newest[name, record.key] = record
+        records = sorted(newest.values(), key=lambda record: record.record_time_ms)
+        return read_offsets(records) if existing else None
+
+
+def _stored_offset(offsets: StoredOffsets, topic: MirroredTopic, partition: int) -> int | None:
+    prefix = topic.target_name.removesuffix(topic.name)
+    return offset_of_source(offsets.get((topic.name, partition), {}), topic.rule.source, prefix)

@@ -1,0 +1,1 @@
+"""Small values that the other folders share: problems, states, marks, seams and clocks."""

@@ -1,0 +1,1 @@
+"""Commits the translated offsets of consumer groups here, and checks them for a failover."""

@@ -1,0 +1,429 @@
+"""Keeps the offsets of consumer groups in step with their home regions."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection
+from typing import Any, Final, NamedTuple
+
+import structlog
+
+from connectors.log import ConsumerGroups, GroupCommits, Log
+from schemas.errors import LogError
+from schemas.registry import Record
+from streams.kafka_access import group_of
+from streams.mirror.groups.home_groups import HomeGroups
+from streams.mirror.groups.home_positions import HomeGroup
+from streams.mirror.groups.homes import Home, Homes, matches
+from streams.mirror.groups.names import spelled_group
+from streams.mirror.groups.remote_groups import RemoteGroups
+from streams.mirror.groups.rotation import Rotation
+from streams.mirror.groups.rounds import Rounds, for_each
+from streams.mirror.groups.state_check import StateCheck
+from streams.mirror.groups.stored_homes import HOMES, StoredHomes
+from streams.mirror.model.timing import now_s
+from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
+from streams.mirror.offset_sync.move_check import check_move
+from streams.mirror.offset_sync.movement import QUIET_S, OffsetWatch
+from streams.mirror.offset_sync.reports import sync_state, unmatched_rules
+from streams.mirror.offset_sync.results import GroupResult
+from streams.mirror.offset_sync.stored_groups import StoredGroups
+from streams.mirror.translation.translator import Translator
+
+__all__ = ["HOMES", "LOOK_S", "GroupSync"]
+
+log = structlog.get_logger(__name__)
+
+LOOK_S: Final = 1.5  # between rounds, at the home and here
+READ_TOGETHER: Final = 64  # groups
+STALE_S: Final = 20.0  # an older round is no evidence
+WATCH_MAX_S: Final = QUIET_S + 4.0  # of a check, up to its second look; see `rounds.BUDGET_S`
+
+Row = dict[str, Any]
+
+
+class _Settled(NamedTuple):
+    """A synced group. Until its `inputs` change, it is carried again only when its turn comes."""
+
+    inputs: tuple[object, ...]
+    result: GroupResult
+
+
+class GroupSync:
+    """The consumer groups of one region, as one node sees them.
+
+    Args:
+        is_mirrored: Tells whether a rule selects a topic, given its region and name.
+
+    Attributes:
+        homes: Which groups are carried, and from where.
+        at_home: The groups that are at home here.
+        remote: What other regions report about theirs.
+        stored: What this region holds of them.
+        unsynced: Regions whose groups are translated, but committed here only by a failover.
+    """
+
+    def __init__(
+        self,
+        region: str,
+        log_: Log,
+        homes: Homes,
+        translator: Translator,
+        is_mirrored: Callable[[str, str], bool],
+    ) -> None:
+        self.homes = homes
+        self.queries = translator.inspector.queries
+        self.at_home = HomeGroups(region, log_, homes, translator)
+        self.remote = RemoteGroups(self.queries, translator.slots)
+        self.stored = StoredGroups(log_, homes, translator, is_mirrored)
+        self.unsynced: Collection[str] = ()
+        self._failing_over: list[str] = []  # patterns
+        self._region = region
+        self._log = log_
+        self._translator = translator
+        self._is_mirrored = is_mirrored
+        self._carrier = GroupCarrier(region, log_, translator)
+        self._states: dict[tuple[str, str], str] = {}  # by group and home
+        self._last_results: list[GroupResult] = []
+        self._last_round_s: float | None = None
+        self._settled: dict[tuple[str, str], _Settled] = {}
+        self._rotation = Rotation()
+        self._syncing = asyncio.Lock()
+        self._stored_homes = StoredHomes(log_, homes)
+        self._watch = OffsetWatch()
+        self._state_check = StateCheck(log_, translator, is_mirrored)
+        self._rounds = Rounds(self._sync_now)
+
+    async def run(self) -> None:
+        """Read our groups and carry the others', until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._repeat(self.at_home.poll))
+            tasks.create_task(self._repeat(self._sync_all))
+            tasks.create_task(self._repeat(self._stored_homes.repair))
+
+    async def rows(
+        self, pattern: str = "*", *, check: bool = False, commit: bool = False
+    ) -> list[Row]:
+        """Sync the groups of a pattern now and describe them; raises LogError.
+
+        With `check`, offsets that may still be moving are watched for a few seconds, and then the
+        position and internal topics of each group are compared with those at its home.
+        With `commit`, the offsets of `unsynced` regions are committed too.
+        """
+
+        async def look() -> list[GroupResult]:
+            return [r for r in await self._rounds.join(pattern) if matches(r.group, pattern)]
+
+        self._failing_over += [pattern] * commit
+        try:
+            deadline_s, results = now_s() + WATCH_MAX_S, await look()
+            waits = [u.until_s for r in results if _may_move(r) for _, u in r.unrest]
+            if check and waits and max(waits) <= deadline_s:
+                await asyncio.sleep(max(waits) - now_s() + 0.01)  # a timer may fire early
+                results = await look()
+        finally:
+            if commit:
+                self._failing_over.remove(pattern)
+        return self._rows(await self._checked(results) if check else results, pattern)
+
+    async def _checked(self, results: list[GroupResult]) -> list[GroupResult]:
+        # Callers share a round's results, and each needs an answer from after its own call.
+        results = [
+            r._replace(arrivals=[*map(self._state_check.by_rules, r.internal_topics)])
+            if r.internal_topics
+            else r
+            for r in results
+        ]
+        partitions = [
+            (r.home, carried) for r in results if _may_move(r) for carried in r.partitions
+        ]
+        topics = [
+            (r.home, topic, arrival)
+            for r in results
+            if r.is_known
+            for topic, arrival in zip(r.internal_topics, r.arrivals or (), strict=True)
+        ]
+        await asyncio.gather(
+            check_move(self._translator.inspector, partitions), self._state_check.check(topics)
+        )
+        return results
+
+    def last_rows(self) -> list[Row]:
+        """Describe all groups as of the last round, without a request to Kafka or a peer."""
+        results = [r for r in self._last_results if self.homes.is_from(r.group, r.home)]
+        if not self.is_current:
+            results = [result._replace(error="the offset sync is stalled") for result in results]
+        return self._rows(results, "*")
+
+    def not_synced(self) -> list[Row]:
+        """Name the other regions' groups and rules that the last round did not sync, and why."""
+        results = [r for r in self._last_results if self.homes.is_from(r.group, r.home)]
+        rules = [home for home in self.homes.all() if home.region not in ("", self._region)]
+        if not self.is_current:
+            stalled = {"state": "unknown", "reason": "the offset sync has no recent round"}
+            rows = [rule | stalled for rule in unmatched_rules(rules, (), ())]
+        else:
+            known = [{"group": result.group, "home": result.home} for result in results]
+            rows = unmatched_rules(rules, known, self.remote.silent)
+            troubled = (result.to_json() for result in results if result.state != "synced")
+            rows += [row | sync_state(row, self._region) for row in troubled]
+        return [
+            {"group": row.get("name", row["group"]), "from": row["home"], "to": self._region}
+            | {"state": row["state"], "reason": row["reason"]}
+            for row in rows
+        ]
+
+    def carried_from(self, home: str) -> dict[str, list[Carried]]:
+        """Return this node's partitions of a region's groups, as of the last round."""
+        return {r.group: r.partitions for r in self._last_results if r.home == home}
+
+    @property
+    def is_current(self) -> bool:
+        """Whether a round has succeeded recently."""
+        return self._last_round_s is not None and now_s() - self._last_round_s <= STALE_S
+
+    def _rows(self, results: list[GroupResult], pattern: str) -> list[Row]:
+        rows = [result.to_json() for result in results]
+        for name, group in self.at_home.groups.items():
+            if matches(name, pattern) and self.homes.region_of(name) == self._region:
+                rows.append(self._home_row(name, group))
+        return sorted(rows, key=lambda row: row["group"])
+
+    def state_counts(self) -> list[Row]:
+        """Count the groups of other regions by their sync state in the last round."""
+        counts = Counter((home, state) for (_, home), state in self._states.items())
+        return [{"home": home, "state": state, "groups": n} for (home, state), n in counts.items()]
+
+    async def hear(self, region: str, slots: Collection[int], said: Record) -> None:
+        """Take a `MirrorGroups` from the node that holds `slots` there; raises LogError."""
+        self.remote.on_pushed(region, slots, said["groups"])
+        homes = (Home(**fields) for fields in said["homes"])
+        await self.move(*(home for home in homes if home.moves))  # the others are configuration
+
+    async def move(self, *homes: Home) -> None:
+        """Let groups be at home elsewhere, for all nodes of the region, unless they know better.
+
+        Raises:
+            LogError: Kafka did not take it, or does not tell what was said before.
+        """
+        await self._stored_homes.save(homes)
+
+    async def read_homes(self) -> None:
+        """Read what commands have said up to now; raises LogError."""
+        await self._stored_homes.read()
+
+    def on_home(self, _: str, value: dict[str, Any]) -> None:
+        """Take what `dwcp.settings` says."""
+        self._stored_homes.on_record(Home(**value))
+
+    async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            try:
+                if not self.homes.is_complete:
+                    await self.read_homes()
+                await step()
+            except LogError as error:
+                log.warning("groups.unknown", error=str(error))
+            await asyncio.sleep(LOOK_S)
+
+    async def _sync_all(self) -> None:
+        try:
+            results = await self._sync(["*"], is_fresh=False)
+        except LogError:
+            self._states = dict.fromkeys(self._states, "failed")
+            raise
+        self._last_results, self._last_round_s = results, now_s()
+        self._states = {(result.group, result.home): result.state for result in results}
+        self._settled = {key: s for key, s in self._settled.items() if key in self._states}
+        self._carrier.keep_only({name for name, _ in self._states})
+
+    async def _sync_now(self, patterns: list[str]) -> list[GroupResult]:
+        await self._translator.slots.refresh()
+        await self.at_home.look(patterns)
+        return await self._sync(patterns, is_fresh=True)
+
+    async def _sync(self, patterns: list[str], *, is_fresh: bool) -> list[GroupResult]:
+        async with self._syncing:  # an older answer must not be committed after a newer one
+            regions = sorted(self.homes.regions(*patterns) - {self._region})
+            began_s = now_s()
+            fetched = await asyncio.gather(
+                *(self._fetch(region, patterns, is_fresh=is_fresh) for region in regions)
+            )
+            groups = {key: group for of_region in fetched for key, group in of_region.items()}
+            if not is_fresh:
+                self._watch.keep_only({name for name, _ in groups})
+            results = await self._carry(groups, is_fresh=is_fresh) if groups else []
+            results = [self._dated(result, began_s) for result in results]
+            for region in self.remote.silent.intersection(regions) - self.remote.answered_s.keys():
+                results += await self._from_storage(region, patterns, groups, is_fresh=is_fresh)
+            return results
+
+    async def _fetch(
+        self, home: str, patterns: list[str], *, is_fresh: bool
+    ) -> dict[tuple[str, str], HomeGroup]:
+        fetched = await self.remote.fetch(home, patterns, is_fresh=is_fresh)
+        groups = {(name, home): g for name, g in fetched.items() if self._is_from(name, home)}
+        for key, group in () if home in self.remote.silent else groups.items():
+            commits = {
+                origin: (position.committed, position.metadata)
+                for origin, position in group.positions.items()
+            }
+            self._watch.see(
+                key, commits, now_s(), has_members=group.has_joined, is_pending=group.has_members
+            )
+        return groups
+
+    def _is_from(self, name: str, home: str) -> bool:
+        return self.homes.is_from(name, home) and name != group_of(self._region)
+
+    def _dated(self, result: GroupResult, began_s: float) -> GroupResult:
+        """Add what changes with time alone, as of a round that read nothing before `began_s`."""
+        regions = (self._region, result.home) if result.is_known else ()
+        unrest = [(region, self._watch.unrest((result.group, region))) for region in regions]
+        answered_s = None if result.is_known else self.remote.answered_s.get(result.home)
+        return result._replace(
+            unrest=[(region, u) for region, u in unrest if u.until_s > began_s],
+            age_s=None if answered_s is None else round(now_s() - answered_s, 1),
+        )
+
+    async def _from_storage(
+        self, home: str, patterns: list[str], known: Collection[tuple[str, str]], *, is_fresh: bool
+    ) -> list[GroupResult]:
+        def is_wanted(name: str) -> bool:
+            is_selected = matches(name, *patterns) and self._is_from(name, home)
+            return is_selected and (name, home) not in known
+
+        def may_commit(name: str) -> bool:
+            return matches(name, *self._failing_over) and self.homes.is_from(name, home)
+
+        results = await self.stored.results(
+            home,
+            is_wanted,
+            may_commit if home in self.unsynced else None,
+            named=self.homes.spelled().union(filter(None, map(spelled_group, patterns))),
+            is_fresh=is_fresh,
+        )
+        return [result._replace(state="unknown") for result in results]
+
+    async def _carry(
+        self, groups: dict[tuple[str, str], HomeGroup], *, is_fresh: bool
+    ) -> list[GroupResult]:
+        results: list[GroupResult] = []
+        names = dict.fromkeys(name for name, _ in groups)
+        due = {*names} if is_fresh else self._rotation.due(names)
+        slots = self._translator.slots
+
+        def inputs(name: str, home: str) -> tuple[object, ...]:
+            is_silent, has_members = home in self.remote.silent, bool(active.get(name))
+            return home, is_silent, groups[name, home], has_members, slots.share, slots.held
+
+        async def carry(key: tuple[str, str]) -> None:
+            name, before = key[0], inputs(*key)
+            commits = stored.get(name)
+            result = await self._carry_one(
+                kafka, key, groups[key], commits, is_active=bool(active.get(name))
+            )
+            results.append(result)
+            if result.state == "synced" and not is_fresh:
+                self._settled[key] = _Settled(before, result)
+
+        async with self._log.consumer_groups() as kafka:
+            active, changed = await kafka.active(), []
+            for (name, home), group in groups.items():
+                if (
+                    name in active
+                    and not group.has_members
+                    and group.reads_only_copies_of(self._region)
+                ):
+                    continue  # the opposite direction has synced our group there
+                settled = self._settled.pop((name, home), None)
+                if settled and name not in due and settled.inputs == inputs(name, home):
+                    self._settled[name, home] = settled
+                    results.append(settled.result)
+                else:
+                    changed.append((name, home))
+            if not is_fresh:
+                self._rotation.note_changes(name for name, _ in changed if name not in due)
+            await self._carrier.survey(groups[key] for key in changed)
+            # In portions, so that what was read here is still recent when it is replaced.
+            for first in range(0, len(changed), READ_TOGETHER):
+                keys = changed[first : first + READ_TOGETHER]
+                stored = await kafka.commits_of(
+                    [key[0] for key in keys if self._carrier.concerns(groups[key])]
+                )
+                await for_each(keys, carry)
+        return results
+
+    async def _carry_one(
+        self,
+        kafka: ConsumerGroups,
+        key: tuple[str, str],
+        group: HomeGroup,
+        stored: GroupCommits | LogError | None,
+        *,
+        is_active: bool,
+    ) -> GroupResult:
+        name, home = key
+        is_deferred = home in self.unsynced and not matches(name, *self._failing_over)
+
+        def may_commit() -> bool:  # a command may have moved it meanwhile
+            return not (is_active or is_deferred) and self.homes.is_from(name, home)
+
+        partitions, error = [], group.error
+        try:
+            if isinstance(stored, LogError):
+                raise stored
+            if stored is not None:  # else this node owns none of its partitions
+                partitions = await self._carrier.carry(
+                    kafka, name, group, stored.commits, may_commit
+                )
+                self._watch_here(name, stored, partitions, is_active=is_active)
+        except LogError as failure:  # the other groups go on
+            log.warning("group.not_carried", group=name, error=str(failure))
+            error = str(failure)
+        for carried in partitions:
+            carried.is_deferred = is_deferred
+        members = {self._region: is_active, home: group.has_members}
+        members_in = [region for region, has_members in members.items() if has_members]
+        count = sum(position.committed is not None for position in group.positions.values())
+        is_known = home not in self.remote.silent
+        result = GroupResult(name, home, is_known, members_in, error, partitions, count)
+        if (internal := group.internal_topics) is None:
+            result = result._replace(arrivals=None)
+        elif internal:
+            arrivals = [*map(self._state_check.by_rules, internal)]
+            result = result._replace(internal_topics=internal, arrivals=arrivals)
+        if reason := group.why_not_synced(home, self._region, self._is_mirrored):
+            result = result._replace(
+                error=reason.get("error", error),
+                left_out=reason.get("left_out", ""),
+                doubt=reason.get("doubt", ""),
+            )
+        return result._replace(state=sync_state(result.to_json(), self._region)["state"])
+
+    def _watch_here(
+        self, name: str, stored: GroupCommits, partitions: list[Carried], *, is_active: bool
+    ) -> None:
+        """Watch only our own partitions: the sync of other nodes moves the others."""
+        key, before = (name, self._region), stored.commits
+        commits = {c.tp: before[c.tp] for c in partitions if c.tp in before}
+        self._watch.see(key, commits, now_s(), has_members=is_active, is_pending=stored.is_pending)
+        self._watch.note_own(key, {c.tp: c.commit for c in partitions if c.commit})
+
+    def _home_row(self, name: str, group: HomeGroup) -> Row:
+        return {
+            "group": name,
+            "home": self._region,
+            "is_known": True,
+            "members_in": [self._region] if group.has_members else [],
+            "error": group.error,
+            **group.why_not_synced(self._region, self._region, self._is_mirrored),
+            "partitions": [
+                origin._asdict() | {"offset": offset} | group.positions[origin].commit_json()
+                for origin, offset in group.offsets.items()
+                if group.positions[origin].is_owner
+            ],
+        }
+
+
+def _may_move(result: GroupResult) -> bool:
+    return result.is_known and not result.members_in

@@ -1,0 +1,89 @@
+"""Source records that were deleted before they were copied. Pure.
+
+A partition goes on without an operator in two cases. Under `on_overrun: continue` the offsets are
+lost, and a warning names them. Kafka Streams purges what it has processed from its repartition
+topics; if its group's commit confirms that, nothing is lost.
+
+A partition has one such warning, which sums up all overruns since it was last cleared. The text is
+all that is stored, because every release keeps and clears a position's warnings.
+"""
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from connectors.log import TopicPartition
+from streams.mirror.model.problems import Cause
+
+# Streams treats the two subscription topics of a foreign-key join as repartition topics too.
+_PURGED: Final = re.compile(
+    r"(.+)-(?:repartition|subscription-(?:registration|response)-topic"
+    r"|SUBSCRIPTION-(?:REGISTRATION|RESPONSE)-\d+-topic)"
+)
+_WARNING: Final = re.compile(
+    rf"{Cause.RECORDS_SKIPPED}: the source deleted (\d+) offsets? of \S+ uncopied, in (\d+) "
+    r"overruns?: (\d+ to \d+(?:, (?:\.\.\., )?\d+ to \d+)*);"
+)
+_NAMED_MAX: Final = 4  # gaps in a warning, which is written with every position
+
+
+class Loss(NamedTuple):
+    """What the overruns of a partition have cost.
+
+    Attributes:
+        offsets: How many in all. Transaction markers and aborted records count too.
+        gaps: The first one, and the latest ones.
+    """
+
+    offsets: int = 0
+    overruns: int = 0
+    gaps: tuple[range, ...] = ()
+
+    def warning(self, tp: TopicPartition) -> str:
+        """Return the text that `read_loss` reads."""
+        gaps = [f"{gap.start} to {gap.stop - 1}" for gap in self.gaps]
+        if self.overruns > len(gaps):
+            gaps.insert(1, "...")
+        return (
+            f"{Cause.RECORDS_SKIPPED}: the source deleted {_counted(self.offsets, 'offset')} of "
+            f"{tp[0]}/{tp[1]} uncopied, in {_counted(self.overruns, 'overrun')}: "
+            f"{', '.join(gaps)}; `dwcp mirror resume` clears this warning"
+        )
+
+
+def read_loss(warning: str) -> Loss | None:
+    """Return None for a warning about anything else."""
+    if (match := _WARNING.match(warning)) is None:
+        return None
+    bounds = re.findall(r"(\d+) to (\d+)", match[3])
+    gaps = (range(int(first), int(last) + 1) for first, last in bounds)
+    return Loss(int(match[1]), int(match[2]), (*gaps,))
+
+
+def with_gap(warnings: tuple[str, ...], tp: TopicPartition, gap: range) -> tuple[str, ...]:
+    """Return a partition's warnings after it has lost these offsets, if there are any."""
+    if not gap:
+        return warnings
+    offsets, overruns, gaps = next(filter(None, map(read_loss, warnings)), Loss())
+    named = (*gaps[:1], *(*gaps[1:], gap)[1 - _NAMED_MAX :])
+    loss = Loss(offsets + len(gap), overruns + 1, named)
+    return (*(text for text in warnings if read_loss(text) is None), loss.warning(tp))
+
+
+def loss_ahead(warnings: Iterable[str], offset: int) -> str:
+    """Return the warning about lost offsets, unless a reader at this source offset is past them."""
+    for text in warnings:
+        if (loss := read_loss(text)) and offset < max(gap.stop for gap in loss.gaps):
+            return text
+    return ""
+
+
+def application_ids(topic: str) -> list[str]:
+    """Return the Streams applications that may purge a topic; their ids can contain dashes."""
+    match = _PURGED.fullmatch(topic)
+    stem = match[1] if match else ""
+    return [stem[:at] for at in range(1, len(stem)) if stem[at] == "-"]
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -1,0 +1,1 @@
+"""Schema Registry: gives the schema ids in records the values of the target's registry."""

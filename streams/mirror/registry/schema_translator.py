@@ -1,0 +1,190 @@
+"""Schemas of copied topics: their ids become those of the region that the copy is in.
+
+The target asks over the link what an id of the source's registry stands for, and registers that in
+its own: neither region has to reach the other's registry.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+import structlog
+
+from connectors.decompression import OPEN_BYTES
+from connectors.errors import UnreadableBatchError
+from schemas.errors import SchemaRegistryError
+from schemas.registry import Record
+from streams.mirror.registry.client import Registry
+from streams.mirror.registry.schema_ids import NO_NUMBER, OpenedBatch, SchemaId, name_of, subject
+from streams.mirror.rules.rules import Rule, target_name
+
+log = structlog.get_logger(__name__)
+
+ANSWER_S: Final = 15.0
+FORGET_S: Final = 10.0  # that a number is no schema's: it may become one
+FOLLOWER_S: Final = 1.0  # after which all nodes of a registry know what was registered at one
+KNOWN_MAX: Final = 100_000  # numbers that look like ids may be many
+INLINE_BYTES: Final = 65_536  # more is opened in a thread
+
+KnownIds = dict[tuple[str, str, SchemaId], tuple[int | str, float]]
+"""Ids or GUIDs here, by region, topic and id there; each with the time until which that holds.
+
+An id 0 here: it is none, and stays. An id 0 there: all that have no entry of their own; after its
+time it only says that one of them was none.
+"""
+
+
+async def describe_schema(registry: Registry | None, asked: Record) -> Record:
+    """Answer what a schema of a topic of ours is."""
+    schema, versions, error = _schema_of(asked), None, ""
+    if registry is None:
+        error = "no mirror.schema_registry.url in its configuration, or no link to it"
+    else:
+        try:
+            name = subject(asked["topic"], schema)
+            if schema.guid:
+                versions = await registry.read_by_guid(name, schema.guid)
+            else:
+                versions = await registry.read(name, schema.number)
+        except SchemaRegistryError as failure:
+            error = str(failure)
+    return {**asked, "versions": versions, "error": error}
+
+
+class SchemaTranslator:
+    """Translates ids of one region's registry, within one session.
+
+    Args:
+        source: That region.
+        registry: Ours.
+        known: What was learnt; outlives the session.
+        ask: Sends a `MirrorRequest`.
+    """
+
+    def __init__(
+        self,
+        source: str,
+        registry: Registry | None,
+        known: KnownIds,
+        ask: Callable[[Record], None],
+    ) -> None:
+        self._source = source
+        self._registry = registry
+        self._known = known
+        self._ask = ask
+        self._learning: dict[tuple[str, SchemaId], asyncio.Task[int | str]] = {}
+        self._answers: dict[tuple[str, SchemaId], asyncio.Future[Record]] = {}
+
+    def hear(self, answers: Sequence[Record]) -> None:
+        """Take what the source says of schemas."""
+        for one in answers:
+            topic, schema = one["topic"], _schema_of(one)
+            if schema.number == NO_NUMBER and not schema.guid:
+                log.warning("schemas.no_guids", source=self._source, text="upgrade its nodes")
+                answered = [key for key in self._answers if key[0] == topic and key[1].guid]
+                answer = {"versions": [], "error": ""}  # the GUIDs stay, as they did before
+            else:
+                answered, answer = [(topic, schema)], one
+            for waiting in map(self._answers.get, answered):
+                if waiting is not None and not waiting.done():
+                    waiting.set_result(answer)
+
+    async def translated(self, rule: Rule, topic: str, batches: Sequence[bytes]) -> list[bytes]:
+        """Return batches of a topic with the ids of our registry.
+
+        Raises:
+            SchemaRegistryError: One of the registries does not do its part.
+        """
+        is_small = sum(map(len, batches)) <= INLINE_BYTES
+        translated: list[bytes] = []
+        while rest := batches[len(translated) :]:
+            translated += await self._translate_some(rule, topic, rest, is_small=is_small)
+            is_small = False  # if any are left, they expand a lot
+        return translated
+
+    async def _translate_some(
+        self, rule: Rule, topic: str, batches: Sequence[bytes], *, is_small: bool
+    ) -> list[bytes]:
+        try:
+            opened = _opened(batches) if is_small else await asyncio.to_thread(_opened, batches)
+        except UnreadableBatchError as error:
+            raise SchemaRegistryError(f"cannot translate schema ids: {error}") from error
+        wanted = {one for batch in opened for one in batch.ids}
+        # In turn: where keys are just numbers, the answer for one of them holds for all.
+        ids = {one: await self._here(rule, topic, one) for one in wanted}
+        return _closed(opened, ids) if is_small else await asyncio.to_thread(_closed, opened, ids)
+
+    async def _here(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
+        now_s = asyncio.get_running_loop().time()
+        for one in (schema, schema._replace(number=0)):
+            number, until_s = self._known.get((self._source, topic, one), (0, 0.0))
+            if until_s > now_s:
+                return number or name_of(schema)
+        learning = self._learning.get((topic, schema))
+        if learning is None:  # all partitions of a topic want it at once
+            learning = asyncio.create_task(self._learn(rule, topic, schema))
+            self._learning[topic, schema] = learning
+            learning.add_done_callback(lambda _: self._learning.pop((topic, schema)))
+        return await learning
+
+    async def _learn(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
+        if self._registry is None:
+            raise SchemaRegistryError("no mirror.schema_registry.url in our configuration")
+        others = (self._source, topic, schema._replace(number=0))
+        versions = await self._versions(topic, schema)
+        if not versions and others not in self._known:
+            # The registry may learn of it only now. Where numbers are just numbers, wait once.
+            await asyncio.sleep(FOLLOWER_S)
+            versions = await self._versions(topic, schema)
+        if len(self._known) >= KNOWN_MAX:
+            self._known.clear()
+        if versions:
+            write = self._registry.write_for_guid if schema.guid else self._registry.write
+            number: int | str = await write(versions, partial(target_name, rule))
+            self._known[self._source, topic, schema] = (number, math.inf)
+            self._known.pop(others, None)
+            return number
+        self._known.setdefault(others, (0, 0.0))
+        known = others if versions is None else (self._source, topic, schema)
+        self._known[known] = (0, asyncio.get_running_loop().time() + FORGET_S)
+        return name_of(schema)
+
+    async def _versions(self, topic: str, schema: SchemaId) -> list[str] | None:
+        """Ask the source what a schema is; see `Registry.read`."""
+        waiting: asyncio.Future[Record] = asyncio.get_running_loop().create_future()
+        self._answers[topic, schema] = waiting
+        asked = {"topic": topic, **schema._asdict()}
+        self._ask({"topics": None, "positions": [], "durable": [], "schemas": [asked]})
+        try:
+            async with asyncio.timeout(ANSWER_S):
+                answer = await waiting
+        except TimeoutError:
+            text = f"{self._source} does not say what schema {name_of(schema)} of {topic} is"
+            raise SchemaRegistryError(text) from None
+        finally:
+            del self._answers[topic, schema]
+        if answer["error"]:
+            raise SchemaRegistryError(f"{self._source}: {answer['error']}")
+        versions: list[str] | None = answer["versions"]
+        return versions
+
+
+def _schema_of(message: Record) -> SchemaId:
+    return SchemaId(message["is_key"], message["number"], message.get("guid", ""))
+
+
+def _opened(batches: Sequence[bytes]) -> list[OpenedBatch]:
+    """Open the first batches, until they reach `OPEN_BYTES`."""
+    opened, size = [], 0
+    for batch in batches:
+        opened.append(OpenedBatch(batch))
+        size += opened[-1].size_bytes
+        if size >= OPEN_BYTES:
+            break
+    return opened
+
+
+def _closed(opened: Sequence[OpenedBatch], ids: dict[SchemaId, int | str]) -> list[bytes]:
+    return [batch.closed(ids) for batch in opened]

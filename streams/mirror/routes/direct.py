@@ -1,0 +1,238 @@
+"""Mirrors from a cluster that has no node: the source's end runs in the target's process.
+
+It only reads the source cluster. If that cluster is a target too, its `dwcp.settings` and
+`dwcp.mirror` say which of its topics are copies of ours, and which groups have failed over to it.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+import structlog
+
+from connectors.log import Log, TopicDescription
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import DwcpError, LogError
+from streams import topics
+from streams.mirror.cutover.reversal import Reverser
+from streams.mirror.groups.home_groups import HomeGroups
+from streams.mirror.groups.home_positions import HomeGroup
+from streams.mirror.groups.homes import Home
+from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.mirror import Mirror
+from streams.mirror.offset_sync.group_sync import HOMES, LOOK_S
+from streams.mirror.positions.stored_slots import StoredSlots
+from streams.mirror.protocol.queries import Json, Queries, QueryClient, QueryServer
+from streams.mirror.routes.restore import LostTopics
+from streams.mirror.rules.rules import RULES, SAME_NAMED, Rule, Rules, is_internal, match_rules
+from streams.mirror.source.catalog import DENIED_RETRY_S
+from streams.mirror.translation.translator import Translator
+from streams.settings_topic import follow_settings
+
+log = structlog.get_logger(__name__)
+
+WATCH_S: Final = 1.0
+RETRY_S: Final = 5.0
+
+
+class _ReturningRules(Rules):
+    """What a source mirrors from our region. Its mirror topics of other regions may be chained.
+
+    Attributes:
+        restored: Same-named mirror topics that count as the source's own; see `restore`.
+    """
+
+    def __init__(self, region: str) -> None:
+        super().__init__()
+        self.restored: set[str] = set()
+        self._region = region
+
+    def source_of(self, copy: str) -> str:
+        return "" if copy in self.restored else super().source_of(copy)
+
+    def standbys(self) -> list[str]:
+        """Return the same-named mirror topics, restored or not."""
+        names = {mark.partition("/")[2] for mark in self.same_named}
+        return [name for name in names if Rules.source_of(self, name) == self._region]
+
+    def note_renamed(self, name: str, origin: Iterable[str]) -> None:
+        source, topic = origin
+        if source == self._region:
+            super().note_renamed(name, (source, topic))
+
+
+class DirectSource:
+    """Serves one source cluster to a node's mirror whenever no link does.
+
+    Args:
+        mirror: Of the target region.
+        source: The source's region name.
+        source_log: Its cluster.
+        reverse_prefix: What the names of our topics' mirror topics there begin with.
+    """
+
+    def __init__(self, mirror: Mirror, source: str, source_log: Log, reverse_prefix: str) -> None:
+        self._mirror = mirror
+        self._source = source
+        self._target = mirror.inspector.region
+        self._log = source_log
+        self._reverse_prefix = reverse_prefix
+        self._source_rules = _ReturningRules(self._target)
+        self._hidden_regions: set[str] = set()
+        self._source_peers: set[str] = set()
+        self._slots = StoredSlots(source_log, source)
+        self._queries = Queries()
+        inspector = Inspector(source, source_log, self._queries, self._refusal)
+        translator = Translator(source_log, self._slots, inspector, {}, self._origin_of)
+        self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
+        self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
+        self._all_groups = self._queries.handlers["groups"]
+        self._queries.handlers["groups"] = self._answer_groups
+        self._lost = LostTopics(self._target, mirror.log, source, source_log)
+        self._moves: dict[str, Home] = {}
+        mirror.source_logs[source] = source_log
+        mirror.homes.is_foreign = self._is_foreign
+
+    async def run(self) -> None:
+        """Run until cancelled. Errors of the source cluster end up in the mirror's status."""
+        while True:
+            try:
+                if not self._mirror.is_linked(self._source):
+                    await self._serve_until_linked()
+            except* DwcpError as errors:
+                log.warning("mirror.source_failed", source=self._source, error=repr(errors))
+            await asyncio.sleep(WATCH_S)
+
+    async def _serve_until_linked(self) -> None:
+        ours = self._mirror.inspector.queries
+        jobs = (
+            self._mirror.take_from_kafka(
+                self._source, self._log, (self._source_rules, self._hidden_regions)
+            ),
+            _connect(ours, self._target, self._queries, self._source),
+            _connect(self._queries, self._source, ours, self._target),
+            self._follow_source_settings(),
+            self._keep_reading_groups(),
+            self._keep_finding_lost(),
+        )
+        async with asyncio.TaskGroup() as group:
+            tasks = [*map(group.create_task, jobs)]
+            while not self._mirror.is_linked(self._source):
+                await asyncio.wait(tasks, timeout=WATCH_S)
+            log.info("mirror.source_linked", source=self._source)
+            for task in tasks:
+                task.cancel()
+
+    async def _follow_source_settings(self) -> None:
+        description: TopicDescription | LogError | None = None
+        while True:
+            with contextlib.suppress(LogError):  # the catalog reports an unreachable source
+                description = (await self._log.inspect_topics([topics.MIRROR])).get(topics.MIRROR)
+            if isinstance(description, TopicDescription):
+                break
+            is_denied = isinstance(description, KafkaAccessError)
+            await asyncio.sleep(DENIED_RETRY_S if is_denied else RETRY_S)
+        self._slots.count = description.info.partition_count
+        # Its rules may be in a file, but it marks each same-named copy in Kafka.
+        any_copy = Rule(self._target, "*", same_name=True)
+        self._source_rules.change(any_copy.key, any_copy)
+        self._source_peers.add(self._target)
+        # MirrorMaker's file says by its exclusions which names are those of mirror topics.
+        if not any(rule.defaults_from for rule in self._mirror.rules_of(self._source)):
+            self._hidden_regions.add(self._target)
+        await follow_settings(self._log, "", self._on_setting, lambda: None)
+
+    async def _keep_finding_lost(self) -> None:
+        rules = self._source_rules
+        while True:
+            await asyncio.sleep(RETRY_S)
+            wanted = match_rules(self._mirror.rules_of(self._source), rules.standbys())
+            try:
+                rules.restored = await self._lost.among([n for n in wanted if wanted[n].same_name])
+            except LogError as error:
+                log.warning("mirror.topics_unknown", source=self._source, error=str(error))
+
+    def _on_setting(self, key: str, value: Any) -> None:
+        if key.startswith(SAME_NAMED):
+            self._source_rules.same_named.add(key.removeprefix(SAME_NAMED))
+        elif key.startswith(RULES) and key.partition("/")[2].startswith(f"{self._target}/"):
+            self._source_rules.load(key.removeprefix(RULES), value)  # a promoted topic is no copy
+        elif key.startswith(HOMES) and (home := Home(**value)).before and home.region:
+            self._moves[home.group] = home
+
+    def _is_foreign(self, home: Home) -> bool:
+        """Commands for the sources of other files are stored in the same `dwcp.settings`."""
+        others = {home.region, home.before} - {self._target, ""}
+        known = {*self._mirror.regions, *self._mirror.federation()}
+        return bool(home.moves and others) and others.isdisjoint(known)
+
+    async def _keep_reading_groups(self) -> None:
+        last_error = ""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            self._slots.expire()
+            try:
+                await self._mirror.group_sync.move(*self._moves.values())
+                if self._mirror.homes.is_complete:
+                    await self._groups.poll()
+                last_error = ""
+            except LogError as error:
+                if str(error) != last_error:
+                    log.warning("groups.unknown", source=self._source, error=str(error))
+                last_error = str(error)
+
+    async def _answer_groups(self, peer: str, query: Json) -> Json:
+        self._slots.expire()
+        return await self._all_groups(peer, query)
+
+    def _select(
+        self, all_groups: dict[str, HomeGroup], patterns: Sequence[str]
+    ) -> dict[str, HomeGroup]:
+        """Choose the source's groups; a wide pattern covers only what this direction mirrors.
+
+        With flows both ways, both clusters claim every group. Offsets in copies of our own topics
+        may then be our sync's own commits, and carrying them back would undo an offset reset. They
+        come back only for a group that a command has named.
+        """
+        names = {origin.topic for group in all_groups.values() for origin in group.positions}
+        mirrored = match_rules(self._mirror.rules_of(self._source), names)
+        named = {*patterns} - {"*"}
+        groups = {}
+        for name, group in all_groups.items():
+            home = self._mirror.homes.of(name)
+            outgoing = {o: at for o, at in group.positions.items() if o.region == self._source}
+            is_mirrored = any(origin.topic in mirrored for origin in outgoing)
+            is_chosen = home is not None and (home.moves or home.group in named)
+            is_named = name in named or (home is not None and home.group == name)
+            if is_named or (is_chosen and (is_mirrored or len(outgoing) < len(group.positions))):
+                groups[name] = group
+            elif is_mirrored or not group.positions:
+                groups[name] = replace(group, positions=outgoing)
+            else:
+                others = sorted({(origin.region, origin.topic) for origin in group.positions})
+                groups[name] = replace(group, positions={}, other_topics=(*others,))
+        return groups
+
+    def _origin_of(self, topic: str) -> tuple[str, str]:
+        if self._source_peers and self._reverse_prefix and topic.startswith(self._reverse_prefix):
+            return self._target, topic.removeprefix(self._reverse_prefix)
+        return self._source_rules.source_of(topic) or self._source, topic
+
+    def _refusal(self, topic: str, peer: str) -> str:
+        if is_internal(topic):
+            return f"{topic} is Kafka's or DWCP's own topic"
+        return self._mirror.residency.refusal(topic, peer)
+
+
+async def _connect(asker: Queries, asker_region: str, answerer: Queries, region: str) -> None:
+    """Let one end query the other as if over a link, until cancelled."""
+
+    def send(query: bytes) -> None:
+        server.on_query(query)
+
+    client = QueryClient(region, send)
+    server = QueryServer(asker_region, answerer.handlers, client.on_reply)
+    with asker.connected(region, client):
+        await server.run()

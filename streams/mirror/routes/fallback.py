@@ -1,0 +1,84 @@
+"""Copies topics straight from a peer's Kafka while no link from the peer is open."""
+
+import asyncio
+import json
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+
+from connectors.log import Log, NewRecord
+from connectors.records import records_until
+from connectors.regions import REGION_TOPIC, check_owner, region_of
+from schemas.errors import DwcpError, LogError
+from streams.mirror.mirror import Mirror
+
+log = structlog.get_logger(__name__)
+
+WATCH_S: Final = 0.2
+RETRY_S: Final = 5.0
+SWITCH_S: Final = 2.0  # between looks at `mirror.enabled`, ours or a peer's
+SWITCH_KEY: Final = b"dwcp:mirror"  # in `dwcp.region`, which a fallback may read
+
+
+async def publish_switch(log_: Log, is_enabled: Callable[[], bool | None]) -> None:
+    """Tell readers of our Kafka whether any of our nodes runs the mirror; None: not known yet."""
+    published = None
+    while True:
+        enabled = is_enabled()
+        try:
+            if enabled not in (None, published) and enabled != await _read_switch(log_):
+                value = json.dumps({"enabled": enabled}).encode()
+                await log_.append(REGION_TOPIC, 0, [NewRecord(SWITCH_KEY, value)])
+            published = enabled
+        except LogError as error:
+            log.warning("mirror.switch_not_published", error=str(error))
+        await asyncio.sleep(SWITCH_S)
+
+
+async def _read_switch(log_: Log) -> bool:
+    """Return what a region has published; without a record its mirror counts as enabled."""
+    starts, ends = await log_.start_offsets(REGION_TOPIC), await log_.end_offsets(REGION_TOPIC)
+    enabled = True
+    async for _, record in records_until(log_, REGION_TOPIC, starts, ends):
+        if record.key == SWITCH_KEY:
+            try:
+                enabled = bool(json.loads(record.value or b"")["enabled"])
+            except (ValueError, TypeError, KeyError) as error:
+                log.warning("mirror.switch_ignored", error=repr(error))
+    return enabled
+
+
+async def copy_from_kafka(
+    mirror: Mirror, peer: str, peer_log: Log, after_s: float, is_cut_off: Callable[[], bool]
+) -> None:
+    """Copy whenever a peer has been cut off for `after_s`; until cancelled."""
+    loop = asyncio.get_running_loop()
+    linked_s = loop.time()
+    while True:
+        await asyncio.sleep(WATCH_S)
+        if not is_cut_off():
+            linked_s = loop.time()
+        if loop.time() - linked_s < after_s:
+            continue
+        try:
+            check_owner(peer, await region_of(peer_log))
+            if not await _read_switch(peer_log):
+                await asyncio.sleep(RETRY_S)
+                continue
+            async with asyncio.TaskGroup() as tasks:
+                copying = tasks.create_task(mirror.take_from_kafka(peer, peer_log))
+                # A link takes over by itself, so it does not matter how soon this ends.
+                while is_cut_off() and await _is_still_enabled(peer_log):
+                    await asyncio.wait([copying], timeout=SWITCH_S)
+                copying.cancel()
+        except* DwcpError as group:
+            log.warning("mirror.fallback_failed", peer=peer, error=str(group.exceptions[0]))
+            await asyncio.sleep(RETRY_S)
+
+
+async def _is_still_enabled(peer_log: Log) -> bool:
+    try:
+        return await _read_switch(peer_log)
+    except LogError:
+        return True  # trouble with this one partition must not stop all others

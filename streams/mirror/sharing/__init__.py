@@ -1,0 +1,1 @@
+"""Which node of the consumer group mirrors which partition."""

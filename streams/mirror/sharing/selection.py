@@ -1,0 +1,167 @@
+"""Who copies a partition when the processes of one consumer group have different files. Pure.
+
+With equal files, partition number n goes to share n modulo the number of shares. A process whose
+file does not select the topic passes its partitions on to those whose files do. If these disagree
+on how to mirror it, the file of the longest-running process counts.
+
+Two processes of one group generation do not fence each other, so all must reach the same answer.
+It therefore rests on the files alone, which cannot change within a generation. Release 0.2.0 passes
+nothing on and takes nothing over: its share stays its own wherever it may know the topic.
+"""
+
+import base64
+import hashlib
+import json
+import zlib
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from streams.mirror.rules.rules import Rule, RuleIndex, is_control, read_rule, target_name
+
+_LABEL: Final = "file:"
+_BYTES_MAX: Final = 64 << 20
+
+
+class Selection:
+    """What a process's file selects.
+
+    Args:
+        rules: Those of the file.
+        flows: For each source that is read directly, the rest of what the file says about it.
+    """
+
+    def __init__(self, rules: Iterable[Rule], flows: Mapping[str, str]) -> None:
+        self.rules = sorted(rules, key=lambda rule: rule.key)
+        self.flows = flows
+        sources = {rule.source for rule in self.rules}
+        self._indexes = {s: RuleIndex(r for r in self.rules if r.source == s) for s in sources}
+
+    @classmethod
+    def decode(cls, text: str) -> "Selection":
+        """Read `encoded`; raises ValueError."""
+        try:
+            content = zlib.decompressobj().decompress(base64.b64decode(text), _BYTES_MAX)
+        except zlib.error as error:
+            raise ValueError(str(error)) from None
+        rules, flows = json.loads(content)
+        return cls(map(read_rule, rules), flows)
+
+    @cached_property
+    def encoded(self) -> str:
+        """Compressed, because each rule of a long list repeats the exclusions."""
+        return base64.b64encode(zlib.compress(self._content)).decode()
+
+    @cached_property
+    def digest(self) -> str:
+        """Equal for equal selections."""
+        return hashlib.sha256(self._content).hexdigest()[:16]
+
+    @property
+    def _content(self) -> bytes:
+        return json.dumps([[r.to_json() for r in self.rules], self.flows], sort_keys=True).encode()
+
+    def rule_for(self, source: str, topic: str) -> Rule | None:
+        """Return the rule that selects a topic."""
+        return self._indexes[source].rule_for(topic) if source in self._indexes else None
+
+
+class Label(NamedTuple):
+    """What a process tells its group. It travels as a role, which every release passes on."""
+
+    started_ms: int
+    digest: str
+
+    def __str__(self) -> str:
+        return f"{_LABEL}{self.started_ms}:{self.digest}"
+
+    @classmethod
+    def among(cls, roles: Iterable[str]) -> "Label | None":
+        """Find it among a member's roles; release 0.2.0 has none."""
+        for role in roles:
+            started_ms, _, digest = role.removeprefix(_LABEL).partition(":")
+            if role.startswith(_LABEL) and started_ms.isdecimal():
+                return cls(int(started_ms), digest)
+        return None
+
+
+class Worker(NamedTuple):
+    """A process with a share. `selection` is None if that of an old release is not known."""
+
+    node: str
+    label: Label | None
+    selection: Selection | None
+
+
+class Copiers(NamedTuple):
+    """The processes that copy one topic, by their share numbers.
+
+    Attributes:
+        keeping: Old processes that know the topic, and so copy their share of it.
+        willing: New processes that copy it; they take the partitions of all others.
+        conflict: Says which files disagree about the topic, and what follows.
+    """
+
+    total: int
+    keeping: Sequence[int]
+    willing: Sequence[int]
+    conflict: str = ""
+
+    def owner(self, number: int) -> int | None:
+        """Return the share that copies the partition with this number in the `TopicOrder`."""
+        share = number % self.total
+        if share in self.keeping or share in self.willing:
+            return share
+        return self.willing[number // self.total % len(self.willing)] if self.willing else None
+
+
+def find_copiers(workers: Sequence[Worker], source: str, topic: str, *, is_stored: bool) -> Copiers:
+    """Decide who copies a topic; `is_stored` if a command's rule covers it, which all can read."""
+    is_common = is_stored or is_control(topic)  # DWCP's own may be mirrored without any rule
+    rules = {
+        share: rule
+        for share, worker in enumerate(workers)
+        if worker.selection and (rule := worker.selection.rule_for(source, topic))
+    }
+    old = [share for share, worker in enumerate(workers) if worker.label is None]
+    keeping = [s for s in old if is_common or s in rules or workers[s].selection is None]
+    new = sorted((label, s) for s in rules if (label := workers[s].label) is not None)
+    if not new:
+        return Copiers(len(workers), old, [s for s in range(len(workers)) if s not in old])
+    senior = new[0][1]
+    name = target_name(rules[senior], topic)
+    for share in old:
+        if share in rules and (other := target_name(rules[share], topic)) != name:
+            text = (
+                f"{workers[share].node} runs an older release and mirrors its share of {topic} to "
+                f"{other}, not to {name}; nobody copies the rest until it stops"
+            )
+            return Copiers(len(workers), keeping, [], text)
+    differences = {
+        share: _differences(workers[senior], workers[share], source, topic) for _, share in new
+    }
+    conflict = next(
+        (
+            f"the files of {workers[senior].node} and {workers[share].node} both select {topic}, "
+            f"but differ in {', '.join(names)}; that of {workers[senior].node} counts while it runs"
+            for share, names in differences.items()
+            if names
+        ),
+        "",
+    )
+    willing = sorted(share for share, names in differences.items() if not names)
+    return Copiers(len(workers), keeping, willing, conflict)
+
+
+def _differences(first: Worker, second: Worker, source: str, topic: str) -> list[str]:
+    def options(worker: Worker) -> dict[str, object]:
+        assert worker.selection is not None, "it selects the topic"
+        rule = worker.selection.rule_for(source, topic)
+        assert rule is not None, "it selects the topic"
+        named = replace(rule, rename=target_name(rule, topic), same_name=False)
+        flow = worker.selection.flows.get(source, "")
+        return named.options() | {"source brokers, groups or checkpoints": flow}
+
+    theirs = options(second)
+    return [name for name, value in options(first).items() if theirs[name] != value]

@@ -1,0 +1,1 @@
+"""The source's end: lists topics, fetches batches, ships them, and reports lag."""

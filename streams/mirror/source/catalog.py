@@ -1,0 +1,188 @@
+"""The source's list of the topics that a target has asked for."""
+
+import asyncio
+from collections.abc import Callable, Collection
+from typing import Final
+
+import structlog
+
+from connectors.log import Log, TopicAcl, TopicDescription, TopicInfo, broker_defaults
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import LogError
+from schemas.registry import Record
+from streams import topics as own_topics
+from streams.mirror.inspection.reader_acls import literal_acls, readers
+from streams.mirror.model.marks import TopicRef
+from streams.mirror.model.problems import Problem
+from streams.mirror.model.retention import COMPACTION_DEFAULTS
+from streams.mirror.model.timing import Wakeup, now_s
+from streams.mirror.rules.patterns import PatternIndex, parse
+from streams.mirror.rules.rules import Rules
+from streams.mirror.source.listing import left_out_topics, wanted_topics
+from streams.mirror.topics.mark_store import MarkStore
+
+log = structlog.get_logger(__name__)
+
+LIST_S: Final = 5.0  # between looks for new topics, partitions and settings
+RETRY_S: Final = 1.0
+DENIED_RETRY_S: Final = 600.0  # each attempt is a denial in the source's audit log
+
+
+class Catalog:
+    """Lists topics for one session. A topic that cannot be described is refused by name.
+
+    Args:
+        log_: The source's log.
+        own_rules: What the source itself mirrors.
+        regions: The source's peers.
+        refusal: Returns why a topic must not go to the target; its text is empty if it may.
+        on_change: Called with the fields of a `MirrorAnswer` when the list has changed.
+
+    Attributes:
+        patterns: What the target wants; None until it has said so.
+        topics: Those that match.
+        error: Why the last attempt to list them failed.
+    """
+
+    def __init__(
+        self,
+        log_: Log,
+        own_rules: Rules,
+        regions: Collection[str],
+        refusal: Callable[[str], Problem],
+        on_change: Callable[[Record], None],
+    ) -> None:
+        self.patterns: list[str] | None = None
+        self.topics: dict[str, TopicInfo] = {}
+        self.error = ""
+        self._log = log_
+        self._own_rules = own_rules
+        self._regions = regions
+        self._refusal = refusal
+        self._on_change = on_change
+        self._marks = MarkStore(log_, own_rules)
+        self._marks_denied_until_s = 0.0
+        self._acl_patterns: list[str] = []
+        self._failing: set[str] = set()
+        self._sent: Record | None = None
+        self._wakeup = Wakeup()
+        self._listing = asyncio.Lock()
+
+    def want(self, patterns: list[str], acl_patterns: list[str]) -> None:
+        """Take the target's patterns; it gets an answer even if the list stays the same."""
+        self.patterns, self._acl_patterns, self._sent = patterns, acl_patterns, None
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        """List again and again, until cancelled."""
+        while True:
+            await self._wakeup.sleep(RETRY_S if self.error else LIST_S)
+            await self.refresh()
+
+    async def refresh(self) -> None:
+        """List now. If Kafka fails, the last list stays and `error` says why."""
+        async with self._listing:
+            if self.patterns is None:
+                return
+            try:
+                listing = await self._list(self.patterns, self._acl_patterns)
+            except LogError as error:
+                if not self.error:
+                    log.warning("mirror.topics_unknown", error=str(error))
+                self.error = str(Problem.of(error))
+                return
+            self.error = ""
+            if listing != self._sent:
+                self._sent = listing
+                self._on_change(listing)
+
+    async def _list(self, patterns: list[str], acl_patterns: list[str]) -> Record:
+        existing = await self._log.list_topics() if patterns else []
+        # Kafka lists no topic whose rights were revoked, but says so when asked by name.
+        names = wanted_topics(patterns, {*existing, *self.topics}, self._regions)
+        rules = self._own_rules
+        if own_topics.SETTINGS in existing:
+            await self._read_marks(
+                has_new_topics=bool({*names} - self.topics.keys() - rules.renamed.keys())
+            )
+        names = [name for name in names if name not in rules.renamed or name in patterns]
+        descriptions = await self._log.inspect_topics(names) if names else {}
+        acls, acl_error = await self._acls() if acl_patterns else ([], "")
+        cluster_id = await self._log.cluster_id() if names else ""
+        wants_acls = PatternIndex(map(parse, acl_patterns))
+        topics, records = {}, []
+        for name, description in sorted(descriptions.items()):
+            problem, own = self._refusal(name), None
+            if isinstance(description, TopicDescription):
+                info, own = _with_compaction_settings(description), description.own_settings
+            else:
+                info = self.topics.get(name, TopicInfo(name, "", 1, {}))
+                if isinstance(description, KafkaAccessError) or (
+                    name in self._failing and not info.topic_id
+                ):
+                    problem = Problem(description.reason, f"at the source: {description}")
+                elif not info.topic_id:
+                    continue  # most likely so new that not every broker knows it
+            topics[name] = info
+            has_acls = bool(wants_acls.matching(name))
+            upstream = self._marks.marks.lineage(name, info.topic_id)
+            lineage = (TopicRef(cluster_id, name, info.topic_id), *upstream)
+            records.append(
+                info._asdict()
+                | {
+                    "acls": readers(acls, name) if has_acls else None,
+                    "literal_acls": literal_acls(acls, name) if has_acls else None,
+                    "no_acls": acl_error,
+                    "inherited": None if own is None else sorted(info.settings.keys() - own.keys()),
+                    "lineage": [ref._asdict() for ref in lineage if info.topic_id],
+                    "refusal": problem.text,
+                    "cause": str(problem.cause) if problem.text else "",
+                }
+            )
+        self.topics = topics
+        self._failing = {
+            name for name, outcome in descriptions.items() if isinstance(outcome, LogError)
+        }
+        return {
+            "topics": records,
+            "patterns": patterns,
+            "left_out": [
+                name
+                for name in left_out_topics(patterns, existing, rules, self._regions)
+                if name not in rules.renamed and not self._marks.marks.has(name)
+            ],
+            "broker_defaults": [
+                {"name": name, "value": value, "source": str(source)}
+                for name, (value, source) in broker_defaults(descriptions.values()).items()
+            ],
+        }
+
+    async def _read_marks(self, *, has_new_topics: bool) -> None:
+        """Call it after listing the topics: a mirror topic is marked before it is created."""
+        if now_s() < self._marks_denied_until_s:
+            return
+        try:
+            await self._marks.refresh()
+        except KafkaAccessError:
+            self._marks_denied_until_s = now_s() + DENIED_RETRY_S
+        except LogError:
+            if has_new_topics:
+                raise
+
+    async def _acls(self) -> tuple[list[TopicAcl], str]:
+        """Return the ACLs of our topics, or why we cannot say."""
+        try:
+            return await self._log.topic_acls(), ""
+        except KafkaAccessError as error:
+            return [], f"{error.reason}: at the source: {error}"
+
+
+def _with_compaction_settings(description: TopicDescription) -> TopicInfo:
+    """Add broker defaults that decide how long compaction spares records and tombstones."""
+    effective = description.effective_settings
+    unusual = {
+        name: effective[name]
+        for name, usual in COMPACTION_DEFAULTS.items()
+        if effective.get(name, usual) != usual
+    }
+    return description.info._replace(settings={**description.info.settings, **unusual})

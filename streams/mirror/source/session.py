@@ -1,0 +1,380 @@
+"""The source's end of one session: serves whichever partitions the target asks for."""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
+from connectors.log import FetchedBatches, Log, PartitionOffsets, TopicPartition
+from schemas.errors import (
+    DwcpError,
+    LogError,
+    OffsetOutOfRangeError,
+    ResidencyError,
+    UnknownPartitionError,
+)
+from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
+from schemas.registry import Record
+from streams.mirror.inspection.purges import confirm_purges
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.offset_sync.exchange import GroupSender
+from streams.mirror.offset_sync.group_sync import GroupSync
+from streams.mirror.positions.overruns import application_ids
+from streams.mirror.protocol.messages import EVIDENCE, Start, answer
+from streams.mirror.protocol.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
+from streams.mirror.registry.client import Registry
+from streams.mirror.registry.schema_translator import describe_schema
+from streams.mirror.rules.rules import (
+    CONTROL_COPIES,
+    PRIORITIES,
+    Rules,
+    is_control,
+    is_internal,
+    refusal,
+)
+from streams.mirror.source.catalog import Catalog
+from streams.mirror.source.chains import Federation, chain_refusal, merged_refusal
+from streams.mirror.source.lag import Lag
+from streams.mirror.source.lag_reporter import LagReporter
+from streams.mirror.source.shipper import Flight, Shipper, Shipping
+from streams.residency import Residency
+from transport.amst.traffic import Traffic
+from transport.hde.controller import EncodingController
+
+REPORT_S: Final = 1.0
+
+Link = tuple[Callable[[Record], None], Callable[[Traffic, bytes], None]]
+"""Sends a `MirrorAnswer`; queues a unit of a class of traffic."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceSettings:
+    """What all sessions of a node share.
+
+    Attributes:
+        has_window: Encode by `window`, not `raw`.
+        window_bytes: What may be under way of one class of traffic and not yet durable.
+        flush_s: Least time between small reads, so that small batches travel together.
+        regions: All peers of this region.
+        own_rules: What this region itself takes from others.
+        residency: What must not leave the region.
+        groups: Knows what consumer groups have read; None: nobody does.
+        registry: Its Schema Registry, if it has one.
+        controller: Of the session's link; its choice overrides `has_window`.
+        federation: Returns the other regions and their rules.
+        transit: Regions that the session passes through.
+    """
+
+    has_window: bool
+    window_bytes: int
+    flush_s: float
+    regions: Collection[str]
+    own_rules: Rules
+    residency: Residency
+    groups: GroupSync | None = None
+    registry: Registry | None = None
+    controller: EncodingController | None = None
+    federation: Callable[[], Federation] = dict
+    transit: Sequence[str] = ()
+
+
+class _Purge(NamedTuple):
+    """An overrun in a topic that Kafka Streams purges."""
+
+    generation: int
+    start_offset: int
+    error: RetentionOverrunError
+
+
+class MirrorSource:
+    """Answers one target node. Errors of Kafka are reported to it and never end the session.
+
+    Args:
+        settings: Of the node.
+        log_: The source region's log.
+        target: Region that asks.
+        lags: How far it is behind; outlives the session.
+        link: To the target.
+        capabilities: Of the session.
+    """
+
+    def __init__(
+        self,
+        settings: SourceSettings,
+        log_: Log,
+        target: str,
+        lags: dict[TopicPartition, Lag],
+        link: Link,
+        capabilities: frozenset[str] = frozenset(),
+    ) -> None:
+        self._settings = settings
+        self._log = log_
+        self._target = target
+        self._send, self._submit = link
+        self._capabilities = capabilities
+        self._catalog = Catalog(
+            log_, settings.own_rules, settings.regions, self._problem, self._on_listing
+        )
+        self._reporter = LagReporter(log_, lags, has_evidence=EVIDENCE in capabilities)
+        self._groups = (
+            None
+            if settings.groups is None
+            else GroupSender(settings.groups, target, capabilities, self._send)
+        )
+        self._shipper: Shipper | None = None  # opened with the first partition
+        self._tasks = asyncio.TaskGroup()
+        self._requests: asyncio.Queue[Record] = asyncio.Queue()
+        self._failures: asyncio.Queue[tuple[FetchedBatches, int]] = asyncio.Queue()
+
+    @property
+    def shipped_bytes(self) -> int:
+        """Size of all batches shipped, as producers compressed them."""
+        return 0 if self._shipper is None else self._shipper.shipped_bytes
+
+    def on_request(self, request: Record) -> None:
+        """Take a `MirrorRequest`."""
+        if request["durable"] and self._shipper is not None:  # at once: it lets the next units go
+            for durable in request["durable"]:
+                self._shipper.acknowledge(_tp_of(durable), durable["offset"])
+            self._shipper.resume()
+        if request["topics"] is not None:
+            self._catalog.want(request["topics"], request.get("acls", []))
+        if self._groups is not None:
+            self._groups.on_request(request)
+        if request["positions"] or request.get("states") or request.get("schemas"):
+            self._requests.put_nowait(request)
+
+    async def run(self) -> None:
+        """Answer and ship until cancelled."""
+        try:
+            async with self._tasks as tasks:
+                tasks.create_task(self._catalog.run())
+                tasks.create_task(self._reporter.run())
+                tasks.create_task(self._keep_reporting())
+                tasks.create_task(self._explain_failures())
+                if self._groups is not None:
+                    tasks.create_task(self._groups.run())
+                while True:
+                    await self._serve(await self._requests.get())
+        finally:
+            if self._shipper is not None:
+                await self._shipper.reader.close()
+
+    def _problem(self, topic: str) -> Problem:
+        if self._settings.transit and not is_control(topic):
+            return Problem(Cause.NO_LINK, "no link is open, see `dwcp status`")
+        return Problem(Cause.REFUSED, self._refusal(topic))
+
+    def _refusal(self, topic: str) -> str:
+        """Return why a topic must not go there, whatever the target's configuration says."""
+        if is_internal(topic):
+            return "it is Kafka's or DWCP's own topic"
+        settings = self._settings
+        for region in (self._target, *settings.transit):
+            text = settings.residency.refusal(topic, region)
+            if text := text or merged_refusal(topic, region, settings.federation()):
+                return text if region == self._target else f"{text} (the route passes {region})"
+        if text := refusal(topic, settings.own_rules, ()):  # its name hides where it has been
+            return text
+        if not refusal(topic, settings.own_rules, settings.regions) and not topic.endswith(
+            CONTROL_COPIES
+        ):
+            return ""
+        federation = {**dict.fromkeys(settings.regions), **settings.federation()}
+        return chain_refusal(topic, self._target, federation, settings.residency)
+
+    def _on_listing(self, listing: Record) -> None:
+        is_reversed = self._settings.own_rules.source_of  # the target lacks nothing of those
+        topics = self._catalog.topics
+        self._reporter.keep_only({name: topics[name] for name in topics if not is_reversed(name)})
+        self._send(answer(**listing, kafka_error=""))
+
+    async def _serve(self, request: Record) -> None:
+        for schema in request.get("schemas", ()):
+            self._tasks.create_task(self._describe_schema(schema))
+        positions = {_tp_of(position): position for position in request["positions"]}
+        for tp, position in positions.items():
+            if self._shipper is not None:
+                self._shipper.forget(tp)
+            self._reporter.note_request(tp, position)
+        for state in request.get("states", ()):
+            self._reporter.note_state(_tp_of(state), state)
+        wanted = {
+            tp: position for tp, position in positions.items() if position["offset"] != NOTHING
+        }
+        if wanted:
+            await self._follow_all(wanted)
+
+    async def _follow_all(self, positions: Mapping[TopicPartition, Record]) -> None:
+        """Start at once where the offset is given; looking up the others may wait for a broker."""
+        try:
+            if self._shipper is None:
+                settings = self._settings
+                shipping = Shipping(
+                    settings.has_window,
+                    settings.window_bytes,
+                    settings.flush_s,
+                    self._capabilities,
+                    settings.controller,
+                )
+                reader = await self._log.open_batches()
+                self._shipper = Shipper(
+                    shipping,
+                    reader,
+                    self._submit,
+                    lambda fetch, generation: self._failures.put_nowait((fetch, generation)),
+                )
+                self._tasks.create_task(self._shipper.run())
+        except LogError as error:
+            for tp, position in positions.items():
+                self._fail(tp, position["generation"], error)
+            return
+        unresolved = {}
+        for tp, position in positions.items():
+            if position["offset"] in (EARLIEST, LATEST):
+                unresolved[tp] = position
+            else:
+                self._follow(
+                    tp, position, position["offset"], position.get("leader_epoch", NO_EPOCH)
+                )
+        if unresolved:
+            self._tasks.create_task(self._look_up_and_follow(unresolved))
+
+    async def _look_up_and_follow(self, positions: Mapping[TopicPartition, Record]) -> None:
+        for tp, bounds in (await self._bounds(positions)).items():
+            position = positions[tp]
+            if self._reporter.requests.get(tp) is not position:
+                continue
+            if isinstance(bounds, LogError):
+                self._fail(tp, position["generation"], bounds)
+            elif position["offset"] == EARLIEST:
+                self._follow(tp, position, bounds.start_offset, NO_EPOCH)
+            else:
+                self._follow(tp, position, bounds.last_stable_offset, bounds.leader_epoch)
+
+    def _follow(self, tp: TopicPartition, position: Record, offset: int, leader_epoch: int) -> None:
+        assert self._shipper is not None, "it was opened"
+        if text := self._problem(tp[0]).text:  # a target that was told so does not ask
+            self._fail(tp, position["generation"], ResidencyError(text))
+            return
+        lag = self._reporter.lag_of(tp, position["target"])
+        lag.note_durable(offset)
+        flight = Flight(
+            PRIORITIES.get(position["priority"], Traffic.BULK),
+            position["generation"],
+            lag,
+            position["bytes_per_s"],
+        )
+        # The target stores where "earliest" or "latest" was: tomorrow it may be elsewhere.
+        start = Start(offset, position["topic_id"], leader_epoch)
+        self._shipper.follow(tp, flight, start, announce=offset != position["offset"])
+
+    async def _bounds(
+        self, tps: Collection[TopicPartition]
+    ) -> Mapping[TopicPartition, PartitionOffsets | LogError]:
+        try:
+            return await self._log.partition_offsets([*tps]) if tps else {}
+        except LogError as error:
+            return dict.fromkeys(tps, error)
+
+    async def _explain_failures(self) -> None:
+        """Tell the target why partitions cannot go on; a deleted topic fails all of its own."""
+        while True:
+            failures = [await self._failures.get()]
+            failures += [self._failures.get_nowait() for _ in range(self._failures.qsize())]
+            if any(
+                isinstance(fetch.error, TopicIdChangedError | UnknownPartitionError)
+                for fetch, _ in failures
+            ):
+                await self._catalog.refresh()  # an operator's decision needs the new topic id
+            bounds = await self._bounds(
+                {fetch[:2] for fetch, _ in failures if _is_out_of_range(fetch)}
+            )
+            purges: dict[TopicPartition, _Purge] = {}
+            for fetch, generation in failures:
+                assert fetch.error is not None, "it has failed"
+                error = (
+                    _why_out_of_range(fetch, bounds[fetch[:2]])
+                    if _is_out_of_range(fetch)
+                    else fetch.error
+                )
+                if isinstance(error, RetentionOverrunError) and application_ids(fetch.topic):
+                    offsets = bounds[fetch[:2]]
+                    assert isinstance(offsets, PartitionOffsets), "they showed the overrun"
+                    purges[fetch[:2]] = _Purge(generation, offsets.start_offset, error)
+                else:
+                    self._fail(fetch[:2], generation, error)
+            if purges:  # a group's coordinator must not hold up other explanations
+                self._tasks.create_task(self._explain_purges(purges))
+
+    async def _explain_purges(self, purges: Mapping[TopicPartition, _Purge]) -> None:
+        starts = {tp: purge.start_offset for tp, purge in purges.items()}
+        for tp, is_confirmed in (await confirm_purges(self._log, starts)).items():
+            generation, start_offset, error = purges[tp]
+            overrun = Problem.of(error)
+            if isinstance(is_confirmed, LogError):
+                problem = Problem.of(is_confirmed)
+            elif is_confirmed:
+                text = f"{overrun.text}, which its Kafka Streams application had processed"
+                problem = overrun._replace(text=text, resume_offset=start_offset)
+            else:
+                text = f"{overrun.text}, and no commit shows that its application had read them"
+                problem = overrun._replace(text=text)
+            self._send_problem(tp, generation, problem)
+
+    def _fail(self, tp: TopicPartition, generation: int, error: DwcpError) -> None:
+        cause, text, resume_offset = Problem.of(error)
+        if isinstance(error, CorruptBatchError):
+            text, resume_offset = f"{tp[0]}/{tp[1]}: {text}", error.next_offset
+        elif isinstance(error, LogDivergedError):
+            resume_offset = error.diverged_at
+        self._send_problem(tp, generation, Problem(cause, text, resume_offset))
+
+    def _send_problem(self, tp: TopicPartition, generation: int, problem: Problem) -> None:
+        cause, text, resume_offset = problem
+        record = {
+            "topic": tp[0],
+            "partition": tp[1],
+            "generation": generation,
+            "reason": cause,
+            "text": text,
+            "resume_offset": resume_offset,
+        }
+        self._send(answer(errors=[record]))
+
+    async def _keep_reporting(self) -> None:
+        """Send what has changed. An empty report confirms all earlier ones."""
+        while True:
+            await asyncio.sleep(REPORT_S)
+            if self._shipper is not None:
+                self._shipper.resume()
+            changes = self._reporter.changes(self._shipper)
+            if self._catalog.patterns:
+                self._send(answer(lag=changes, kafka_error=self._catalog.error))
+
+    async def _describe_schema(self, asked: Record) -> None:
+        if text := self._problem(asked["topic"]).text:
+            schema = {**asked, "versions": [], "error": text}
+        else:
+            schema = await describe_schema(self._settings.registry, asked)
+        self._send(answer(schemas=[schema]))
+
+
+def _tp_of(record: Record) -> TopicPartition:
+    return record["topic"], record["partition"]
+
+
+def _is_out_of_range(fetch: FetchedBatches) -> bool:
+    return isinstance(fetch.error, OffsetOutOfRangeError) and not isinstance(
+        fetch.error, LogDivergedError
+    )
+
+
+def _why_out_of_range(fetch: FetchedBatches, bounds: PartitionOffsets | LogError) -> DwcpError:
+    """A log that has since grown past the offset again was truncated all the same."""
+    if isinstance(bounds, LogError):
+        return bounds
+    if fetch.to_offset < bounds.start_offset:
+        return RetentionOverrunError(*fetch[:2], fetch.to_offset, bounds.start_offset)
+    return LogTruncatedError(*fetch[:2], fetch.to_offset, bounds.high_watermark)

@@ -1,0 +1,259 @@
+"""Reads partitions and sends their batches, within a window of unacknowledged bytes."""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from connectors.log import BatchReader, FetchedBatches, TopicPartition
+from streams.mirror.model.pacing import flush_intervals
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.protocol.messages import Start
+from streams.mirror.protocol.units import (
+    NO_EPOCH,
+    Range,
+    UnitWriter,
+    fitted,
+    largest_batch,
+    raw_unit,
+)
+from streams.mirror.rules.rules import BATCH_BYTES_MAX, PRIORITIES
+from streams.mirror.source.lag import Lag
+from transport.amst.traffic import Traffic
+from transport.hde.controller import EncodingController
+
+UNIT_BYTES: Final = 1 << 20  # a larger batch has a unit of its own
+ENCODED_INLINE_BYTES: Final = 65_536  # more is encoded in a thread
+PARTITION_SHARE: Final = 4  # one partition may fill this part of the window, one in so many
+BURST_S: Final = 1.0  # a topic with a rate limit may be this far ahead of it
+
+
+class Shipping(NamedTuple):
+    """How a session sends; see `SourceSettings`."""
+
+    has_window: bool
+    window_bytes: int
+    flush_s: float
+    capabilities: frozenset[str]
+    controller: EncodingController | None = None
+
+
+@dataclass(slots=True)
+class Flight:
+    """One partition that is being shipped.
+
+    Attributes:
+        bytes_per_s: Limit of the whole topic; 0: none.
+        sent: (next offset, bytes) of each range that the target has not acknowledged.
+        failure: The fetch that ended it, kept until all ranges before it are acknowledged.
+        fetching_since_s: When it was last followed or resumed; None while it is not fetched.
+    """
+
+    traffic: Traffic
+    generation: int
+    lag: Lag
+    bytes_per_s: int = 0
+    sent: deque[tuple[int, int]] = field(default_factory=deque)
+    bytes: int = 0
+    failure: FetchedBatches | None = None
+    fetching_since_s: float | None = None
+
+
+class Shipper:
+    """The data path of one session.
+
+    Args:
+        settings: How it sends.
+        reader: Of the source's log.
+        submit: Queues a unit of a class of traffic.
+        on_failure: Called with the last fetch and the generation of a partition that cannot go on.
+
+    Attributes:
+        shipped_bytes: Size of all batches shipped, as producers compressed them.
+    """
+
+    def __init__(
+        self,
+        settings: Shipping,
+        reader: BatchReader,
+        submit: Callable[[Traffic, bytes], None],
+        on_failure: Callable[[FetchedBatches, int], None],
+    ) -> None:
+        self.reader = reader
+        self.flights: dict[TopicPartition, Flight] = {}
+        self.shipped_bytes = 0
+        self._settings = settings
+        self._submit = submit
+        self._on_failure = on_failure
+        self._paused: dict[TopicPartition, None] = {}
+        self._paid_until_s: dict[str, float] = {}  # by topic: what was sent of it takes so long
+        self._in_flight = dict.fromkeys(PRIORITIES.values(), 0)
+        self._writers = {
+            traffic: UnitWriter(has_window=settings.has_window, capabilities=settings.capabilities)
+            for traffic in PRIORITIES.values()
+        }
+
+    def follow(self, tp: TopicPartition, flight: Flight, start: Start, *, announce: bool) -> None:
+        """Ship a partition; with `announce`, an empty range first says where it begins."""
+        self.flights[tp] = flight
+        if announce:
+            empty = Range(
+                *tp,
+                flight.generation,
+                start.offset,
+                start.offset,
+                (),
+                leader_epoch=start.leader_epoch,
+            )
+            flight.sent.append((start.offset, 0))
+            self._submit(flight.traffic, raw_unit([empty], self._settings.capabilities))
+        epoch = None if start.leader_epoch == NO_EPOCH else start.leader_epoch
+        self.reader.follow(*tp, start.offset, topic_id=start.topic_id, leader_epoch=epoch)
+        flight.fetching_since_s = now_s()
+
+    def forget(self, tp: TopicPartition) -> None:
+        """Ship no more of a partition; call `resume` afterwards."""
+        flight = self.flights.pop(tp, None)
+        if flight is not None:
+            self.reader.unfollow(*tp)
+            self._paused.pop(tp, None)
+            self._in_flight[flight.traffic] -= flight.bytes
+
+    def acknowledge(self, tp: TopicPartition, offset: int) -> None:
+        """Free the window up to an offset; call `resume` afterwards."""
+        flight = self.flights.get(tp)
+        if flight is None:
+            return
+        flight.lag.note_durable(max(offset, flight.lag.durable or 0))
+        while flight.sent and flight.sent[0][0] <= offset:
+            size = flight.sent.popleft()[1]
+            flight.bytes -= size
+            self._in_flight[flight.traffic] -= size
+        self._report_failure(tp, flight)
+
+    def resume(self) -> None:
+        """Read on in the partitions that have room again."""
+        for tp in [tp for tp in self._paused if not self._is_full(tp)]:
+            del self._paused[tp]
+            self.reader.resume(*tp)
+            self.flights[tp].fetching_since_s = now_s()
+
+    async def run(self) -> None:
+        """Ship until cancelled."""
+        while True:
+            fetches = await self.reader.read()
+            read_s = now_s()
+            failed = [(fetch, self.flights.get(fetch[:2])) for fetch in fetches if fetch.error]
+            for traffic, ranges in self._ranges(fetches).items():
+                for group in _groups(await self._fitted(ranges)):
+                    await self._ship(traffic, group)
+            for fetch, flight in failed:
+                if flight is not None and self.flights.get(fetch[:2]) is flight:
+                    flight.failure = fetch
+                    self._stop_fetching(fetch[:2])
+                    self._report_failure(fetch[:2], flight)
+            size = sum(len(batch) for fetch in fetches for batch in fetch.batches)
+            pause_s = self._settings.flush_s * flush_intervals(len(fetches), size)
+            await asyncio.sleep(read_s + pause_s - now_s())
+
+    def _report_failure(self, tp: TopicPartition, flight: Flight) -> None:
+        """A message overtakes units, and the target drops the ranges of a failed request."""
+        if flight.failure is not None and not flight.sent:
+            self.forget(tp)
+            self._on_failure(flight.failure, flight.generation)
+
+    def _stop_fetching(self, tp: TopicPartition) -> None:
+        self.reader.unfollow(*tp)
+        self._paused.pop(tp, None)
+        self.flights[tp].fetching_since_s = None
+
+    def _flight_of(self, part: Range) -> Flight | None:
+        flight = self.flights.get((part.topic, part.partition))
+        return flight if flight is not None and flight.generation == part.generation else None
+
+    def _ranges(self, fetches: Sequence[FetchedBatches]) -> dict[Traffic, list[Range]]:
+        ranges: dict[Traffic, list[Range]] = {}
+        now_ms = wall_ms()
+        for fetch in fetches:
+            flight = self.flights.get(fetch[:2])
+            if flight is None or fetch.to_offset == fetch.from_offset:
+                continue
+            flight.lag.note_end(max(fetch.high_watermark or 0, fetch.to_offset), now_ms)
+            epoch = NO_EPOCH if fetch.leader_epoch is None else fetch.leader_epoch
+            part = Range(
+                *fetch[:2],
+                flight.generation,
+                fetch.from_offset,
+                fetch.to_offset,
+                fetch.batches,
+                leader_epoch=epoch,
+            )
+            ranges.setdefault(flight.traffic, []).append(part)
+        return ranges
+
+    async def _fitted(self, ranges: list[Range]) -> list[Range]:
+        """Return ranges that the link carries; nothing is read after a record that it does not."""
+        if largest_batch(ranges) <= BATCH_BYTES_MAX:
+            return ranges
+        ranges = await asyncio.to_thread(fitted, ranges, BATCH_BYTES_MAX)
+        for part in ranges:
+            if part.too_large_bytes and self._flight_of(part) is not None:
+                self._stop_fetching((part.topic, part.partition))
+        return ranges
+
+    async def _ship(self, traffic: Traffic, ranges: Sequence[Range]) -> None:
+        for part in ranges:
+            if (flight := self._flight_of(part)) is not None:
+                size = part.size_bytes
+                flight.sent.append((part.to_offset, size))
+                flight.bytes += size
+                self._in_flight[traffic] += size
+                if flight.bytes_per_s:
+                    paid_s = max(now_s(), self._paid_until_s.get(part.topic, 0.0))
+                    self._paid_until_s[part.topic] = paid_s + size / flight.bytes_per_s
+        self._pause(traffic, ranges)
+        writer, size = self._writers[traffic], sum(part.size_bytes for part in ranges)
+        self.shipped_bytes += size
+        controller, mode, began_ns = self._settings.controller, None, time.monotonic_ns()
+        if controller is not None:
+            controller.note_in_flight(self._in_flight[traffic])
+            mode = controller.mode
+        if size > ENCODED_INLINE_BYTES:
+            unit = await asyncio.to_thread(writer.write, ranges, mode)
+        else:
+            unit = writer.write(ranges, mode)
+        if controller is not None and controller.mode == mode:
+            controller.note(size, len(unit), time.monotonic_ns() - began_ns)
+        self._submit(traffic, unit)
+
+    def _is_full(self, tp: TopicPartition) -> bool:
+        flight, window = self.flights[tp], self._settings.window_bytes
+        if flight.bytes_per_s and self._paid_until_s.get(tp[0], 0.0) - now_s() > BURST_S:
+            return True
+        return self._in_flight[flight.traffic] > window or flight.bytes > window / PARTITION_SHARE
+
+    def _pause(self, traffic: Traffic, shipped: Sequence[Range]) -> None:
+        """Read no more of what the target has not stored; others go on."""
+        affects_others = self._in_flight[traffic] > self._settings.window_bytes or any(
+            part.topic in self._paid_until_s for part in shipped
+        )
+        for tp in self.flights if affects_others else [part[:2] for part in shipped]:
+            flight = self.flights.get(tp)
+            if flight is not None and flight.fetching_since_s is not None and self._is_full(tp):
+                self._paused[tp] = flight.fetching_since_s = None
+                self.reader.pause(*tp)
+
+
+def _groups(ranges: Sequence[Range]) -> list[list[Range]]:
+    """Group ranges into units of about `UNIT_BYTES`."""
+    groups: list[list[Range]] = [[]]
+    room = UNIT_BYTES
+    for part in ranges:
+        if groups[-1] and part.size_bytes > room:
+            groups.append([])
+            room = UNIT_BYTES
+        groups[-1].append(part)
+        room -= part.size_bytes
+    return groups

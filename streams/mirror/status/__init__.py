@@ -1,0 +1,1 @@
+"""What operators see: the rows of status, time to catch up, and readiness for a failover."""

@@ -1,0 +1,1 @@
+"""The target's end: starts and checks partitions, and commits the batches that arrive."""

@@ -1,0 +1,384 @@
+"""Compares mirror partitions with their stored positions: before they start, and from then on."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import structlog
+
+from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdChangedError
+from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition
+from connectors.record_batch import read_records
+from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
+from streams.kafka_access import group_of
+from streams.mirror.inspection.checksums import digest
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.positions.slots import Slots
+from streams.mirror.target.partition import Partition
+
+log = structlog.get_logger(__name__)
+
+SCAN_S: Final = 10.0  # for reading a range of a mirror partition up to its first record
+SCAN_ROUND_S: Final = 1.0  # after this, further scans wait for the next round
+SCANS_MAX: Final = 8  # at a time
+COMPARED_MAX: Final = 100  # records; more than one, because compaction may have removed some
+
+
+class TargetChecks:
+    """The checks of one task. Each asks Kafka about many partitions at once.
+
+    A partition may change while Kafka answers. A result is used only if its generation has not.
+
+    Args:
+        log_: The region's log.
+        region: Our region.
+        slots: Hold the offset maps.
+        check_topics: Has the mirror topics inspected soon, because one seems gone, or ours.
+
+    Attributes:
+        defers: Tells whether a partition's first offset has to be found before it starts.
+        is_superseded: Tells whether a reversal is about to replace its stored position.
+    """
+
+    def __init__(
+        self,
+        log_: Log,
+        region: str,
+        slots: Slots,
+        check_topics: Callable[[], None],
+    ) -> None:
+        self.check_topics = check_topics
+        self.defers: Callable[[Partition, PartitionOffsets], bool] = lambda *_: False
+        self.is_superseded: Callable[[Partition], bool] = lambda _: False
+        self._log = log_
+        self._id_prefix = f"{group_of(region)}-mirror-"
+        self._slots = slots
+        self._scans = asyncio.Semaphore(SCANS_MAX)
+
+    async def start(
+        self, partitions: Sequence[Partition], on_started: Callable[[], None] = lambda: None
+    ) -> list[Partition]:
+        """Start the idle partitions whose mirror partitions are as their positions say.
+
+        Those that need no reading start first; `on_started` is called before the others are read.
+
+        Returns:
+            Those that have no position although their mirror partition holds records.
+
+        Raises:
+            LogError: Kafka is unavailable.
+        """
+        generations = {partition: partition.generation for partition in partitions}
+        bounds, _ = await asyncio.gather(
+            self._log.partition_offsets([partition.target for partition in partitions]),
+            self.check_ends(partitions),
+        )
+        surpluses = {p: self._surplus_range(p, bounds[p.target]) for p in partitions}
+        occupied = []
+
+        async def start_each(ready: Sequence[Partition]) -> None:
+            for partition in ready:
+                if partition.generation != generations[partition]:
+                    continue
+                try:
+                    if not await self._start(partition, bounds[partition.target]):
+                        occupied.append(partition)
+                except LogError as error:
+                    self.fail(partition, error)
+
+        for partition in partitions:
+            partition.surplus = frozenset()
+        await start_each([partition for partition in partitions if not surpluses[partition]])
+        if unread := [partition for partition in partitions if surpluses[partition]]:
+            on_started()
+            await asyncio.gather(*(self._read_surplus(p, surpluses[p]) for p in unread))
+            await start_each(unread)
+        return [
+            partition for partition in occupied if partition.generation == generations[partition]
+        ]
+
+    async def check_ends(self, partitions: Sequence[Partition]) -> None:
+        """Fail the partitions whose mirror partitions may have lost records; raises LogError."""
+        generations = {partition: partition.generation for partition in partitions}
+        ends = {
+            partition.target: end
+            for partition in partitions
+            if (end := partition.target_end) and not self.is_superseded(partition)
+        }
+        errors = await self._log.check_positions(ends) if ends else {}
+        diverged = {
+            name for (name, _), error in errors.items() if isinstance(error, LogDivergedError)
+        }
+        topic_ids = await self._log.topic_ids(sorted(diverged)) if diverged else {}
+        for partition, generation in generations.items():
+            error, topic = errors.get(partition.target), partition.topic
+            if error is None or partition.generation != generation:
+                continue
+            if not isinstance(error, LogDivergedError):
+                self.fail(partition, error)
+            elif topic_ids[topic.target_name] != topic.target_id:
+                self.fail(
+                    partition, UnknownPartitionError(f"{topic.target_name} was created again")
+                )
+            else:
+                offset_map = self._slots.of(topic.rule.source, partition.number).map(partition.tp)
+                first_lost = offset_map.to_source(error.diverged_at) or None
+                partition.fail(Problem(Cause.TARGET_TRUNCATED, str(error), first_lost), now_s())
+        for target, error in errors.items():
+            if isinstance(error, OpenTransactionError):
+                await self._restore_commit(target, ends[target].offset)
+
+    async def _restore_commit(self, target: TopicPartition, end: int) -> None:
+        """The stored position proves that the records before `end` were committed with it."""
+        name, number = target
+        try:
+            if await self._log.restore_commit(target, end, self._id_prefix):
+                log.warning("mirror.commit_restored", topic=name, partition=number, offset=end)
+        except LogError as error:
+            log.warning(
+                "mirror.commit_not_restored", topic=name, partition=number, error=str(error)
+            )
+
+    async def watch(self, partitions: Sequence[Partition]) -> None:
+        """Renew the evidence that the mirror partitions are intact; raises LogError."""
+        asked_s = now_s()
+        targets = [partition.target for partition in partitions]
+        before = [(partition.generation, partition.target_end) for partition in partitions]
+        bounds = await self._log.partition_offsets(targets)
+        answered, suspects = [], []
+        for partition, target, (generation, end) in zip(partitions, targets, before, strict=True):
+            offsets, last = bounds[target], partition.target_bounds
+            if isinstance(offsets, LogError):
+                partition.target_problem = Problem.of(offsets)
+                if isinstance(offsets, UnknownPartitionError):
+                    self.check_topics()
+                continue
+            answered.append((partition, generation, end, offsets))
+            has_new_leader = last is None or last.leader_epoch != offsets.leader_epoch
+            if end is not None and (has_new_leader or offsets.high_watermark < end.offset):
+                suspects.append(partition)
+        await self.check_ends(suspects)
+        for partition, generation, end, offsets in answered:
+            if partition.generation == generation:
+                is_hidden = end is not None and offsets.last_stable_offset < end.offset
+                partition.target_problem = (
+                    self._open_transaction(partition, offsets) if is_hidden else None
+                )
+                partition.target_checked_s, partition.target_start = asked_s, offsets.start_offset
+                partition.target_bounds = offsets
+                # With an empty queue no transaction of ours is under way.
+                if not partition.queue and offsets.last_stable_offset > partition.accounted_to:
+                    partition.unexplained.append(
+                        range(partition.accounted_to, offsets.last_stable_offset)
+                    )
+                    partition.accounted_to = offsets.last_stable_offset
+
+    async def find_foreign_records(self, partitions: Sequence[Partition]) -> None:
+        """Read offsets that we did not write. Mostly they hold only an aborted transaction."""
+        deadline_s = now_s() + SCAN_ROUND_S
+        for partition in partitions:
+            if not partition.unexplained:
+                continue
+            bounds = partition.target_bounds
+            if any(warning.startswith(Cause.FOREIGN_RECORDS) for warning in partition.warnings):
+                partition.unexplained.clear()
+            while bounds and partition.unexplained and now_s() < deadline_s:
+                gap = partition.unexplained[0]
+                if gap.stop > bounds.last_stable_offset or partition.target_problem:
+                    break
+                try:
+                    offset = await self._first_record(
+                        partition.target, max(gap.start, bounds.start_offset), gap.stop
+                    )
+                except LogError as error:
+                    partition.target_problem = Problem.of(error)
+                    break
+                if gap not in partition.unexplained:
+                    break
+                partition.unexplained.remove(gap)
+                if offset is not None:
+                    text = (
+                        f"{partition.topic.target_name}/{partition.number} holds records "
+                        f"from offset {offset} on that the stored position does not account for, "
+                        "usually from another producer"
+                    )
+                    partition.warn(Problem(Cause.FOREIGN_RECORDS, text))
+
+    async def look_for_echoes(self, partitions: Sequence[Partition]) -> None:
+        """Before the first records of a same-named partition, note what it holds by now.
+
+        Flows that keep names can form a ring of empty topics which no mark shows. The first record
+        that anybody writes then comes back, and `stop_repeats` opens the ring.
+        """
+        firsts = {
+            partition: partition.generation
+            for partition in partitions
+            if partition.topic.rule.same_name
+            and partition.target_end is None
+            and partition.decision is None
+            and partition.queue
+            and partition.queue[0].batches
+        }
+        try:
+            bounds = await self._log.partition_offsets([p.target for p in firsts]) if firsts else {}
+        except LogError as error:
+            for partition in firsts:
+                self.fail(partition, error)
+            return
+        for partition, generation in firsts.items():
+            if partition.generation != generation:
+                continue
+            if isinstance(offsets := bounds[partition.target], LogError):
+                self.fail(partition, offsets)
+            else:
+                start = max(offsets.start_offset, self._mapped_end(partition))
+                await self._read_surplus(partition, range(start, offsets.last_stable_offset))
+
+    def stop_repeats(self, partitions: Sequence[Partition]) -> bool:
+        """Stop the partitions whose next records are already mirrored; returns whether any are.
+
+        Equal content and timestamps tell our own records from those of other producers.
+        """
+        repeating = [partition for partition in partitions if _would_repeat(partition)]
+        for partition in repeating:
+            name, number = partition.target
+            text = (
+                f"{name}/{number} already holds the records after its stored position: dwcp.mirror "
+                "lost data, or another tool copies them too; delete the topic to refill it"
+            )
+            if partition.topic.rule.same_name and partition.target_end is None:
+                text = (
+                    f"{name}/{number} already holds the records that it would get: they came from "
+                    "here, which is a loop, or another tool copies them too; exclude the topic"
+                )
+            partition.fail(Problem(Cause.UNKNOWN_POSITION, text), now_s())
+        return bool(repeating)
+
+    def fail(self, partition: Partition, error: LogError) -> None:
+        """Have a partition retried after an error of this region's Kafka."""
+        problem = Problem.of(error)
+        if problem.needs_decision:  # Kafka named no record, so none can be left out
+            problem = problem._replace(cause="BatchRefused")
+        partition.fail(problem, now_s())
+        if isinstance(error, UnknownPartitionError | TopicIdChangedError):
+            self.check_topics()
+
+    async def _start(self, partition: Partition, bounds: PartitionOffsets | LogError) -> bool:
+        if isinstance(bounds, LogError):
+            raise bounds
+        if self.defers(partition, bounds):
+            return True
+        generation = partition.generation
+        if partition.valid_position is None and partition.decision is None:
+            if not partition.topic.is_ours and partition.topic.has_records:
+                return False
+            first = await self._first_record(
+                partition.target, bounds.start_offset, bounds.last_stable_offset
+            )
+            if first is not None:
+                return False
+        if not partition.topic.is_ours:
+            self.check_topics()
+            return True
+        if partition.generation == generation and partition.is_due(now_s()):
+            partition.start(bounds.last_stable_offset, now_s(), wall_ms())
+        return True
+
+    def _surplus_range(self, partition: Partition, offsets: PartitionOffsets | LogError) -> range:
+        """Return the offsets of a mirror partition beyond its stored position."""
+        position = partition.valid_position
+        if position is None or partition.decision or isinstance(offsets, LogError):
+            return range(0)
+        if self.is_superseded(partition):
+            return range(0)
+        if position.target_end is not None:
+            start = position.target_end.offset
+        elif position.caught_up_ms:  # no record was written with it
+            start = self._mapped_end(partition)
+        else:  # stored by release 0.1.0
+            return range(0)
+        if offsets.last_stable_offset <= start + 1:  # only our commit marker
+            return range(0)
+        return range(max(start, offsets.start_offset), offsets.last_stable_offset)
+
+    def _mapped_end(self, partition: Partition) -> int:
+        """Return where the offset map places the stored position in the mirror partition."""
+        if (position := partition.valid_position) is None:
+            return 0
+        slot = self._slots.of(partition.topic.rule.source, partition.number)
+        return slot.map(partition.tp).to_target(position.offset)
+
+    async def _read_surplus(self, partition: Partition, offsets: range) -> None:
+        """Note the records beyond the stored position for `stop_repeats`, or fail the partition."""
+        generation = partition.generation
+        try:
+            async with self._scans:
+                records = await self._first_records(partition.target, offsets.start, offsets.stop)
+        except LogError as error:
+            if partition.generation == generation:
+                self.fail(partition, error)
+        else:
+            partition.surplus |= _contents(records)
+
+    def _open_transaction(self, partition: Partition, offsets: PartitionOffsets) -> Problem | None:
+        """Name a transaction that was already open at the last check; ours end sooner."""
+        last, stable = partition.target_bounds, offsets.last_stable_offset
+        if last is None or not last.high_watermark > last.last_stable_offset == stable:
+            return None
+        name, number = partition.target
+        text = f"an open transaction hides {name}/{number} from offset {stable} on"
+        return Problem(Cause.OPEN_TRANSACTION, text)
+
+    async def _first_record(self, target: TopicPartition, start: int, end: int) -> int | None:
+        """Return the offset of the first committed record in a range."""
+        records = await self._first_records(target, start, end)
+        return records[0].offset if records else None
+
+    async def _first_records(self, target: TopicPartition, start: int, end: int) -> list[LogRecord]:
+        """Return the first committed records in a range, from one fetch."""
+        if start >= end:
+            return []
+        name, number = target
+        reader = await self._log.open_batches()
+        try:
+            reader.follow(name, number, start)
+            async with asyncio.timeout(SCAN_S):
+                while start < end:
+                    for fetched in await reader.read():
+                        if records := [r for r in _leading(fetched.batches) if r.offset < end]:
+                            return records
+                        if fetched.error is not None and start < end:
+                            raise fetched.error
+                        start = fetched.to_offset
+        except TimeoutError:
+            raise LogUnavailableError(f"{name}/{number} cannot be read") from None
+        finally:
+            await reader.close()
+        return []
+
+
+def _leading(batches: Sequence[bytes]) -> list[LogRecord]:
+    records: list[LogRecord] = []
+    for batch in batches:
+        records += read_records(batch)
+        if len(records) >= COMPARED_MAX:
+            break
+    return records
+
+
+def _contents(records: Sequence[LogRecord]) -> frozenset[str]:
+    return frozenset(digest(record).content for record in records[:COMPARED_MAX])
+
+
+def _would_repeat(partition: Partition) -> bool:
+    if not partition.surplus or not partition.queue:
+        return False
+    records: list[LogRecord] = []
+    with contextlib.suppress(LogError):  # Kafka judges a batch that we cannot open
+        for batch in partition.queue[0].batches:
+            records += read_records(batch)
+            if len(records) >= COMPARED_MAX:
+                break
+    return not partition.surplus.isdisjoint(_contents(records))

@@ -1,0 +1,213 @@
+"""Chooses the upstream of each partition, and carries requests and evidence between the two."""
+
+from collections import defaultdict
+from collections.abc import Callable, Container, Mapping, Sequence
+from hashlib import blake2b
+
+from connectors.log import TopicPartition
+from schemas.registry import Record
+from streams.mirror.model.copy_status import FRESH_S, CopyStatus
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.protocol.messages import Listing, Start, state_record
+from streams.mirror.protocol.units import NOTHING
+from streams.mirror.target.partition import Partition, Transitions
+from streams.mirror.target.upstream import Upstream
+
+
+class Router:
+    """The upstreams of one task.
+
+    A route needs no hand-over: the partition asks its new upstream from the stored position, and
+    drops whatever the old one still sends.
+
+    Args:
+        source: The source region.
+        partitions: The task's partitions.
+        slot_of: Returns the slot of a partition number.
+    """
+
+    def __init__(
+        self,
+        source: str,
+        partitions: Mapping[TopicPartition, Partition],
+        slot_of: Callable[[int], int],
+    ) -> None:
+        self.upstreams: list[Upstream] = []
+        self.transitions = Transitions()
+        self._source = source
+        self._partitions = partitions
+        self._slot_of = slot_of
+        self._routes: dict[TopicPartition, Upstream] = {}
+        self._candidates: list[Upstream] = []
+        self._heard_s: float | None = None  # from upstreams that are gone
+
+    @property
+    def listing(self) -> Listing | None:
+        """The newest list of topics among the upstreams in use."""
+        newest = max(self._candidates, key=lambda upstream: upstream.listed_s, default=None)
+        return None if newest is None else newest.listing
+
+    @property
+    def outage(self) -> Problem | None:
+        """Set unless some upstream has answered recently."""
+        return self.outage_at(now_s())
+
+    def outage_at(self, time_s: float) -> Problem | None:
+        """Return `outage` to a caller that has read the clock."""
+        heard_s = self._heard_s
+        for upstream in self.upstreams:
+            if upstream.heard_s is not None and (heard_s is None or upstream.heard_s > heard_s):
+                heard_s = upstream.heard_s
+        if heard_s is not None and time_s - heard_s <= FRESH_S:
+            return None
+        silence = (
+            f"{self._source} does not answer"
+            if heard_s is None
+            else f"no answer for {time_s - heard_s:.0f} s"
+        )
+        hint = "is its mirror enabled?" if self.upstreams else "no link is open, see `dwcp status`"
+        return Problem(Cause.NO_LINK, f"{silence}: {hint}")
+
+    def detach(self, upstream: Upstream) -> None:
+        """Stop using an upstream."""
+        self.upstreams.remove(upstream)
+        if upstream.heard_s is not None:
+            self._heard_s = max(upstream.heard_s, self._heard_s or 0.0)
+
+    def reroute(self) -> bool:
+        """Give each partition its best upstream; returns whether any has to start again.
+
+        Without an upstream nothing changes, so ranges that have arrived are still written.
+        """
+        listed = [upstream for upstream in self.upstreams if upstream.listing is not None]
+        best = min(map(_drawbacks, listed), default=None)
+        candidates = [upstream for upstream in listed if _drawbacks(upstream) == best]
+        is_same, self._candidates = candidates == self._candidates, candidates
+        cancelled: dict[Upstream, list[Record]] = defaultdict(list)
+        has_moved = False
+        for tp, partition in self._partitions.items() if candidates else ():
+            old = self._routes.get(tp)
+            if old is not None and is_same:
+                continue
+            new = self._routes[tp] = self._choose(tp)
+            if new is not old:
+                partition.rewind()
+                partition.active_s, has_moved = now_s(), True
+                if old is not None:
+                    cancelled[old].append(_position_request(partition, None))
+        self._send("positions", cancelled)
+        return has_moved
+
+    def flush(self) -> None:
+        """Send the requests of the partitions that have changed."""
+        unsent, self.transitions.unsent = self.transitions.unsent, {}
+        positions: dict[Upstream, list[Record]] = defaultdict(list)
+        for tp, changed in unsent.items():
+            if (upstream := self._routes.get(tp)) is None:
+                continue
+            partition = self._partitions.get(tp, changed)
+            positions[upstream].append(_position_request(partition, partition.request))
+            if upstream.gives_evidence or partition.request is not None:
+                upstream.reports.pop(tp, None)
+            if tp not in self._partitions:
+                del self._routes[tp]
+        self._send("positions", positions)
+
+    def acknowledge(self, partitions: Sequence[Partition]) -> None:
+        """Say that these partitions' positions are committed."""
+        durable: dict[Upstream, list[Record]] = defaultdict(list)
+        for partition in partitions:
+            upstream = self._routes.get(partition.tp)
+            if upstream is not None and partition.position is not None:
+                durable[upstream].append(
+                    {
+                        "topic": partition.topic.name,
+                        "partition": partition.number,
+                        "offset": partition.position.offset,
+                    }
+                )
+        self._send("durable", durable)
+
+    def deliver_reports(self) -> None:
+        """Give each partition its upstream's latest report."""
+        self.flush()  # drops the reports on earlier requests
+        loop_to_wall_ms = wall_ms() - now_s() * 1_000
+        for tp, upstream in self._routes.items():
+            report, heard_s = upstream.reports.get(tp), upstream.heard_s
+            if report is not None and heard_s is not None and self._reports_on(upstream, tp):
+                self._partitions[tp].note_report(
+                    report, heard_s, round(loop_to_wall_ms + heard_s * 1_000)
+                )
+
+    def publish(
+        self, status_of: Callable[[TopicPartition], CopyStatus], up: Container[Partition]
+    ) -> None:
+        """Tell every source node what has changed, so that both regions show the same states.
+
+        Args:
+            status_of: Returns a partition's status.
+            up: Partitions that are known to be `up` without warnings.
+        """
+        for upstream in self.upstreams:
+            if not upstream.gives_evidence or upstream.listing is None:
+                continue
+            sent, was_up, changes = upstream.sent_states, upstream.sent_up, []
+            upstream.sent_up = {}
+            for tp, partition in self._partitions.items():
+                is_routed = self._routes.get(tp) is upstream
+                if partition in up:
+                    # Only the node that serves a partition knows its offset without being told.
+                    version = (partition.generation, None if is_routed else partition.position)
+                    upstream.sent_up[tp] = version
+                    if was_up.get(tp) == version:
+                        continue
+                state = state_record(tp, status_of(tp), is_routed=is_routed)
+                if sent.get(tp) != state:
+                    sent[tp] = state
+                    changes.append(state)
+            changes += [
+                sent.pop(tp) | {"state": None}
+                for tp in sorted(sent.keys() - self._partitions.keys())
+            ]
+            if changes:
+                upstream.ask(states=changes)
+
+    def _reports_on(self, upstream: Upstream, tp: TopicPartition) -> bool:
+        return upstream.gives_evidence or self._slot_of(tp[1]) in upstream.node.slots
+
+    def _choose(self, tp: TopicPartition) -> Upstream:
+        """Spread partitions over the source's nodes by rendezvous hashing.
+
+        A node of release 0.1.0 gets exactly its own slots, unless no other node is left.
+        """
+
+        def preference(upstream: Upstream) -> tuple[bool, bool, bytes]:
+            weight = blake2b(repr((upstream.node.name, tp)).encode(), digest_size=8).digest()
+            return self._reports_on(upstream, tp), not upstream.gives_evidence, weight
+
+        return max(reversed(self._candidates), key=preference)
+
+    def _send(self, field: str, records: Mapping[Upstream, list[Record]]) -> None:
+        for upstream in self.upstreams:
+            if upstream in records:
+                upstream.ask(**{field: records[upstream]})
+
+
+def _drawbacks(upstream: Upstream) -> tuple[bool, ...]:
+    node = upstream.node
+    return not upstream.is_alive, bool(upstream.kafka_error), node.is_fallback, node.is_tunnelled
+
+
+def _position_request(partition: Partition, start: Start | None) -> Record:
+    """Return the `MirrorPosition` that asks for a partition, or for no more of it."""
+    rule = partition.topic.rule
+    return {
+        "topic": partition.topic.name,
+        "partition": partition.number,
+        **(start or Start(NOTHING, ""))._asdict(),
+        "generation": partition.generation,
+        "priority": rule.priority,
+        "bytes_per_s": round(rule.limit_mib_s * (1 << 20)),
+        "target": partition.topic.target_name,
+    }

@@ -1,0 +1,241 @@
+"""Finds the first offset of partitions that do not simply begin at the source's earliest record.
+
+That is after `dwcp mirror reverse`, after MirrorMaker 2, or under a rule with `at`. A search reads
+records and asks the source, so it runs apart from the writers while the partition stays idle.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import Final
+from weakref import WeakKeyDictionary
+
+import structlog
+
+from connectors.log import Log, PartitionOffsets
+from schemas.errors import LogError
+from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.mirrormaker.resume_offset import AmbiguousError
+from streams.mirror.mirrormaker.takeover import Takeover
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.seams import Before, ReversedPartition, Seam
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.positions.records import due_reversal
+from streams.mirror.rules.fields import AT_EARLIEST, AT_LATEST, start_time_ms
+from streams.mirror.rules.rules import Rule, Rules
+from streams.mirror.target.partition import Partition
+from streams.settings_topic import load_settings, save_setting
+
+log = structlog.get_logger(__name__)
+
+WORKERS: Final = 4
+QUIET_S: Final = 5.0  # without a write to a mirror partition, before MirrorMaker counts as stopped
+CLOCK_SKEW_MS: Final = 5_000
+FIRST_USED: Final = "rule-first-used/"  # of keys in dwcp.settings
+
+Outcome = Seam | Problem | None
+"""None: the partition is an ordinary one after all."""
+
+
+class StartFinder:
+    """The searches of one task.
+
+    `on_done` is told when a partition may be due again. `is_old_source` tells whether all linked
+    source nodes run release 0.1.0, which answers no queries.
+    """
+
+    def __init__(
+        self,
+        log_: Log,
+        rules: Rules,
+        inspector: Inspector,
+        on_done: Callable[[Partition], None],
+        is_old_source: Callable[[], bool],
+    ) -> None:
+        self._is_old_source = is_old_source
+        self._log = log_
+        self._rules = rules
+        self._inspector = inspector
+        self._on_done = on_done
+        self._takeover = Takeover(log_, inspector)
+        self._created_ms = wall_ms()
+        self._first_used_ms: dict[str, int] = {}
+        self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
+        self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # in a generation
+        self._first_seen: WeakKeyDictionary[Partition, tuple[int, int, float]] = WeakKeyDictionary()
+        self._likely_offsets: WeakKeyDictionary[Partition, int | None] = WeakKeyDictionary()
+
+    def defers(self, partition: Partition, bounds: PartitionOffsets) -> bool:
+        """Begin a search if a due partition needs one, given the bounds of its mirror partition."""
+        likely_offset = self._likely_offsets.pop(partition, None)
+        if partition.decision and partition.decision.offset == likely_offset:
+            # The operator has accepted it. Offsets before a seam are translated by content.
+            seam = Seam(Before.MIRRORMAKER, partition.decision.offset, bounds.high_watermark)
+            partition.begin_at(seam, now_s())
+            self._on_done(partition)
+            return True
+        if partition.decision or self._ordinary.get(partition) == partition.generation:
+            return False
+        topic = partition.topic
+        if partition.valid_position is None and not (topic.is_ours or topic.has_records):
+            return True  # a partition does not answer, so nobody knows whose the topic is
+        is_unusual = partition.valid_position is None and (
+            bounds.high_watermark > 0 or topic.rule.at != AT_EARLIEST or not topic.is_ours
+        )
+        if not is_unusual and self._due_reversal(partition) is None:
+            return False
+        partition.retry_s = math.inf
+        self._searches.put_nowait((partition, partition.generation, bounds))
+        return True
+
+    def is_superseded(self, partition: Partition) -> bool:
+        """Tell whether a reversal is about to replace a partition's position."""
+        return self._due_reversal(partition) is not None
+
+    async def run(self) -> None:
+        """Search until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            for _ in range(WORKERS):
+                tasks.create_task(self._work())
+
+    async def _work(self) -> None:
+        while True:
+            partition, generation, bounds = await self._searches.get()
+            if partition.generation != generation:
+                continue
+            try:
+                outcome = await self._find(partition, bounds)
+            except LogError as error:
+                outcome = Problem(Cause.FINDING_START, str(Problem.of(error)))
+            if partition.generation != generation:
+                continue
+            if isinstance(outcome, Seam):
+                log.info("mirror.begins", partition=partition.target, **outcome._asdict())
+                partition.begin_at(outcome, now_s())
+            elif outcome is None:
+                self._ordinary[partition], partition.retry_s = generation, 0.0
+            else:
+                partition.fail(outcome, now_s())
+            self._on_done(partition)
+
+    async def _find(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
+        topic = partition.topic
+        if (reversal := self._due_reversal(partition)) is not None:
+            return await self._after_reversal(partition, reversal)
+        is_local = topic.has_records and not topic.is_ours
+        has_past = is_local or bounds.high_watermark > 0
+        if has_past and await self._takeover.stored_offsets(topic.rule) is not None:
+            if not bounds.high_watermark:
+                text = f"the other partitions of {topic.target_name} are not taken over yet"
+                return Problem(Cause.FINDING_START, text)
+            if (outcome := await self._after_mirrormaker(partition, bounds)) is not None:
+                return outcome
+        if is_local or topic.rule.at == AT_EARLIEST or await self._has_records(partition, 0):
+            return None
+        return await self._at_time(partition, bounds)
+
+    def _due_reversal(self, partition: Partition) -> ReversedPartition | None:
+        topic = partition.topic
+        reversal = self._rules.reversals.get(f"{topic.rule.source}/{topic.name}")
+        ids = (topic.source.info.topic_id, topic.target_id)
+        return due_reversal(reversal, ids, partition.number, partition.valid_position)
+
+    async def _after_reversal(self, partition: Partition, planned: ReversedPartition) -> Outcome:
+        name, source = "{}/{}".format(*partition.target), partition.topic.rule.source
+        if await self._has_records(partition, planned.target_end):
+            text = (
+                f"{name} was written to after `dwcp mirror reverse`: stop its producers here, "
+                "remove the rule and reverse it again"
+            )
+            return Problem(Cause.UNKNOWN_POSITION, text)
+        if planned.unreplicated:
+            text = (
+                f"{name} holds {planned.unreplicated:,} records that never reached {source}, at "
+                f"offsets {planned.target} to {planned.target_end - 1}; "
+                "`dwcp mirror resume` clears this warning"
+            )
+            cause = Cause.UNREPLICATED_RECORDS
+            partition.warnings = (*(w for w in partition.warnings if not w.startswith(cause)),)
+            partition.warn(Problem(cause, text))
+        if planned.first_skipped is not None:
+            text = (
+                f"{name} lacks what producers wrote in {source} before its promotion, between "
+                f"offsets {planned.first_skipped} and {planned.source} there"
+            )
+            partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
+        return planned.seam
+
+    async def _after_mirrormaker(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
+        name, region = "{}/{}".format(*partition.target), partition.topic.rule.source
+        end = bounds.high_watermark
+        is_written = Problem(
+            Cause.FINDING_START,
+            f"the takeover begins when nobody has written to {name} for {QUIET_S:.0f} s and no "
+            "transaction is open: stop MirrorMaker",
+        )
+        if self._is_old_source():
+            text = f"{name} holds records, and a takeover needs a newer release in {region}"
+            return Problem(Cause.UNKNOWN_POSITION, text)
+        source = await self._inspector.bounds(region, *partition.tp)
+        seen = self._first_seen.get(partition)
+        if seen is None or seen[0] != end:
+            seen = self._first_seen[partition] = (end, source.high_watermark, now_s())
+        _, source_end, seen_s = seen
+        if now_s() - seen_s < QUIET_S or bounds.last_stable_offset < end:
+            return is_written
+        if source.last_stable_offset < min(source_end, source.high_watermark):
+            text = f"MirrorMaker may have copied records of a transaction that is open in {region}"
+            return Problem(Cause.FINDING_START, text)
+        outcome: Outcome
+        try:
+            offset = await self._takeover.resume_offset(partition, bounds, source)
+            outcome = None if offset is None else Seam(Before.MIRRORMAKER, offset, end)
+        except AmbiguousError as error:
+            text = f"cannot tell where MirrorMaker stopped in {name}: {error}"
+            outcome = Problem(Cause.UNKNOWN_POSITION, text, error.likely_offset)
+            self._likely_offsets[partition] = error.likely_offset
+        if not (partition.topic.is_ours or await self._takeover.names(partition.topic)):
+            outcome = self._without_offsets(partition, outcome)
+        current = await self._inspector.bounds(self._inspector.region, *partition.target)
+        return outcome if current.high_watermark == end else is_written
+
+    def _without_offsets(self, partition: Partition, outcome: Outcome) -> Outcome:
+        """Judge a search in a topic for which MirrorMaker has stored no offset.
+
+        Equal records show that a prefixed topic is a copy. A same-named one may be the original.
+        """
+        if isinstance(outcome, Problem) and outcome.resume_offset is None:
+            return None  # nothing says that MirrorMaker ever wrote to it
+        if not (isinstance(outcome, Seam) and partition.topic.rule.same_name):
+            return outcome
+        self._likely_offsets[partition] = outcome.source
+        name, number = partition.target
+        text = f"{name}/{number} holds records of its source, but MirrorMaker has no offset for it"
+        return Problem(Cause.UNKNOWN_POSITION, text, outcome.source)
+
+    async def _at_time(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
+        """Look up `at`. `latest` is a time too, so that later topics and partitions come whole."""
+        rule, tp = partition.topic.rule, partition.tp
+        if rule.at == AT_LATEST:
+            end = (await self._inspector.bounds(rule.source, *tp)).last_stable_offset
+            times_ms = [rule.added_ms or await self._first_use(rule), wall_ms() + CLOCK_SKEW_MS]
+            offset, future = await self._inspector.offsets_at(rule.source, *tp, times_ms)
+            if offset == future:  # no record is that new, or its timestamp cannot be true
+                offset = end
+        elif start_time_ms(rule.at) > wall_ms():
+            return Problem(Cause.FINDING_START, f"its rule begins at {rule.at}")
+        else:
+            (offset,) = await self._inspector.offsets_at(rule.source, *tp, [start_time_ms(rule.at)])
+        return Seam(Before.LEFT_OUT, offset, bounds.last_stable_offset)
+
+    async def _first_use(self, rule: Rule) -> int:
+        """Return when a node first ran with a rule from a file; a restart must not move that."""
+        if rule.key not in self._first_used_ms:
+            await load_settings(self._log, FIRST_USED, self._first_used_ms.__setitem__)
+        if rule.key not in self._first_used_ms:
+            await save_setting(self._log, FIRST_USED + rule.key, self._created_ms)
+        return self._first_used_ms.setdefault(rule.key, self._created_ms)
+
+    async def _has_records(self, partition: Partition, start: int) -> bool:
+        range_ = LogRange(*partition.target, start)
+        return bool((await self._inspector.window(self._inspector.region, range_, 1)).records)

@@ -1,0 +1,143 @@
+"""What the target stores about mirrored topics that their source has not listed.
+
+A task learns its topics from the source. A process that starts while the source is lost never
+does, yet that is when operators need the status most. It then finds the topics by their positions
+and marks. It only reads: a claim in a slot would fence the nodes that still write.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final, NamedTuple, NoReturn
+
+import structlog
+
+from connectors.log import Log, PartitionOffsets, TopicDescription, TopicPartition
+from connectors.records import records_until
+from schemas.errors import LogError
+from streams import topics
+from streams.mirror.positions.records import Position, read_positions
+from streams.mirror.protocol.messages import Listing
+from streams.mirror.rules.rules import Rule, Rules, target_name
+from streams.mirror.topics.mark_store import MarkStore
+
+log = structlog.get_logger(__name__)
+
+GRACE_S: Final = 1.0  # most sources have listed their topics by then
+LOOK_S: Final = 2.0
+
+
+class StoredPartition(NamedTuple):
+    """A position, when it was stored, and whether the mirror partition now ends before it."""
+
+    position: Position
+    stored_ms: int
+    is_truncated: bool = False
+
+
+class StoredTopic(NamedTuple):
+    """A mirror topic, with those of its `partitions` that have a position."""
+
+    target: str
+    partition_count: int
+    partitions: dict[int, StoredPartition]
+
+
+class StoredTopics:
+    """For one source region; `listing` returns its last list of topics.
+
+    Attributes:
+        topics: By source topic, whichever node owns them. Ask `rule_of` if one still counts.
+        is_loaded: Whether `topics` is complete.
+    """
+
+    def __init__(
+        self, log_: Log, rules: Rules, source: str, listing: Callable[[], Listing | None]
+    ) -> None:
+        self.topics: dict[str, StoredTopic] = {}
+        self.is_loaded = False
+        self._log = log_
+        self._rules = rules
+        self._source = source
+        self._listing = listing
+        self._marks = MarkStore(log_, rules)
+        self._positions: dict[TopicPartition, StoredPartition] = {}
+        self._read_to: dict[int, int] = {}
+
+    def rule_of(self, topic: str) -> Rule | None:
+        """Return a topic's rule, unless the source has said which topics that rule selects."""
+        rule, listing = self._rules.rule_of(self._source, topic), self._listing()
+        is_listed = listing and rule and (topic in listing.topics or listing.covers(rule))
+        return None if is_listed else rule
+
+    async def run(self) -> NoReturn:
+        """Keep `topics` up to date while the source has not answered for some rule."""
+        await asyncio.sleep(GRACE_S)
+        last_error = ""
+        while True:
+            listing, rules = self._listing(), self._rules.of(self._source)
+            if all(listing is not None and listing.covers(rule) for rule in rules):
+                self.topics, self.is_loaded, self._positions, self._read_to = {}, False, {}, {}
+            else:
+                try:
+                    self.topics, self.is_loaded, last_error = await self._look(), True, ""
+                except LogError as error:
+                    if str(error) != last_error:
+                        log.warning("mirror.positions_unknown", error=str(error))
+                    last_error = str(error)
+            await asyncio.sleep(LOOK_S)
+
+    async def _look(self) -> dict[str, StoredTopic]:
+        await self._read_positions()
+        await self._marks.refresh()
+        marks = self._marks.marks
+        by_topic: dict[str, dict[int, StoredPartition]] = {
+            name: {} for _, name in marks.of_source(self._source)
+        }
+        for (name, number), stored in self._positions.items():
+            by_topic.setdefault(name, {})[number] = stored
+        targets = {
+            name: target_name(rule, name) for name in by_topic if (rule := self.rule_of(name))
+        }
+        described = await self._log.inspect_topics(sorted({*targets.values()})) if targets else {}
+        result = {}
+        for name, target in targets.items():
+            description = described.get(target)
+            if isinstance(description, TopicDescription):
+                info, mark = description.info, marks.get(target, (self._source, name))
+                partitions = {
+                    number: stored
+                    for number, stored in by_topic[name].items()
+                    if stored.position.target_id == info.topic_id
+                }
+                if partitions or mark is not None:
+                    result[name] = StoredTopic(target, info.partition_count, partitions)
+            elif description is not None:  # it may be another topic than the positions are for
+                result[name] = StoredTopic(target, max(by_topic[name], default=0) + 1, {})
+        await self._find_truncated([*result.values()])
+        return result
+
+    async def _read_positions(self) -> None:
+        starts = await self._log.start_offsets(topics.MIRROR)
+        ends = await self._log.end_offsets(topics.MIRROR)
+        if any(offset > ends.get(number, 0) for number, offset in self._read_to.items()):
+            self._positions, self._read_to = {}, {}  # the topic has lost records
+        starts = {n: max(start, self._read_to.get(n, 0)) for n, start in starts.items()}
+        newest = {
+            record.key: record
+            async for _, record in records_until(self._log, topics.MIRROR, starts, ends)
+            if record.value
+        }
+        for record in newest.values():
+            for tp, position in read_positions(self._source, [record])[0].items():
+                self._positions[tp] = StoredPartition(position, record.record_time_ms)
+        self._read_to = ends
+
+    async def _find_truncated(self, stored_topics: list[StoredTopic]) -> None:
+        tps = [(topic.target, number) for topic in stored_topics for number in topic.partitions]
+        bounds = await self._log.partition_offsets(tps) if tps else {}
+        for topic in stored_topics:
+            for number, stored in topic.partitions.items():
+                offsets, end = bounds[topic.target, number], stored.position.target_end
+                if isinstance(offsets, PartitionOffsets) and end is not None:
+                    is_truncated = offsets.high_watermark < end.offset
+                    topic.partitions[number] = stored._replace(is_truncated=is_truncated)

@@ -1,0 +1,115 @@
+"""Finds mirror partitions that have lost records at their start which the source still retains.
+
+Start offsets alone cannot tell: the two logs roll their segments at different records, so either
+may hold expired records for longer. The source is asked for its first record that has not expired.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final
+from weakref import WeakKeyDictionary
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import LogError, ResidencyError
+from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.inspection.purges import confirm_purges
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.positions.slots import Slots
+from streams.mirror.protocol.queries import Json
+from streams.mirror.target.partition import Partition
+from streams.mirror.target.task import MirrorTask
+from streams.mirror.topics.topic import MirroredTopic
+
+log = structlog.get_logger(__name__)
+
+CHECK_S: Final = 3.0
+CLOCK_SKEW_MS: Final = 60_000  # records this close to expiry do not count
+
+
+class TrimCheck:
+    """Asks and answers. A partition is asked about when its start moves, and while it lacks any."""
+
+    def __init__(
+        self, log_: Log, slots: Slots, inspector: Inspector, tasks: Mapping[str, MirrorTask]
+    ) -> None:
+        self._log = log_
+        self._slots = slots
+        self._inspector = inspector
+        self._tasks = tasks
+        self._harmless: WeakKeyDictionary[Partition, tuple[str, int]] = WeakKeyDictionary()
+        inspector.queries.handlers["retained"] = self._answer
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        while True:
+            await asyncio.sleep(CHECK_S)
+            for topic, first_offsets in self._moved_starts().items():
+                try:
+                    await self._check(topic, first_offsets)
+                except LogError as error:
+                    log.info("mirror.start_not_compared", topic=topic.name, error=str(error))
+
+    def _moved_starts(self) -> dict[MirroredTopic, dict[Partition, int]]:
+        """Return the source offset at which each mirror partition now begins, if that is news."""
+        moved: dict[MirroredTopic, dict[Partition, int]] = defaultdict(dict)
+        for source, task in self._tasks.items():
+            if not self._inspector.queries.reaches(source):
+                continue
+            for tp, partition in task.partitions.items():
+                topic = partition.topic
+                if (
+                    not partition.target_start
+                    or partition.valid_position is None
+                    or not topic.expires_with_source
+                ):
+                    partition.trimmed = None
+                elif partition.request is not None:
+                    offset = self._slots.of(source, tp[1]).map(tp).to_source(partition.target_start)
+                    if self._harmless.get(partition) != (topic.target_id, offset):
+                        moved[topic][partition] = offset
+        return moved
+
+    async def _check(self, topic: MirroredTopic, first_offsets: Mapping[Partition, int]) -> None:
+        retention_ms = topic.retention_ms
+        query = {
+            "topic": topic.name,
+            "partitions": [partition.number for partition in first_offsets],
+            "since_ms": None
+            if retention_ms is None
+            else max(0, wall_ms() - retention_ms + CLOCK_SKEW_MS),
+        }
+        starts = {partition.target: partition.target_start for partition in first_offsets}
+        reply = await self._inspector.queries.ask(topic.rule.source, "retained", query)
+        # An application that runs here, or ran here before a reversal, purges this topic too.
+        purged = await confirm_purges(self._log, starts)
+        for (partition, offset), retained in zip(
+            first_offsets.items(), reply["offsets"], strict=True
+        ):
+            is_purged = purged.get(partition.target)
+            # The logs differ in size, so once both drop records by size either may be ahead.
+            if retained >= offset or (topic.has_size_limit and retained > 0) or is_purged is True:
+                partition.trimmed, self._harmless[partition] = None, (topic.target_id, offset)
+                continue
+            if isinstance(is_purged, LogError):
+                raise is_purged
+            text = (
+                f"{topic.target_name}/{partition.number} lacks the records before source offset "
+                f"{offset}, which have not expired at the source; delete the topic to refill it"
+            )
+            partition.trimmed = Problem(Cause.TARGET_TRIMMED, text)
+
+    async def _answer(self, peer: str, query: Json) -> Json:
+        topic, numbers = query["topic"], query["partitions"]
+        if text := self._inspector.refusal(topic, peer):
+            raise ResidencyError(text)
+        if query["since_ms"] is None:
+            offsets = await self._log.start_offsets(topic, numbers)
+        else:
+            offsets = await self._log.offsets_at(
+                topic, dict.fromkeys(numbers, int(query["since_ms"]))
+            )
+        return {"offsets": [offsets[number] for number in numbers]}

@@ -1,0 +1,200 @@
+"""The target's end of one connection to a source: a link session, or the source's Kafka."""
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Protocol
+from weakref import WeakKeyDictionary
+
+import structlog
+
+from connectors.log import TopicPartition
+from schemas.errors import DwcpError, SchemaRegistryError
+from schemas.registry import Record
+from streams.mirror.model.copy_status import FRESH_S
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.offset_sync.exchange import GroupReceiver
+from streams.mirror.offset_sync.group_sync import GroupSync
+from streams.mirror.protocol.messages import (
+    EVIDENCE,
+    Listing,
+    SourceNode,
+    SourceReport,
+    read_listing,
+    read_report,
+    request,
+)
+from streams.mirror.protocol.units import Range, UnitReader
+from streams.mirror.registry.schema_translator import SchemaTranslator
+from streams.mirror.rules.rules import PRIORITIES
+from streams.mirror.target.partition import Partition, Phase
+from transport.amst.traffic import Traffic
+
+log = structlog.get_logger(__name__)
+
+REGISTRY_RETRY_S: Final = 5.0
+
+
+class Receiver(Protocol):
+    """The task, as an upstream sees it."""
+
+    @property
+    def partitions(self) -> Mapping[TopicPartition, Partition]:
+        """The partitions that this node mirrors."""
+
+    def on_listing(self) -> None:
+        """Take note that an upstream has a new list of topics."""
+
+    def on_reports(self) -> None:
+        """Take note that an upstream has new reports."""
+
+    def on_range(self, partition: Partition, part: Range) -> None:
+        """Take a range that is ready to be written."""
+
+    def on_problem(self, partition: Partition, problem: Problem) -> None:
+        """Take note that no more ranges will come for a partition's request."""
+
+
+class Upstream:
+    """Decodes what one source node sends. It holds no position, so it can end at any time.
+
+    Attributes:
+        heard_s: When it last answered; a node whose mirror is off never does.
+        listing: Its topics, as received at `listed_s`.
+        kafka_error: Why it cannot list topics now.
+        reports: Its last report on each partition. It sends only changes, so each answer confirms
+            all of them.
+        sent_states: What it was last told about each partition.
+        sent_up: For those that were plainly up then, what else that word depended on.
+    """
+
+    def __init__(
+        self,
+        node: SourceNode,
+        send: Callable[[Record], None],
+        task: Receiver,
+        groups: GroupSync,
+        schemas: SchemaTranslator,
+    ) -> None:
+        self.node = node
+        self.heard_s: float | None = None
+        self.listing: Listing | None = None
+        self.listed_s = 0.0
+        self.kafka_error = ""
+        self.reports: dict[TopicPartition, SourceReport] = {}
+        self.sent_states: dict[TopicPartition, Record] = {}
+        self.sent_up: dict[TopicPartition, object] = {}
+        self._send = send
+        self._task = task
+        self.groups = GroupReceiver(groups, node, lambda message: self.ask(**message))
+        self._schemas = schemas
+        self._readers = {traffic: UnitReader(node.capabilities) for traffic in PRIORITIES.values()}
+        self._untranslated: asyncio.Queue[tuple[Partition, Range]] = asyncio.Queue()
+        self._turns: WeakKeyDictionary[Partition, asyncio.Lock] = WeakKeyDictionary()
+        self._send_errors: asyncio.Queue[DwcpError] = asyncio.Queue(1)
+
+    @property
+    def gives_evidence(self) -> bool:
+        """Whether it reports on any partition; release 0.1.0 does so only for its own slots."""
+        return EVIDENCE in self.node.capabilities
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether it has answered recently."""
+        return self.heard_s is not None and now_s() - self.heard_s <= FRESH_S
+
+    def ask(self, **fields: Any) -> None:
+        """Send a `MirrorRequest`. A broken link ends `run`, not the caller."""
+        try:
+            self._send(request(**fields))
+        except DwcpError as error:
+            if self._send_errors.empty():
+                self._send_errors.put_nowait(error)
+
+    def on_answer(self, answer: Record) -> None:
+        """Take a `MirrorAnswer`."""
+        self.heard_s = now_s()
+        if answer["kafka_error"] is not None:
+            self.kafka_error = answer["kafka_error"]
+        if answer["topics"] is not None:
+            self.listing, self.listed_s = read_listing(answer), now_s()
+            self._task.on_listing()
+        for record in answer["lag"]:
+            if (partition := self._addressee(record)) is not None:
+                self.reports[partition.tp] = read_report(record)
+        if answer["lag"]:
+            self._task.on_reports()
+        for record in answer["errors"]:
+            if (partition := self._addressee(record)) is not None:
+                problem = Problem(record["reason"], record["text"], record["resume_offset"])
+                self._task.on_problem(partition, problem)
+                if problem.cause == Cause.RETENTION_OVERRUN and partition.phase is Phase.IDLE:
+                    _log_passed(partition, problem)
+        self._schemas.hear(answer["schemas"])
+        self.groups.on_answer(answer)
+
+    def on_unit(self, traffic: Traffic, unit: bytes) -> None:
+        """Take a unit of the flow of a class of traffic.
+
+        Raises:
+            ProtocolError: It is damaged, or leaves a hole.
+        """
+        for part in self._readers[traffic].read(unit):
+            partition = self._task.partitions.get((part.topic, part.partition))
+            if partition is None or not partition.receive(part, wall_ms()):
+                continue
+            if partition.topic.rule.schema_ids:
+                self._untranslated.put_nowait((partition, part))
+            else:
+                self._task.on_range(partition, part)
+
+    async def run(self) -> None:
+        """Translate schema ids and pass on group offsets, until cancelled or the link breaks."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.groups.run())
+            tasks.create_task(self._translate_all(tasks))
+            raise await self._send_errors.get()
+
+    def _addressee(self, record: Record) -> Partition | None:
+        """Return the partition that a message is about, unless it answers an earlier request."""
+        partition = self._task.partitions.get((record["topic"], record["partition"]))
+        is_current = partition is not None and record["generation"] in (None, partition.generation)
+        return partition if is_current else None
+
+    async def _translate_all(self, tasks: asyncio.TaskGroup) -> None:
+        while True:
+            tasks.create_task(self._translate(*await self._untranslated.get()))
+
+    async def _translate(self, partition: Partition, part: Range) -> None:
+        """Hand on a range with the schema ids of our registry, in the order of arrival.
+
+        While a registry fails, the partition is not requested, so it takes no room from others.
+        This range is tried again instead, and the partition restarts once that works.
+        """
+        async with self._turns.setdefault(partition, asyncio.Lock()):
+            generation = part.generation
+            while partition.generation == generation:
+                try:
+                    batches = await self._schemas.translated(
+                        partition.topic.rule, part.topic, part.batches
+                    )
+                except SchemaRegistryError as error:
+                    if partition.generation == part.generation:
+                        self._task.on_problem(partition, Problem.of(error))
+                        generation, partition.retry_s = partition.generation, math.inf
+                    await asyncio.sleep(REGISTRY_RETRY_S)
+                else:
+                    if partition.generation == part.generation:
+                        self._task.on_range(partition, part._replace(batches=batches))
+                    elif partition.generation == generation:
+                        partition.rewind()
+                    return
+
+
+def _log_passed(partition: Partition, overrun: Problem) -> None:
+    fields = {"topic": partition.topic.name, "partition": partition.number, "text": overrun.text}
+    if overrun.resume_offset is None:
+        log.warning("mirror.overrun_passed", **fields)
+    else:
+        log.info("mirror.purge_passed", **fields)

@@ -1,0 +1,1 @@
+"""Creates mirror topics, and keeps their partitions, settings and ACLs in step with the source."""

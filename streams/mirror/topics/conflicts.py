@@ -1,0 +1,71 @@
+"""Finds where other files, or commands, disagree with a process's file about its topics."""
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import LogError
+from streams.kafka_access import sources_of_group
+from streams.mirror.model.timing import now_s
+from streams.mirror.rules.overrides import find_overrides
+from streams.mirror.rules.rules import Rules
+from streams.mirror.sharing.roster import Roster
+from streams.mirror.topics.topic import MirroredTopic
+
+log = structlog.get_logger(__name__)
+
+GROUPS_S: Final = 20.0  # between looks at the cluster's consumer groups
+
+
+class Conflicts:
+    """For the topics of one source region; `group_id` is that of the process's consumer group."""
+
+    def __init__(self, log_: Log, rules: Rules, region: str, source: str, group_id: str) -> None:
+        self._log = log_
+        self._rules = rules
+        self._region = region
+        self._source = source
+        self._group_id = group_id
+        self._rival_groups: list[str] = []
+        self._looked_s = -math.inf
+
+    def note(self, topics: Iterable[MirroredTopic], roster: Roster) -> None:
+        """Give each topic the conflicts that concern it."""
+        overrides = find_overrides(self._region, self._rules.configured, self._rules.stored)
+        excluded = {
+            o.topic: o.text for o in overrides if o.source == self._source and o.is_excluded
+        }
+        rivals = [
+            f"the processes of group {group} mirror {self._source} too, and fence this one: files "
+            "for one source must have the same set of sources"
+            for group in self._rival_groups
+        ]
+        for topic in topics:
+            copiers = roster.copiers(self._source, topic.name)
+            texts = (copiers.conflict, excluded.get(topic.rule.topic), *rivals)
+            topic.conflicts, topic.has_old_copier = (*filter(None, texts),), bool(copiers.keeping)
+
+    async def look_for_rivals(self) -> None:
+        """A file with other sources has another group, but the same claims in `dwcp.mirror`."""
+        if (
+            not sources_of_group(self._region, self._group_id)
+            or now_s() < self._looked_s + GROUPS_S
+        ):
+            return
+        self._looked_s = now_s()
+        try:
+            async with self._log.consumer_groups() as groups:
+                active = await groups.active()
+        except LogError as error:
+            log.warning("mirror.groups_unknown", error=str(error))
+            return
+        self._rival_groups = sorted(
+            group
+            for group, has_members in active.items()
+            if has_members
+            and group != self._group_id
+            and self._source in sources_of_group(self._region, group)
+        )

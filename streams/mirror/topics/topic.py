@@ -1,0 +1,181 @@
+"""A mirrored topic as its target knows it. Pure."""
+
+import math
+from dataclasses import dataclass, field
+
+from connectors.log import TopicAcl, TopicInfo
+from streams.mirror.model.marks import Origin
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.retention import (
+    Settings,
+    describe_differences,
+    expiring_settings,
+    limit,
+    policies,
+)
+from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
+from streams.mirror.rules.rules import SAFEGUARDS, Rule, target_name
+
+
+@dataclass(slots=True, eq=False)
+class MirroredTopic:
+    """What the partitions of a topic share. The provisioner keeps all but the first three current.
+
+    Attributes:
+        listed_s: When the task first heard of it.
+        target: The mirror topic when it was last inspected.
+        is_ours: That topic may be changed and written to. Otherwise its partitions are only
+            examined, until one of them gets a position.
+        has_records: That topic is known to have held one.
+        marked_for: Another rule's source topic, if that topic is marked as its mirror topic.
+        loop: Why its records would come back to the mirror topic.
+        is_provisioned: The mirror topic was checked since the rule was last paused.
+        blocker: Why nothing may be written to the mirror topic.
+        check_error: Why the last inspection failed; copying goes on meanwhile.
+        refused_settings: Kafka's reason by setting and value, until `retry_settings_s`.
+        followed_acls: Those that the mirror topic was last given.
+        acl_error: Why its optional ACLs could not be set.
+        conflicts: How other files, or a command, disagree with this file about the topic.
+        has_old_copier: A process of release 0.2.0 copies some of its partitions.
+    """
+
+    rule: Rule
+    source: SourceTopic
+    listed_s: float = 0.0
+    target: TopicInfo | None = None
+    is_ours: bool = False
+    has_records: bool = False
+    marked_for: Origin | None = None
+    loop: Problem | None = None
+    is_provisioned: bool = False
+    blocker: Problem | None = None
+    check_error: Problem | None = None
+    warnings: tuple[str, ...] = ()
+    refused_settings: dict[tuple[str, str | None], str] = field(default_factory=dict)
+    retry_settings_s: float = 0.0
+    followed_acls: frozenset[TopicAcl] | None = None
+    acl_error: str = ""
+    conflicts: tuple[str, ...] = ()
+    has_old_copier: bool = False
+
+    @property
+    def name(self) -> str:
+        """Its name at the source."""
+        return self.source.info.name
+
+    @property
+    def origin(self) -> Origin:
+        """Its source region and its name there."""
+        return self.rule.source, self.name
+
+    @property
+    def target_name(self) -> str:
+        """The mirror topic's name."""
+        return target_name(self.rule, self.name)
+
+    @property
+    def target_id(self) -> str:
+        """The mirror topic's id; empty if it is not known to exist."""
+        return "" if self.target is None else self.target.topic_id
+
+    @property
+    def needs_acls(self) -> bool:
+        """Whether it must not be copied without its ACLs."""
+        return self.rule.follow_acls and not self.rule.acls_optional
+
+    @property
+    def refusal(self) -> Problem | None:
+        """Why it cannot be mirrored as the rule demands."""
+        if self.source.refusal is None and self.needs_acls and self.source_acl_error:
+            return Problem(Cause.REFUSED, self.source_acl_error)
+        return self.source.refusal or self.loop
+
+    @property
+    def source_acl_error(self) -> str:
+        """Why the source does not say which ACLs to copy."""
+        source = self.source
+        if self.rule.literal_acls and source.acls is not None and source.literal_acls is None:
+            return f"{self.rule.source} cannot list literal ACLs until its nodes are upgraded"
+        return source.acl_error
+
+    @property
+    def tombstone_ms(self) -> int | None:
+        """How long the source keeps tombstones; None if it is not compacted."""
+        settings = self.source.info.settings
+        is_compacted = "compact" in settings.get("cleanup.policy", "")
+        return int(limit(settings, "delete.retention.ms")) if is_compacted else None
+
+    @property
+    def retention_ms(self) -> int | None:
+        """The age at which the source's records expire; None if they never do."""
+        settings = self.source.info.settings
+        age_ms = limit(settings, "retention.ms")
+        return int(age_ms) if "delete" in policies(settings) and age_ms < math.inf else None
+
+    @property
+    def expires_with_source(self) -> bool:
+        """Whether the mirror topic's retention is at least that of the source."""
+        if self.target is None:
+            return False
+        return not any(text.startswith(Cause.SHORTER_RETENTION) for text in self.warnings)
+
+    @property
+    def has_size_limit(self) -> bool:
+        """Whether the mirror topic has `retention.bytes`."""
+        settings = {} if self.target is None else self.target.settings
+        return "delete" in policies(settings) and limit(settings, "retention.bytes") < math.inf
+
+    @property
+    def is_suspended(self) -> bool:
+        """Whether it is paused or refused, so that its mirror topic is watched but not changed."""
+        return self.rule.paused or self.refusal is not None
+
+    def accepts(self, partition: int) -> bool:
+        """Tell whether a partition may be copied now."""
+        if self.is_suspended or self.blocker or not self.is_provisioned:
+            return False
+        return self.target is not None and partition < self.target.partition_count
+
+
+def topic_warnings(topic: MirroredTopic, target: Settings) -> tuple[str, ...]:
+    """Return how a mirror topic with these effective settings differs from its source."""
+    assert topic.target is not None, "it was inspected"
+    source, name = topic.source.info, topic.target_name
+    problems = [Problem(Cause.RULE_CONFLICT, text) for text in topic.conflicts]
+    if topic.marked_for is not None:
+        text = "{1} from {0} is mirrored into it too, and decides its settings"
+        problems.append(Problem(Cause.RULE_CONFLICT, f"{name}: {text.format(*topic.marked_for)}"))
+    if expiring := expiring_settings(source.settings, target):
+        text = (
+            f"{name} removes records sooner than its source: "
+            f"it has {describe_differences(expiring, target)}"
+        )
+        problems.append(Problem(Cause.SHORTER_RETENTION, text))
+    for (setting, value), why in topic.refused_settings.items():
+        if not is_harmless(setting, value, topic.source, target):
+            problems.append(
+                Problem(Cause.SETTING_REFUSED, f"{name} cannot have {setting}={value}: {why}")
+            )
+    if topic.target.partition_count > source.partition_count:
+        text = (
+            f"{name} has {topic.target.partition_count} partitions and its source "
+            f"{source.partition_count}, so producers here would send keys to other partitions"
+        )
+        problems.append(Problem(Cause.PARTITION_COUNT_DIFFERS, text))
+    if topic.rule.follow_acls and (why := topic.source_acl_error or topic.acl_error):
+        problems.append(Problem(Cause.ACLS_NOT_COPIED, why))
+    tiering = "remote.storage.enable"
+    if source.settings.get(tiering) == "true" and target.get(tiering) != "true" and not expiring:
+        text = (
+            f"the source uses tiered storage, but {name} keeps its whole history on local disks: "
+            f"set {tiering} on it"
+        )
+        problems.append(Problem(Cause.TIERED_SOURCE, text))
+    return tuple(map(str, problems))
+
+
+def is_harmless(setting: str, value: str | None, source: SourceTopic, target: Settings) -> bool:
+    """Tell whether the mirror topic can do without a setting that Kafka refused."""
+    if setting == MAX_BYTES:
+        return int(target.get(setting, 0)) >= source.max_message_bytes
+    return setting in SAFEGUARDS or value in (None, target.get(setting))

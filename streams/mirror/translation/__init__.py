@@ -1,0 +1,1 @@
+"""Translates offsets between a source partition and its mirror partition."""

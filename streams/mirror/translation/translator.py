@@ -1,0 +1,336 @@
+"""Translates offsets of other regions' topics to those of their mirror topics here, and back."""
+
+import contextlib
+from collections.abc import Awaitable, Callable, Hashable, Mapping
+from typing import Final, NamedTuple
+
+from connectors.log import Log, TopicDescription, TopicPartition
+from connectors.record_batch import BatchHeader, read_header, read_records
+from connectors.records import records_until
+from schemas.errors import LogError
+from streams import topics
+from streams.mirror.inspection.alignment import align, first_unread
+from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.model.copy_status import CopyStatus
+from streams.mirror.model.origin import Origin
+from streams.mirror.model.problems import Cause
+from streams.mirror.model.seams import Before, Seam
+from streams.mirror.positions.offset_map import Hole, OffsetMap
+from streams.mirror.positions.records import Position, read_positions
+from streams.mirror.positions.slots import Slots
+from streams.mirror.protocol.queries import QueryError
+
+HOLE_MAX: Final = 5_000_000  # offsets that are looked through at most
+KNOWN_MAX: Final = 10_000
+OVERLAP: Final = 1_000  # offsets in which two logs that share their past must have a record
+
+Topics = Mapping[str, TopicDescription | LogError]
+
+
+class NotTranslatableError(LogError):
+    """The offset map was not made for the topics that exist now."""
+
+
+class NothingMirroredError(NotTranslatableError):
+    """The partition has no stored position."""
+
+
+class Copy(NamedTuple):
+    """A mirrored partition at one moment: its topic's name here, its position and its map.
+
+    Attributes:
+        status: None unless this node mirrors it.
+    """
+
+    origin: Origin
+    name: str
+    position: Position
+    map: OffsetMap
+    status: CopyStatus | None = None
+
+    @property
+    def end(self) -> int | None:
+        """The offset here that corresponds to `position`, if known."""
+        if self.map.spans and self.map.spans[-1].source_end == self.position.offset:
+            return self.map.spans[-1].target_end
+        return self.position.target_end.offset if self.position.target_end else None
+
+    def here(self, hole: Hole) -> LogRange:
+        """Return our side of a hole."""
+        end = self.end if hole.target_end is None else hole.target_end
+        return LogRange(self.name, self.origin.partition, hole.target, end)
+
+    def at_source(self, hole: Hole) -> LogRange:
+        """Return the source's side of a hole."""
+        return LogRange(*self.origin[1:], hole.source, hole.source_end)
+
+
+class Located(NamedTuple):
+    """A translated offset; unless it is exact, it may lie further back than need be."""
+
+    offset: int
+    is_exact: bool
+
+
+def described(topics_: Topics, name: str) -> TopicDescription:
+    """Pick a topic from the result of `Log.inspect_topics`; raises LogError."""
+    description = topics_.get(name, NotTranslatableError(f"{name} does not exist"))
+    if isinstance(description, LogError):
+        raise description
+    return description
+
+
+def is_compacted(topic: TopicDescription) -> bool:
+    """Tell whether Kafka removes superseded records from a topic."""
+    return "compact" in topic.effective_settings.get("cleanup.policy", "")
+
+
+class Translator:
+    """Translates so that no record is skipped. All coroutines raise `LogError`.
+
+    Args:
+        log_: The region's log.
+        slots: Know where the records of copies stand.
+        inspector: Reads records where the offset map is not exact.
+        statuses: Of this node's mirrored partitions, by source region and place.
+        origin_of: Returns the region that a topic of ours is of, and its name there.
+        target_of: Returns the mirror topic of a partition; empty unless this node mirrors it.
+    """
+
+    def __init__(
+        self,
+        log_: Log,
+        slots: Slots,
+        inspector: Inspector,
+        statuses: Mapping[tuple[str, TopicPartition], CopyStatus],
+        origin_of: Callable[[str], tuple[str, str]],
+        *,
+        target_of: Callable[[Origin], str] = lambda _: "",
+    ) -> None:
+        self.slots = slots
+        self.inspector = inspector
+        self.origin_of = origin_of
+        self.target_of = target_of
+        self._log = log_
+        self._statuses = statuses
+        self._known: dict[Hashable, int | None] = {}
+
+    def status(self, origin: Origin) -> CopyStatus | None:
+        """Return the status of a partition that this node mirrors."""
+        return self._statuses.get((origin.region, origin[1:]))
+
+    async def copy(self, origin: Origin, topic: TopicDescription, up_to: int | None = None) -> Copy:
+        """Return a partition's position and map, provided that they describe the present topic.
+
+        Args:
+            origin: The source partition.
+            topic: Its mirror topic.
+            up_to: The highest offset of the mirror partition that the map must cover; all if None.
+                For a later offset than is known to be committed, the transaction in flight is
+                awaited. During a backlog there always is one.
+        """
+        tp, name = origin[1:], topic.info.name
+        if self.slots.owns(*origin):
+            slot = self.slots.of(origin.region, origin.partition)
+            if up_to is None or not slot.is_open or _is_beyond(slot.positions.get(tp), up_to):
+                await slot.open()
+            position, offset_map = slot.positions.get(tp), slot.map(tp).snapshot()
+        else:
+            position, offset_map = await self._stored(origin)
+        if position is None:
+            raise NothingMirroredError(f"nothing has been mirrored to {name} yet")
+        if position.target_id != topic.info.topic_id:
+            raise NotTranslatableError(f"{name} was recreated and has not been refilled yet")
+        status = self.status(origin)
+        if status is not None and status.cause in (Cause.LOG_TRUNCATED, Cause.TARGET_TRUNCATED):
+            raise NotTranslatableError(status.reason)
+        return Copy(origin, name, position, offset_map, status)
+
+    async def translate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> int:
+        """Return the offset that `locate` finds."""
+        return (await self.locate(copy, offset, in_copy=in_copy, is_final=is_final)).offset
+
+    async def locate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> Located:
+        """Return where a reader continues on the other side.
+
+        Args:
+            copy: The partition.
+            offset: Where the reader is: in the copy if `in_copy`, else at the source.
+            in_copy: See `offset`.
+            is_final: The reader stays there, so it pays to read records for an exact result.
+        """
+        coarse = _translated(copy.map, offset, in_copy=in_copy)
+        hole = copy.map.hole_at(offset, copy.position.offset, in_copy=in_copy)
+        if (seam := copy.position.seam) is not None:
+            this, other = (seam.target, seam.source) if in_copy else (seam.source, seam.target)
+            if offset < this and seam.before != Before.LEFT_OUT:
+                aligned = (
+                    await self._before_seam(copy, seam, offset, in_copy=in_copy) if is_final else 0
+                )
+                return Located(aligned, is_exact=bool(aligned))
+            coarse = max(coarse, other)
+            if hole is not None and hole.source < seam.source:
+                hole = (
+                    hole._replace(source=seam.source, target=seam.target) if offset > this else None
+                )
+        if not is_final or hole is None or hole.source_end - hole.source > HOLE_MAX:
+            return Located(coarse, is_exact=hole is None)
+
+        async def by_counting() -> int | None:
+            spans = hole.spans(await self._headers(copy.here(hole)))
+            return _translated(OffsetMap(spans), offset, in_copy=in_copy) if spans else None
+
+        async def by_content() -> int | None:
+            return await self._aligned(copy, hole, offset, in_copy=in_copy)
+
+        # Before the first span, another tool may have written repeats: a count proves nothing.
+        is_ours = not copy.map.spans or hole.target >= copy.map.spans[0].target
+        question = (hole, offset, in_copy)
+        exact = await self._remembered(copy, question, by_counting) if is_ours else None
+        if exact is None:
+            with contextlib.suppress(QueryError):  # the coarse offset skips nothing either
+                exact = await self._remembered(copy, question, by_content)
+        return Located(coarse if exact is None else exact, is_exact=exact is not None)
+
+    async def _aligned(self, copy: Copy, hole: Hole, offset: int, *, in_copy: bool) -> int | None:
+        """Translate an offset in a hole by the records on both sides; None if they do not tell."""
+        sides = [
+            (copy.origin.region, copy.at_source(hole)),
+            (self.inspector.region, copy.here(hole)),
+        ]
+        (region, range_), (other_region, other_range) = sides[::-1] if in_copy else sides
+        this = await self.inspector.window(region, range_)
+        other = await self.inspector.window(other_region, other_range)
+        if this.unread_offsets or other.unread_offsets:
+            return None
+        if this.split(offset)[0] or other_range.end is None:
+            return align(this, offset, other)
+        # Kafka Streams deletes what it has read, which leaves no read record to align by.
+        start = (await self.inspector.bounds(region, *range_[:2])).start_offset
+        is_purged = max(0, range_.start) < start <= offset
+        return first_unread(this, other, other_range.end) if is_purged else None
+
+    async def left_out(self, copy: Copy, offset: int, *, is_final: bool) -> int:
+        """Return about how many source records from an offset on the rule's `at` has left out."""
+        seam = copy.position.seam
+        if seam is None or seam.before != Before.LEFT_OUT or offset >= seam.source:
+            return 0
+
+        async def count() -> int:  # the offsets may hold only markers, or have expired
+            unread = LogRange(*copy.origin[1:], offset, seam.source)
+            window = await self.inspector.window(copy.origin.region, unread, OVERLAP)
+            return len(window.records) + window.unread_offsets
+
+        if is_final or seam.source - offset <= OVERLAP:
+            with contextlib.suppress(QueryError):
+                return await self._remembered(copy, offset, count) or 0
+        return seam.source - offset
+
+    async def _before_seam(self, copy: Copy, seam: Seam, offset: int, *, in_copy: bool) -> int:
+        """Translate by content where no map exists; 0, which skips nothing, if that fails."""
+        # The other side may need more offsets for the same records: markers, or repeats.
+        distance = (seam.target if in_copy else seam.source) - offset
+
+        async def by_content() -> int | None:
+            for reach in (distance + OVERLAP, 3 * distance + 30 * OVERLAP):
+                past = Hole(seam.source - reach, seam.source, seam.target - reach, seam.target)
+                aligned = await self._aligned(copy, past, offset, in_copy=in_copy)
+                if aligned is not None:
+                    return aligned
+            return None
+
+        with contextlib.suppress(QueryError):
+            return await self._remembered(copy, (seam, offset, in_copy), by_content) or 0
+        return 0
+
+    async def first_foreign(self, copy: Copy, start: int, end: int) -> int | None:
+        """Return the first offset in [start, end) whose record other producers may have written.
+
+        A group at the source has never seen such a record, so its offset must not pass it.
+        """
+        holes = copy.map.unexplained(copy.position.offset)
+        if copy.name == copy.origin.topic and (head := await self._own_head(copy, start)):
+            holes.insert(0, head)
+        for hole in holes:
+            if max(start, hole.target) < min(end, hole.target_end or end):
+                offset = await self._first_foreign_in(copy, hole, max(start, hole.target))
+                if offset is not None:
+                    return offset if offset < end else None
+        return None
+
+    async def _first_foreign_in(self, copy: Copy, hole: Hole, start: int) -> int | None:
+        is_warned = any(text.startswith(Cause.FOREIGN_RECORDS) for text in copy.position.warnings)
+
+        async def scan() -> int | None:
+            # The mirror writes no more records than the source has offsets.
+            room = 0 if is_warned else hole.source_end - hole.source
+            range_ = copy.here(hole)
+            if room and sum(header.record_count for header in await self._headers(range_)) <= room:
+                return None
+            rest = range_._replace(start=start)
+            records = (await self.inspector.window(self.inspector.region, rest, 1)).records
+            return records[0].offset if records else None
+
+        return await self._remembered(copy, (hole, start, is_warned), scan)
+
+    async def _own_head(self, copy: Copy, start: int) -> Hole | None:
+        """Return what a topic held before mirroring began, unless the source has it too."""
+        if not copy.map.spans or start >= copy.map.spans[0].target:
+            return None
+        source_end, _, target_end, _ = copy.map.spans[0]
+        if (seam := copy.position.seam) is not None:
+            return Hole(seam.source, source_end, seam.target, target_end)
+        last = Hole(source_end - OVERLAP, source_end, target_end - OVERLAP, target_end)
+
+        async def after_shared() -> int | None:
+            source = await self.inspector.window(copy.origin.region, copy.at_source(last))
+            target = await self.inspector.window(self.inspector.region, copy.here(last))
+            return align(source, source_end, target)
+
+        shared_end = None
+        with contextlib.suppress(QueryError):
+            shared_end = await self._remembered(copy, last, after_shared)
+        return Hole(source_end, source_end, shared_end or 0, target_end)
+
+    async def _remembered(
+        self, copy: Copy, question: Hashable, compute: Callable[[], Awaitable[int | None]]
+    ) -> int | None:
+        key = (copy.origin, copy.position.ids, compute.__name__, question)
+        if key not in self._known:
+            if len(self._known) >= KNOWN_MAX:
+                self._known.clear()
+            self._known[key] = await compute()
+        return self._known[key]
+
+    async def _headers(self, range_: LogRange) -> list[BatchHeader]:
+        range_ = await self.inspector.existing(range_)
+        range_ = range_._replace(end=min(range_.end or 0, range_.start + 2 * HOLE_MAX))
+        async with contextlib.aclosing(self.inspector.batches(range_)) as batches:
+            return [_header_until(batch, range_.end or 0) async for batch in batches]
+
+    async def _stored(self, origin: Origin) -> tuple[Position | None, OffsetMap]:
+        """Read what another node of this region has saved about a partition."""
+        numbers = [self.slots.number(origin.partition)]
+        starts = await self._log.start_offsets(topics.MIRROR, numbers)
+        ends = await self._log.end_offsets(topics.MIRROR, numbers)
+        newest = {r.key: r async for _, r in records_until(self._log, topics.MIRROR, starts, ends)}
+        positions, maps = read_positions(origin.region, newest.values())
+        return positions.get(origin[1:]), maps.get(origin[1:]) or OffsetMap()
+
+
+def _is_beyond(position: Position | None, offset: int) -> bool:
+    end = None if position is None else position.target_end
+    return offset > (0 if end is None else end.offset + 1)  # with the commit marker
+
+
+def _header_until(batch: bytes, end: int) -> BatchHeader:
+    """Describe the part of a batch before `end`: the writer joins batches of several spans."""
+    header = read_header(batch)
+    if header.next_offset <= end:
+        return header
+    count = sum(record.offset < end for record in read_records(batch))
+    return header._replace(record_count=count, last_offset_delta=end - 1 - header.base_offset)
+
+
+def _translated(offset_map: OffsetMap, offset: int, *, in_copy: bool) -> int:
+    return offset_map.to_source(offset) if in_copy else offset_map.to_target(offset)
