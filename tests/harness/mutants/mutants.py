@@ -31,6 +31,15 @@ _SCHEDULER: Final = "transport.amst.scheduler:SendScheduler"
 _UNIT_FLOW: Final = "transport.amst.reassembly:_UnitFlow"
 _APPENDING: Final = "streams.gossip.io.replica_writer:ReplicaWriter"
 
+# A bucket's chunks share a transaction, so no crash leaves some of them. The snapshot format would
+# bear that too, and its bugs show only without the transaction.
+_TORN_BUCKETS: Final = Mutant(
+    "each chunk has a transaction of its own",
+    f"{_HOLDING}._write_buckets",
+    "await self._append(records)",
+    "for record in records: await self._append([record])",
+)
+
 # Bugs that the simulation found in the real code, planted again.
 FOUND: Final = (
     Mutant(
@@ -50,6 +59,7 @@ FOUND: Final = (
         f"{_SNAPSHOT}:chunk_numbers",
         "free = (number for number in itertools.count() if number not in standing)",
         "free = itertools.count()",
+        unmasked_by=_TORN_BUCKETS,
     ),
     Mutant(
         "a manifest covers a dead letter under way",
@@ -283,6 +293,7 @@ MUTANTS: Final = (
         f"{_SNAPSHOT}:_newest_whole",
         'if len(group) == next(iter(group.values()))["chunk_count"]',
         "if group",
+        unmasked_by=_TORN_BUCKETS,
     ),
     Mutant(
         "a removal that came before what it removes is forgotten",

@@ -20,12 +20,15 @@ class Mutant:
         target: `module:function` or `module:Class.method`.
         old: Text that stands exactly once in its source.
         new: What stands there instead.
+        unmasked_by: Takes out another safeguard that would hide the bug, in another function. It
+            is planted too, and must do no harm alone.
     """
 
     name: str
     target: str
     old: str
     new: str
+    unmasked_by: "Mutant | None" = None
 
 
 class NotPlantedError(Exception):
@@ -33,12 +36,15 @@ class NotPlantedError(Exception):
 
 
 @contextlib.contextmanager
-def planted(mutant: Mutant) -> Iterator[None]:
-    """Run with the bug; wherever the function was imported, the changed one is called.
+def planted(mutant: Mutant | None) -> Iterator[None]:
+    """Run with the bug, if any; wherever the function was imported, the changed one is called.
 
     Raises:
         NotPlantedError: The source has changed, or the change does not change the code.
     """
+    if mutant is None:
+        yield
+        return
     module_name, _, path = mutant.target.partition(":")
     *owners, name = path.split(".")
     owner: Any = importlib.import_module(module_name)
@@ -53,7 +59,8 @@ def planted(mutant: Mutant) -> Iterator[None]:
     for place in places:
         setattr(place, name, changed)
     try:
-        yield
+        with planted(mutant.unmasked_by):
+            yield
     finally:
         for place in places:
             setattr(place, name, kept)

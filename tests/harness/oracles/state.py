@@ -74,6 +74,7 @@ class Ledger:
         shipped: Those of them that links have to carry.
         strays: Offsets of records that do not belong in a region's replica topic, by
             (region, partition).
+        undecided: Offsets of records of a newer schema that no operator has skipped yet, likewise.
     """
 
     def __init__(self, regions: Iterable[str], partition_count: int) -> None:
@@ -83,6 +84,7 @@ class Ledger:
         self.entries: dict[tuple[str, int], list[Entry]] = {place: [] for place in places}
         self.shipped: dict[tuple[str, int], list[Entry]] = {place: [] for place in places}
         self.strays: dict[tuple[str, int], set[int]] = {place: set() for place in places}
+        self.undecided: dict[tuple[str, int], set[int]] = {place: set() for place in places}
 
     def add(self, origin: str, partition: int, entry: Entry) -> None:
         """Note a record at the end of an origin's log."""

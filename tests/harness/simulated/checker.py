@@ -155,6 +155,10 @@ class Checker(LinkChecker):
             where = f"{region.name}/{partition}"
             raise Violation("the vector never goes back", f"{where}: {best} became {vector}")
         self._best[region.name, partition] = dict(vector)
+        for origin, end in vector.items():
+            if any(offset < end for offset in self._ledger.undecided[origin, partition]):
+                where = f"{region.name}/{partition} is at {end} of {origin}"
+                raise Violation("a record of a newer schema waits for an operator", where)
         if state.buckets_ahead:
             return
         moment = (partition, frozenset(vector.items()))

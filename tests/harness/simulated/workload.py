@@ -83,6 +83,7 @@ class Writer:
         for partition, offset in self._unknown:
             skipped = encode_event("RecordSkipped", {"offset": offset})
             self._append(partition, Draft(skipped, [], {}), wall_ms)
+            self._ledger.undecided[self.region, partition].remove(offset)
         self._unknown.clear()
 
     def write(self, wall_ms: int) -> None:
@@ -146,6 +147,7 @@ class Writer:
         self._ledger.add(self.region, partition, entry)
         if entry.refusals == {-1: "UnknownSchema"}:
             self._unknown.append((partition, offset))
+            self._ledger.undecided[self.region, partition].add(offset)
 
     def _batch(self, partition: int, wall_ms: int) -> Draft:
         """Draw a batch of one partition; single changes in it may be bad."""
