@@ -1,11 +1,14 @@
 """Break the core before you trust the test: the simulation notices planted faults."""
 
+from pathlib import Path
+
 import pytest
 
 import streams.state.io.replica as importer
 from streams.replication import replica_records
 from streams.state.entity import Entity
-from tests.harness.mutants.mutants import MUTANTS, hunt
+from tests.harness.mutants import mutants
+from tests.harness.mutants.mutants import MUTANTS, Verdict, hunt, record_seeds
 from tests.harness.mutants.planting import Mutant, NotPlantedError, planted
 
 # Found by the first schedules; `make mutants` hunts all of them.
@@ -25,6 +28,18 @@ def test_a_planted_fault_is_found(name: str) -> None:
     verdict = hunt(mutant, range(1, 101))
 
     assert verdict.killed_by, f"{name} survived {verdict.seeds_needed} schedules"
+
+
+def test_a_hunt_begins_with_the_recorded_seed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mutants, "_SEEDS", tmp_path / "seeds.json")
+    mutant = next(m for m in MUTANTS if m.name.endswith("gives new texts no number"))
+    record_seeds([Verdict(mutant, "some check", seed=2, seeds_needed=2)])
+
+    verdict = hunt(mutant, range(1, 101))
+
+    assert (verdict.seed, verdict.seeds_needed) == (2, 1)
 
 
 def test_a_mutant_is_planted_wherever_its_function_was_imported_and_taken_out_again() -> None:

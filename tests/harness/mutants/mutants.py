@@ -4,8 +4,10 @@ A mutant that survives means that the simulation has gone blind: break the core 
 the test.
 """
 
-from collections.abc import Iterable
+import json
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from tests.harness.mutants.flow_mutants import FLOWING
@@ -15,6 +17,9 @@ from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport, run_flow
 from tests.harness.simulated.mirror import MirrorReport, run_mirror
 
+Simulation = Callable[[int], Report | FlowReport | MirrorReport]
+
+_SEEDS: Final = Path(__file__).with_name("seeds.json")
 _ENTITY: Final = "streams.state.entity:Entity"
 _PARTITION: Final = "streams.state.partition:PartitionState"
 _FIELDS: Final = "streams.state.field_types"
@@ -427,6 +432,20 @@ MUTANTS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
+class Control:
+    """A seed that killed a mutant, to be run without that mutant."""
+
+    simulation: Simulation
+    seed: int
+    unmasked_by: Mutant | None
+
+    def run(self) -> Report | FlowReport | MirrorReport:
+        """Run it."""
+        with planted(self.unmasked_by):
+            return self.simulation(self.seed)
+
+
+@dataclass(frozen=True, slots=True)
 class Verdict:
     """What became of one mutant; `killed_by` is empty when it survived."""
 
@@ -437,21 +456,27 @@ class Verdict:
 
 
 def hunt(mutant: Mutant, seeds: Iterable[int]) -> Verdict:
-    """Run schedules with the bug until one finds it."""
+    """Run schedules with the bug until one finds it; its recorded seed, if among them, is first."""
+    recorded = json.loads(_SEEDS.read_text()).get(mutant.name)
     count = 0
     seed = -1
     with planted(mutant):
-        for seed in seeds:
-            count += 1
-            report = _run(mutant, seed)
-            if report.check:
-                return Verdict(mutant, report.check, seed, count)
+        for count, seed in enumerate(sorted(seeds, key=lambda seed: seed != recorded), 1):
+            if check := _simulation(mutant)(seed).check:
+                return Verdict(mutant, check, seed, count)
     return Verdict(mutant, "", seed, count)
 
 
-def _run(mutant: Mutant, seed: int) -> Report | FlowReport | MirrorReport:
-    if mutant in MIRRORING:
-        return run_mirror(seed)
-    if mutant in FLOWING:
-        return run_flow(seed)
-    return run_schedule(seed)
+def record_seeds(verdicts: Iterable[Verdict]) -> None:
+    """Write down the seed that killed each mutant, unless a hunt begins with it anyway."""
+    seeds = {v.mutant.name: v.seed for v in verdicts if v.killed_by and v.seed > 1}
+    _SEEDS.write_text(json.dumps(seeds, indent=2) + "\n")
+
+
+def control_of(verdict: Verdict) -> Control:
+    """Return the run that has to pass, or the mutant was not what the simulation noticed."""
+    return Control(_simulation(verdict.mutant), verdict.seed, verdict.mutant.unmasked_by)
+
+
+def _simulation(mutant: Mutant) -> Simulation:
+    return run_mirror if mutant in MIRRORING else run_flow if mutant in FLOWING else run_schedule

@@ -16,9 +16,9 @@ from rich.progress import Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
 
 from dwcp.cli.output import console, emit_json, json_option
-from tests.harness.mutants.mutants import MUTANTS, Verdict, hunt
+from tests.harness.mutants.mutants import MUTANTS, Control, Verdict, control_of, hunt, record_seeds
 from tests.harness.simulated.federation import Report, run_schedule
-from tests.harness.simulated.flows import FlowReport, run_flow
+from tests.harness.simulated.flows import FlowReport
 from tests.harness.simulated.mirror import MirrorReport, run_mirror
 
 T = TypeVar("T")
@@ -30,15 +30,23 @@ R = TypeVar("R")
 @click.option("--seed", type=click.IntRange(0), default=1, help="Of the first; the rest follow.")
 @click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, help="Processes.")
 @click.option("--mutants", is_flag=True, help="Break the cores; every mutant has to be noticed.")
+@click.option("--record", is_flag=True, help="With --mutants: keep the seeds, to be tried first.")
 @click.option("--mirror", is_flag=True, help="Copies of topics instead, without the network.")
 @json_option
-def main(
-    *, schedules: int, seed: int, jobs: int, mutants: bool, mirror: bool, as_json: bool
+def main(  # noqa: PLR0913 - one a command-line option
+    *,
+    schedules: int,
+    seed: int,
+    jobs: int,
+    mutants: bool,
+    record: bool,
+    mirror: bool,
+    as_json: bool,
 ) -> None:
     """Run federations of three or five regions on a virtual network, each from one seed."""
     seeds = range(seed, seed + schedules)
-    check = check_mutants if mutants else check_mirror if mirror else check_schedules
-    verdict = check(seeds, jobs)
+    check = check_mirror if mirror else check_schedules
+    verdict = check_mutants(seeds, jobs, record=record) if mutants else check(seeds, jobs)
     if as_json:
         emit_json(verdict)
     sys.exit(1 if verdict["violations"] or verdict.get("survived") else 0)
@@ -47,7 +55,7 @@ def main(
 def check_schedules(seeds: range, jobs: int) -> dict[str, Any]:
     """Run schedules with the cores as they are, and report."""
     began = time.monotonic()
-    reports = run_all("schedules", seeds, jobs)
+    reports = sorted(tracked("schedules", run_schedule, seeds, jobs), key=lambda r: r.seed)
     seconds = time.monotonic() - began
     faults = Counter(fault for report in reports for fault in report.faults)
     steps = sum(report.steps for report in reports)
@@ -93,26 +101,26 @@ def check_mirror(seeds: range, jobs: int) -> dict[str, Any]:
     return found | {"failures": failures}
 
 
-def check_mutants(seeds: range, jobs: int) -> dict[str, Any]:
-    """Run every mutant until it is killed, then the clean cores on all seeds that were needed."""
+def check_mutants(seeds: range, jobs: int, *, record: bool) -> dict[str, Any]:
+    """Run every mutant until it is killed, then the clean cores on the seeds that killed."""
     began = time.monotonic()
     hunted = tracked("mutants", partial(hunt, seeds=seeds), MUTANTS, jobs)
     verdicts = sorted(hunted, key=lambda verdict: MUTANTS.index(verdict.mutant))
-    needed = max(verdict.seeds_needed for verdict in verdicts)
-    clean = run_all("clean cores, same seeds", seeds[:needed], jobs)
-    flows = tracked("clean flows, same seeds", run_flow, seeds[:needed], jobs)
+    if record:
+        record_seeds(verdicts)
+    controls = {control_of(verdict) for verdict in verdicts if verdict.killed_by}
+    clean = tracked("clean cores, same seeds", Control.run, controls, jobs)
     survived = [verdict.mutant.name for verdict in verdicts if not verdict.killed_by]
     failures = [failure(report) for report in clean if report.check]
-    failures += [failure(report) for report in flows if report.check]
     console.print(_table(verdicts))
     console.print(
         f"{len(verdicts) - len(survived)} of {len(verdicts)} mutants killed; the clean cores "
-        f"pass {needed} seeds of federations and of flows with {len(failures)} failures"
+        f"run the {len(clean)} schedules that killed them with {len(failures)} failures"
     )
     return {
         "mutants": len(verdicts),
         "survived": survived,
-        "clean_schedules": needed,
+        "clean_schedules": len(clean),
         "violations": len(failures),
         "seconds": round(time.monotonic() - began, 3),
         "rows": [
@@ -137,12 +145,6 @@ def failure(report: Report | FlowReport | MirrorReport) -> dict[str, Any]:
     if isinstance(report, FlowReport):
         replay = f"tests.harness.simulated.flows.run_flow({report.seed})"
     return {"seed": report.seed, "what": report.what, "replay": replay}
-
-
-def run_all(title: str, seeds: range, jobs: int) -> list[Report]:
-    """Run schedules, in the order of their seeds."""
-    reports = tracked(title, run_schedule, seeds, jobs)
-    return sorted(reports, key=lambda report: report.seed)
 
 
 def tracked(title: str, work: Callable[[T], R], items: Iterable[T], jobs: int) -> list[R]:
@@ -174,10 +176,10 @@ def _spread(work: Callable[[T], R], items: list[T], jobs: int) -> Iterator[R]:
 
 
 def _table(verdicts: list[Verdict]) -> Table:
-    table = Table("mutant", "killed by the check", "seeds", box=None)
+    table = Table("mutant", "killed by the check", "seed", "tries", box=None)
     for verdict in verdicts:
         killed_by = verdict.killed_by or "[bold red]survived"
-        table.add_row(verdict.mutant.name, killed_by, str(verdict.seeds_needed))
+        table.add_row(verdict.mutant.name, killed_by, str(verdict.seed), str(verdict.seeds_needed))
     return table
 
 
