@@ -20,7 +20,7 @@ buckets that changed are written, and nothing stops while they are.
 
 A crash may leave a bucket half written: then the newest one that is whole counts. No chunk may
 therefore be written over before all others are durable: several chunks get numbers that do not
-stand in the topic yet, and the old ones are deleted when the new ones are durable.
+stand in the topic yet, and the old ones are deleted after the new ones are written.
 """
 
 import itertools
@@ -194,17 +194,18 @@ def _newest_whole(chunks: list[Record]) -> list[Record]:
 
     Those without a vector are from before buckets had one: all of them together are one bucket.
     """
-    groups: dict[tuple[tuple[str, int], ...], dict[int, Record]] = {}
+    groups: dict[tuple[tuple[tuple[str, int], ...], int], dict[int, Record]] = {}
     old = []
     for chunk in chunks:
         if chunk["chunk_count"]:
             vector = tuple(vector_of(chunk["vector"]).items())
-            groups.setdefault(vector, {})[chunk["chunk"]] = chunk
+            # Collecting deleted entities shrinks a bucket and leaves its vector as it is.
+            groups.setdefault((vector, chunk["chunk_count"]), {})[chunk["chunk"]] = chunk
         else:
             old.append(chunk)
     whole = [
         (sum(offset for _, offset in vector), list(group.values()))
-        for vector, group in groups.items()
-        if len(group) == next(iter(group.values()))["chunk_count"]
+        for (vector, chunk_count), group in groups.items()
+        if len(group) == chunk_count
     ]
     return max(whole, key=lambda one: one[0])[1] if whole else old

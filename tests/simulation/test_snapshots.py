@@ -1,4 +1,4 @@
-"""Snapshots of one partition that want to run at the same time."""
+"""Snapshots of one partition: at the same time, and interrupted."""
 
 import asyncio
 from collections.abc import Sequence
@@ -8,11 +8,11 @@ from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.partitioning import partition_of
 from streams import topics
+from streams.state import partition
 from streams.state.io.replica import Replica
 from tests.harness.events import event, put
-from tests.harness.memory_region import (
-    new_cluster,
-)
+from tests.harness.memory_region import new_cluster
+from tests.harness.simulated.limits import small_limits
 
 ENTITIES = [name for name in map(str, range(200)) if partition_of(name, 4) == 1]
 
@@ -42,6 +42,28 @@ async def test_small_buckets_share_a_transaction():
     assert await replica.snapshot_partition(1) > 20
     assert writer.append.await_count == 2  # the buckets, then the manifest
     assert (await holding(cluster)).store.partitions[1].entities.keys() == set(ENTITIES)
+
+
+async def test_a_bucket_that_shrank_at_the_same_vector_is_restored_beside_its_old_chunks():
+    """Releases up to 0.2.0 deleted old chunks in a second transaction, and could die before it."""
+    with small_limits():
+        cluster, replica = await changed()
+        await replica.snapshot_partition(1)
+        state, writer = replica.store.partitions[1], replica._holdings[1].writer
+        bucket = partition.bucket_of(ENTITIES[0])
+        kept, *collected = (name for name in ENTITIES if partition.bucket_of(name) == bucket)
+        assert len(replica._holdings[1]._standing[bucket]) > 1
+        for name in collected:
+            state.entities[name].version = state.entities[name].bases = None  # as `collect` does
+        state.drop_empty(bucket)
+        state.dirty.add(bucket)
+        append = writer.append
+        writer.append = lambda topic, number, records, **options: append(
+            topic, number, [record for record in records if record.value], **options
+        )
+        await replica.snapshot_partition(1)
+
+        assert kept in (await holding(cluster)).store.partitions[1].entities
 
 
 async def changed():

@@ -300,7 +300,7 @@ class OwnedPartition:
         return chunks
 
     async def _write_buckets(self, chunks: Mapping[int, list[bytes]]) -> int:
-        """Write the buckets' chunks, and delete the old ones when the new ones are durable."""
+        """Write the buckets' chunks, and delete the old ones in the same transaction."""
         records: list[NewRecord] = []
         stale: list[tuple[int, int]] = []
         for bucket, values in chunks.items():
@@ -310,13 +310,12 @@ class OwnedPartition:
             standing.update(numbers)
             keys = (bucket_key(bucket, number) for number in numbers)
             records += [NewRecord(key, value) for key, value in zip(keys, values, strict=True)]
+        records += [NewRecord(bucket_key(*chunk), None) for chunk in stale]
         await self._append(records)
         self.pacing.bucket_bytes |= {b: sum(map(len, values)) for b, values in chunks.items()}
-        if stale:
-            await self._append([NewRecord(bucket_key(*chunk), None) for chunk in stale])
-            for bucket, number in stale:
-                self._standing[bucket].discard(number)
-        return len(records) + len(stale)
+        for bucket, number in stale:
+            self._standing[bucket].discard(number)
+        return len(records)
 
     async def _append(self, records: list[NewRecord]) -> None:
         # A manifest in a topic that has lost its buckets would load as an empty partition.

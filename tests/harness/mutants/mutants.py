@@ -296,7 +296,7 @@ MUTANTS: Final = (
     Mutant(
         "a bucket of which a part is missing counts",
         f"{_SNAPSHOT}:_newest_whole",
-        'if len(group) == next(iter(group.values()))["chunk_count"]',
+        "if len(group) == chunk_count",
         "if group",
         unmasked_by=_TORN_BUCKETS,
     ),
