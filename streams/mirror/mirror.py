@@ -20,6 +20,8 @@ from streams.mirror.cutover.settling import Settler
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.inspection.verification import verification_plan
+from streams.mirror.legacy.old_source import LegacyUpstream
+from streams.mirror.legacy.old_target import LegacySource
 from streams.mirror.mirrormaker.checkpoints import CheckpointWriter
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.mirrormaker.heartbeats import write_heartbeats
@@ -201,7 +203,11 @@ class Mirror:
         """Offer a source node to its region's task; `begun` is told who takes its messages."""
         task = self._task(node.region)
         schemas = SchemaTranslator(node.region, self._settings.registry, self._schema_ids, send)
-        upstream = Upstream(node, send, task, self.group_sync, schemas)
+        parts = (node, send, task, self.group_sync, schemas)
+        if EVIDENCE in node.capabilities:
+            upstream = Upstream(*parts)
+        else:
+            upstream = LegacyUpstream(self._settings.partition_count, *parts)
         begun(upstream)
         try:
             with task.attached(upstream):
@@ -229,7 +235,8 @@ class Mirror:
             modes = unit_modes("auto" if self._settings.adapts_encoding else fixed, capabilities)
             settings = replace(settings, controller=control.controller(MIRROR, modes))
         with self._lags.session(peer) as lags:
-            source = MirrorSource(settings, self._log, peer, lags, link, capabilities)
+            kind = MirrorSource if EVIDENCE in capabilities else LegacySource
+            source = kind(settings, self._log, peer, lags, link, capabilities)
             begun(source)
             await self._view.load()  # they say which of our topics are mirror topics
             await source.run()

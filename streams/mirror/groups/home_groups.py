@@ -38,7 +38,7 @@ from streams.mirror.translation.translator import Topics, Translator, described,
 from streams.ownership.assignment import Share
 
 REPORTS_MAX: Final = 64  # kept so that a peer gets only the changes since the one it has
-OLD_PEER_S: Final = 30.0  # polling is not shared for so long after a look for release 0.1.0
+UNSHARED_S: Final = 30.0  # polling is not shared for so long after a look at whole slots
 HIDDEN_S: Final = 60.0  # between questions about an unlisted group: Kafka logs each denial
 TOPICS_S: Final = 30.0  # between lists of all topics, unless a peer wants a fresh answer
 
@@ -85,32 +85,32 @@ class HomeGroups:
         self._reports: dict[str, dict[str, HomeGroup]] = {}  # by version, oldest first
         translator.inspector.queries.handlers["groups"] = self._answer
 
-    async def look(self, patterns: Sequence[str] = ("*",), *, for_old_peer: bool = False) -> None:
+    async def look(self, patterns: Sequence[str] = ("*",), *, whole_slots: bool = False) -> None:
         """Read what groups have committed by now; raises LogError.
 
         Args:
             patterns: Which groups.
-            for_old_peer: Also translate other nodes' partitions of the slots that we hold. Release
-                0.1.0 takes a slot's offsets only from the node that holds its state partition.
+            whole_slots: Also translate other nodes' partitions of the slots that we hold, for a
+                peer that takes a slot's offsets only from the node that holds it.
         """
-        if for_old_peer:
-            self._unshared_until_s = now_s() + OLD_PEER_S
-        await self._update(patterns, for_old_peer=for_old_peer, is_poll=False)
+        if whole_slots:
+            self._unshared_until_s = now_s() + UNSHARED_S
+        await self._update(patterns, whole_slots=whole_slots, is_poll=False)
 
     async def poll(self) -> None:
         """As `look`, for this node's share of the groups, where they have changed or are due."""
-        await self._update(("*",), for_old_peer=False, is_poll=True)
+        await self._update(("*",), whole_slots=False, is_poll=True)
 
-    async def _update(self, patterns: Sequence[str], *, for_old_peer: bool, is_poll: bool) -> None:
+    async def _update(self, patterns: Sequence[str], *, whole_slots: bool, is_poll: bool) -> None:
         async with self._looking:
             try:
-                await self._read(patterns, for_old_peer=for_old_peer, is_poll=is_poll)
+                await self._read(patterns, whole_slots=whole_slots, is_poll=is_poll)
             except LogError:
                 self._is_current = False
                 raise
             self._is_current = True
 
-    async def _read(self, patterns: Sequence[str], *, for_old_peer: bool, is_poll: bool) -> None:
+    async def _read(self, patterns: Sequence[str], *, whole_slots: bool, is_poll: bool) -> None:
         if not self._homes.is_complete:
             raise LogUnavailableError("this node has not read dwcp.settings yet: try again")
         share = self._translator.slots.share if now_s() >= self._unshared_until_s else None
@@ -143,7 +143,7 @@ class HomeGroups:
         topics = await self._log.inspect_topics(names) if names else {}
         fresh = {
             name: replace(
-                await self._group(group, result, topics, for_old_peer=for_old_peer),
+                await self._group(group, result, topics, whole_slots=whole_slots),
                 has_joined=group.has_members,
                 internal_topics=(*(InternalTopic(t, *self._translator.origin_of(t)) for t in own),),
             )
@@ -198,7 +198,7 @@ class HomeGroups:
         return {name: _HIDDEN for name in missing if self._unlisted[name][1]}
 
     async def _group(
-        self, listed: ListedGroup, result: Progress, topics: Topics, *, for_old_peer: bool
+        self, listed: ListedGroup, result: Progress, topics: Topics, *, whole_slots: bool
     ) -> HomeGroup:
         has_members, protocol = listed
         if isinstance(result, LogError):
@@ -210,7 +210,7 @@ class HomeGroups:
         is_final = not (has_members or result.is_pending)
         slots, positions = self._translator.slots, self._untranslated(result.commits, topics)
         for origin, position in positions.items():
-            is_held = for_old_peer and slots.number(origin.partition) in slots.held
+            is_held = whole_slots and slots.number(origin.partition) in slots.held
             if position.is_owner or is_held or origin.region == self._region:
                 positions[origin] = await self._translated(
                     origin, position, topics, is_final=is_final

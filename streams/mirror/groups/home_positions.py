@@ -5,7 +5,6 @@ from dataclasses import dataclass, field, replace
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from schemas.registry import Record
 from streams.mirror.groups.internal_topics import InternalTopic
 from streams.mirror.model.origin import Origin
 
@@ -104,12 +103,6 @@ class HomeGroup:
             for origin, position in self.positions.items()
             if position.offset is not None and position.committed is not None
         }
-
-    def to_record(self, group: str) -> Record:
-        """Return it as a `MirrorGroup`, in which only `has_members` can prevent a failover."""
-        has_error = bool(self.error) or any(position.error for position in self.positions.values())
-        offsets = [{**origin._asdict(), "offset": at} for origin, at in self.offsets.items()]
-        return {"group": group, "has_members": self.has_members or has_error, "offsets": offsets}
 
     def to_json(self) -> dict[str, Any]:
         """Return it for a query reply."""

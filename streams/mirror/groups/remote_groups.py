@@ -30,13 +30,13 @@ class RemoteGroups:
     Attributes:
         silent: Regions that did not answer when they were last asked.
         answered_s: When each region last reported all its groups.
-        old_nodes: Linked nodes that push, by the function that asks each for its present offsets.
+        pushing_nodes: Linked ones, by the function that asks each for its present offsets.
     """
 
     def __init__(self, queries: Queries, slots: Slots) -> None:
         self.silent: set[str] = set()
         self.answered_s: dict[str, float] = {}
-        self.old_nodes: dict[Callable[[], Awaitable[None]], SourceNode] = {}
+        self.pushing_nodes: dict[Callable[[], Awaitable[None]], SourceNode] = {}
         self._queries = queries
         self._slots = slots
         self._pushed: defaultdict[str, dict[str, HomeGroup]] = defaultdict(dict)
@@ -62,17 +62,17 @@ class RemoteGroups:
     ) -> dict[str, HomeGroup]:
         """Return a region's groups; with `is_fresh`, it reads them from its Kafka first."""
         asked_s = now_s()
-        queried, old_slots = await asyncio.gather(
+        queried, pushed_slots = await asyncio.gather(
             self._query(region, patterns, is_fresh=is_fresh),
-            self._ask_old_nodes(region, is_fresh=is_fresh),
+            self._ask_pushing_nodes(region, is_fresh=is_fresh),
         )
-        if queried is None and len(old_slots) < self._slots.count:
+        if queried is None and len(pushed_slots) < self._slots.count:
             self.silent.add(region)
         else:
             self.silent.discard(region)
             if "*" in patterns:
                 self.answered_s[region] = asked_s
-        pushed = self._pushed[region] if old_slots else {}
+        pushed = self._pushed[region] if pushed_slots else {}
         if queried is not None:
             kept = {
                 n: group for n, group in self._groups[region].items() if not matches(n, *patterns)
@@ -97,9 +97,9 @@ class RemoteGroups:
             self._replies[region] = reports
         return merge_replies(reports.values()) if reports else None
 
-    async def _ask_old_nodes(self, region: str, *, is_fresh: bool) -> set[int]:
+    async def _ask_pushing_nodes(self, region: str, *, is_fresh: bool) -> set[int]:
         """Return the slots whose pushed offsets are current."""
-        nodes = {ask: node for ask, node in self.old_nodes.items() if node.region == region}
+        nodes = {ask: node for ask, node in self.pushing_nodes.items() if node.region == region}
         if is_fresh:
             try:
                 async with asyncio.timeout(ANSWER_S):

@@ -1,16 +1,14 @@
-"""Queries and messages about consumer groups within one link session, at both of its ends."""
+"""Queries and the homes of consumer groups within one link session, at both of its ends."""
 
 import asyncio
 import contextlib
-from collections.abc import Callable
-from dataclasses import replace
-from typing import Final
+from collections.abc import Callable, Sequence
+from typing import Final, NoReturn
 
 import structlog
 
 from schemas.errors import LogError
 from schemas.registry import Record
-from streams.mirror.groups.home_positions import OWN, HomeGroup
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.protocol.messages import SourceNode, answer, request
@@ -18,8 +16,7 @@ from streams.mirror.protocol.queries import CAPABILITY, QueryClient, QueryServer
 
 log = structlog.get_logger(__name__)
 
-GROUPS_S: Final = 1.0
-OTHER_NODES_S: Final = 10.0  # between translations of other nodes' partitions for an older peer
+PUSH_S: Final = 1.0
 
 
 class GroupReceiver:
@@ -29,9 +26,7 @@ class GroupReceiver:
         self._groups = groups
         self._node = node
         self._send = send
-        self._answers: asyncio.Queue[Record] = asyncio.Queue()
-        self._questions: dict[int, asyncio.Event] = {}
-        self._last_question = 0
+        self._pushed: asyncio.Queue[Record] = asyncio.Queue()
         self._client = QueryClient(node.region, lambda query: send(request(query=query)))
 
     def on_answer(self, message: Record) -> None:
@@ -39,55 +34,35 @@ class GroupReceiver:
         if reply := message.get("reply"):
             self._client.on_reply(reply)
         if message["groups"]:
-            self._answers.put_nowait(message["groups"])
-
-    async def ask(self) -> None:
-        """Ask what consumer groups have committed, and wait for the answer."""
-        number = self._last_question = self._last_question + 1
-        answered = self._questions[number] = asyncio.Event()
-        try:
-            self._send(request(groups_asked=number))
-            await answered.wait()
-        finally:
-            del self._questions[number]
+            self._pushed.put_nowait(message["groups"])
 
     async def run(self) -> None:
-        """Offer the session for questions and pass on what the source says, until cancelled."""
-        with contextlib.ExitStack() as stack:
-            if CAPABILITY in self._node.capabilities:
-                stack.enter_context(self._groups.queries.connected(self._node.region, self._client))
-            elif not self._node.is_fallback:
-                self._groups.remote.old_nodes[self.ask] = self._node
-                stack.callback(self._groups.remote.old_nodes.pop, self.ask)
-            await self._listen()
+        """Offer the session for queries and store the homes that it brings, until cancelled."""
+        with self._offered():
+            while True:
+                try:
+                    await self._take(await self._pushed.get())
+                except LogError as error:
+                    log.warning("groups.unknown", error=str(error))
 
-    async def _listen(self) -> None:
-        while True:
-            said = await self._answers.get()
-            try:
-                await self._groups.hear(self._node.region, self._node.slots, said)
-            except LogError as error:
-                log.warning("groups.unknown", error=str(error))
-                continue
-            for number, answered in self._questions.items():
-                if number <= said["asked"]:
-                    answered.set()
+    def _offered(self) -> contextlib.AbstractContextManager[None]:
+        if CAPABILITY not in self._node.capabilities:  # a tunnel, or the source's Kafka
+            return contextlib.nullcontext()
+        return self._groups.queries.connected(self._node.region, self._client)
+
+    async def _take(self, message: Record) -> None:
+        homes = (Home(**fields) for fields in message["homes"])
+        # A home that has never moved is the other region's configuration.
+        await self._groups.move(*(home for home in homes if home.moves))
 
 
 class GroupSender:
     """The source's end; `send` takes a `MirrorAnswer`."""
 
-    def __init__(
-        self,
-        groups: GroupSync,
-        peer: str,
-        capabilities: frozenset[str],
-        send: Callable[[Record], None],
-    ) -> None:
+    def __init__(self, groups: GroupSync, peer: str, send: Callable[[Record], None]) -> None:
         self._groups = groups
         self._send = send
-        self._is_old_peer = CAPABILITY not in capabilities
-        self._questions: asyncio.Queue[int] = asyncio.Queue()
+        self._sent_homes: list[Home] = []
         self._server = QueryServer(
             peer, groups.queries.handlers, lambda reply: send(answer(reply=reply))
         )
@@ -96,57 +71,24 @@ class GroupSender:
         """Take any `MirrorRequest`."""
         if query := message.get("query"):
             self._server.on_query(query)
-        if asked := message.get("groups_asked"):
-            self._questions.put_nowait(asked)
 
     async def run(self) -> None:
         """Answer queries and push changes, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._server.run())
-            await self._push()
+            await self._keep_pushing()
 
-    async def _push(self) -> None:
-        """Push the homes to every peer, and offsets to a peer that cannot query them."""
-        groups, loop = self._groups, asyncio.get_running_loop()
-        homes: list[Home] = []
-        told: dict[str, HomeGroup] = {}
-        due_s = loop.time()
+    async def _keep_pushing(self) -> NoReturn:
         while True:
-            asked = 0
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(GROUPS_S):
-                    asked = await self._questions.get()
-            if self._is_old_peer and (asked or loop.time() >= due_s):
-                try:
-                    await groups.at_home.look(for_old_peer=True)
-                except LogError as error:
-                    log.warning("groups.unknown", error=str(error))
-                    continue
-                due_s = loop.time() + OTHER_NODES_S
-            now = _updated(told, groups.at_home.groups) if self._is_old_peer else {}
-            changed = {name: group for name, group in now.items() if told.get(name) != group}
-            if asked or changed or (groups.homes.is_complete and groups.homes.all() != homes):
-                homes, told = groups.homes.all(), now
-                said = {
-                    "asked": asked,
-                    "homes": [home.to_json() for home in homes],
-                    "groups": [group.to_record(name) for name, group in changed.items()],
-                }
-                self._send(answer(groups=said))
+            await asyncio.sleep(PUSH_S)
+            if self._have_homes_changed:
+                self._push()
 
+    @property
+    def _have_homes_changed(self) -> bool:
+        return self._groups.homes.is_complete and self._groups.homes.all() != self._sent_homes
 
-def _updated(told: dict[str, HomeGroup], current: dict[str, HomeGroup]) -> dict[str, HomeGroup]:
-    """Empty the groups that are gone, and keep the offsets that the last look did not translate."""
-    groups = dict.fromkeys(told, HomeGroup(has_members=False))
-    for name, group in current.items():
-        if group.protocol == OWN:
-            continue
-        before = told.get(name, group).positions
-        positions = {
-            origin: before.get(origin, position)
-            if position.offset is None and not position.error
-            else position
-            for origin, position in group.positions.items()
-        }
-        groups[name] = replace(group, positions=positions)
-    return groups
+    def _push(self, question: int = 0, groups: Sequence[Record] = ()) -> None:
+        self._sent_homes = self._groups.homes.all()
+        homes = [home.to_json() for home in self._sent_homes]
+        self._send(answer(groups={"asked": question, "homes": homes, "groups": [*groups]}))

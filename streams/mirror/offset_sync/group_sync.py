@@ -9,7 +9,6 @@ import structlog
 
 from connectors.log import ConsumerGroups, GroupCommits, Log
 from schemas.errors import LogError
-from schemas.registry import Record
 from streams.kafka_access import group_of
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup
@@ -192,12 +191,6 @@ class GroupSync:
         """Count the groups of other regions by their sync state in the last round."""
         counts = Counter((home, state) for (_, home), state in self._states.items())
         return [{"home": home, "state": state, "groups": n} for (home, state), n in counts.items()]
-
-    async def hear(self, region: str, slots: Collection[int], said: Record) -> None:
-        """Take a `MirrorGroups` from the node that holds `slots` there; raises LogError."""
-        self.remote.on_pushed(region, slots, said["groups"])
-        homes = (Home(**fields) for fields in said["homes"])
-        await self.move(*(home for home in homes if home.moves))  # the others are configuration
 
     async def move(self, *homes: Home) -> None:
         """Let groups be at home elsewhere, for all nodes of the region, unless they know better.

@@ -16,20 +16,6 @@ from streams.mirror.source.shipper import Shipper
 
 EXAMINED_MAX: Final = 1_500  # partitions; more are examined for every second report only
 
-# A target of release 0.1.0 sends no states. All we know is whether it asks for records.
-_REQUESTED: Final[Record] = {
-    "is_routed": True,
-    "state": status.UP,
-    "cause": "",
-    "reason": "",
-    "warnings": [],
-}
-_NOT_REQUESTED: Final[Record] = _REQUESTED | {
-    "state": status.WAITING,
-    "cause": str(Cause.NO_PROGRESS),
-    "reason": f"{Cause.NO_PROGRESS}: the target asks for no records: see its status",
-}
-
 
 class LagReporter:
     """Keeps the lags of a session current.
@@ -37,17 +23,15 @@ class LagReporter:
     Args:
         log_: The source's log.
         lags: Of the target region; shared with the sessions of its other nodes.
-        has_evidence: Whether the target sends states and understands watermarks.
 
     Attributes:
         requests: The last `MirrorPosition` of each partition that the target routes through us.
     """
 
-    def __init__(self, log_: Log, lags: dict[TopicPartition, Lag], *, has_evidence: bool) -> None:
+    def __init__(self, log_: Log, lags: dict[TopicPartition, Lag]) -> None:
         self.requests: dict[TopicPartition, Record] = {}
         self._log = log_
         self._lags = lags
-        self._has_evidence = has_evidence
         self._states: dict[TopicPartition, Record] = {}
         self._topics: Mapping[str, TopicInfo] = {}
         self._is_listed = self._is_resting = False
@@ -65,8 +49,6 @@ class LagReporter:
     def note_request(self, tp: TopicPartition, position: Record) -> None:
         """Take a `MirrorPosition`."""
         self.requests[tp] = position
-        if not self._has_evidence:
-            self._states[tp] = _NOT_REQUESTED if position["offset"] == NOTHING else _REQUESTED
 
     def note_state(self, tp: TopicPartition, state: Record) -> None:
         """Take a `MirrorState`."""
@@ -93,9 +75,12 @@ class LagReporter:
         for tp in tps:
             topic = self._topics.get(tp[0])
             is_listed = topic is not None and tp[1] < topic.partition_count
-            # Another of our nodes may have listed a new topic before we do.
-            if not is_listed and not (self._has_evidence and tp in self._states):
+            if not is_listed and not self._is_wanted(tp):
                 self._lags.pop(tp, None)
+
+    def _is_wanted(self, tp: TopicPartition) -> bool:
+        """Another of our nodes may have listed a new topic before we do."""
+        return tp in self._states
 
     async def run(self) -> None:
         """Ask for the watermarks that no fetch brings, until cancelled."""
@@ -120,7 +105,7 @@ class LagReporter:
             report = self._sent.get(tp)
             if not (shipper and report and _is_confirmed(report, tp, shipper, loop_s, now_ms)):
                 report = self._report_on(tp, position, shipper, now_ms)
-            if report is not None and (self._has_evidence or not report["cause"]):
+            if report is not None:
                 reports[tp] = report
         changes = [report for tp, report in reports.items() if self._sent.get(tp) != report]
         self._sent = reports

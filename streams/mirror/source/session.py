@@ -21,7 +21,7 @@ from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.offset_sync.exchange import GroupSender
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.positions.overruns import application_ids
-from streams.mirror.protocol.messages import EVIDENCE, Start, answer
+from streams.mirror.protocol.messages import Start, answer
 from streams.mirror.protocol.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_translator import describe_schema
@@ -99,6 +99,9 @@ class MirrorSource:
         capabilities: Of the session.
     """
 
+    lag_reporter = LagReporter
+    group_sender: Callable[..., GroupSender] = GroupSender
+
     def __init__(
         self,
         settings: SourceSettings,
@@ -116,11 +119,11 @@ class MirrorSource:
         self._catalog = Catalog(
             log_, settings.own_rules, settings.regions, self._problem, self._on_listing
         )
-        self._reporter = LagReporter(log_, lags, has_evidence=EVIDENCE in capabilities)
+        self._reporter = self.lag_reporter(log_, lags)
         self._groups = (
             None
             if settings.groups is None
-            else GroupSender(settings.groups, target, capabilities, self._send)
+            else self.group_sender(settings.groups, target, self._send)
         )
         self._shipper: Shipper | None = None  # opened with the first partition
         self._tasks = asyncio.TaskGroup()

@@ -24,20 +24,13 @@ class Router:
     Args:
         source: The source region.
         partitions: The task's partitions.
-        slot_of: Returns the slot of a partition number.
     """
 
-    def __init__(
-        self,
-        source: str,
-        partitions: Mapping[TopicPartition, Partition],
-        slot_of: Callable[[int], int],
-    ) -> None:
+    def __init__(self, source: str, partitions: Mapping[TopicPartition, Partition]) -> None:
         self.upstreams: list[Upstream] = []
         self.transitions = Transitions()
         self._source = source
         self._partitions = partitions
-        self._slot_of = slot_of
         self._routes: dict[TopicPartition, Upstream] = {}
         self._candidates: list[Upstream] = []
         self._heard_s: float | None = None  # from upstreams that are gone
@@ -108,8 +101,7 @@ class Router:
                 continue
             partition = self._partitions.get(tp, changed)
             positions[upstream].append(_position_request(partition, partition.request))
-            if upstream.gives_evidence or partition.request is not None:
-                upstream.reports.pop(tp, None)
+            upstream.forget_report(partition)
             if tp not in self._partitions:
                 del self._routes[tp]
         self._send("positions", positions)
@@ -135,7 +127,7 @@ class Router:
         loop_to_wall_ms = wall_ms() - now_s() * 1_000
         for tp, upstream in self._routes.items():
             report, heard_s = upstream.reports.get(tp), upstream.heard_s
-            if report is not None and heard_s is not None and self._reports_on(upstream, tp):
+            if report is not None and heard_s is not None:
                 self._partitions[tp].note_report(
                     report, heard_s, round(loop_to_wall_ms + heard_s * 1_000)
                 )
@@ -150,7 +142,7 @@ class Router:
             up: Partitions that are known to be `up` without warnings.
         """
         for upstream in self.upstreams:
-            if not upstream.gives_evidence or upstream.listing is None:
+            if upstream.listing is None:
                 continue
             sent, was_up, changes = upstream.sent_states, upstream.sent_up, []
             upstream.sent_up = {}
@@ -171,20 +163,14 @@ class Router:
                 for tp in sorted(sent.keys() - self._partitions.keys())
             ]
             if changes:
-                upstream.ask(states=changes)
-
-    def _reports_on(self, upstream: Upstream, tp: TopicPartition) -> bool:
-        return upstream.gives_evidence or self._slot_of(tp[1]) in upstream.node.slots
+                upstream.send_states(changes)
 
     def _choose(self, tp: TopicPartition) -> Upstream:
-        """Spread partitions over the source's nodes by rendezvous hashing.
+        """Spread partitions over the source's nodes by rendezvous hashing."""
 
-        A node of release 0.1.0 gets exactly its own slots, unless no other node is left.
-        """
-
-        def preference(upstream: Upstream) -> tuple[bool, bool, bytes]:
+        def preference(upstream: Upstream) -> tuple[int, bytes]:
             weight = blake2b(repr((upstream.node.name, tp)).encode(), digest_size=8).digest()
-            return self._reports_on(upstream, tp), not upstream.gives_evidence, weight
+            return upstream.affinity(tp), weight
 
         return max(reversed(self._candidates), key=preference)
 

@@ -104,7 +104,7 @@ class MirrorTask:
         self.assignment_error: Problem | None = None
         self.asked_s = now_s()
         self.lagging_topics: set[str] = set()
-        self.router = Router(source, self.partitions, context.slots.number)
+        self.router = Router(source, self.partitions)
         self.stored = StoredTopics(context.log, context.rules, source, lambda: self.listing)
         self.owns = partial(context.slots.owns, source)
         self._context = context
@@ -137,7 +137,7 @@ class MirrorTask:
             context.rules,
             context.inspector,
             lambda partition: self._writer.starter(partition).starting.set(),
-            lambda: {upstream.gives_evidence for upstream in self.router.upstreams} == {False},
+            lambda: {upstream.is_legacy for upstream in self.router.upstreams} == {True},
         )
         self._checks.defers = self._finder.defers
         self._checks.is_superseded = self._finder.is_superseded
@@ -255,9 +255,7 @@ class MirrorTask:
         return [self.partitions[tp] for tp in tps if tp in self.partitions]
 
     def _ask_for_topics(self, upstream: Upstream) -> None:
-        def lines(rule: Rule) -> list[str]:
-            return [str(rule.pattern)] if upstream.gives_evidence else rule.pattern.globs
-
+        lines = upstream.patterns
         acls = {line for rule in self._rules if rule.follow_acls for line in lines(rule)}
         # A fallback may not be allowed to see the source's ACLs; those that were set stay.
         upstream.ask(

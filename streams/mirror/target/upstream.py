@@ -17,7 +17,6 @@ from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.offset_sync.exchange import GroupReceiver
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.protocol.messages import (
-    EVIDENCE,
     Listing,
     SourceNode,
     SourceReport,
@@ -27,7 +26,7 @@ from streams.mirror.protocol.messages import (
 )
 from streams.mirror.protocol.units import Range, UnitReader
 from streams.mirror.registry.schema_translator import SchemaTranslator
-from streams.mirror.rules.rules import PRIORITIES
+from streams.mirror.rules.rules import PRIORITIES, Rule
 from streams.mirror.target.partition import Partition, Phase
 from transport.amst.traffic import Traffic
 
@@ -69,6 +68,9 @@ class Upstream:
         sent_up: For those that were plainly up then, what else that word depended on.
     """
 
+    is_legacy = False
+    group_receiver: Callable[..., GroupReceiver] = GroupReceiver
+
     def __init__(
         self,
         node: SourceNode,
@@ -87,7 +89,7 @@ class Upstream:
         self.sent_up: dict[TopicPartition, object] = {}
         self._send = send
         self._task = task
-        self.groups = GroupReceiver(groups, node, lambda message: self.ask(**message))
+        self.groups = self.group_receiver(groups, node, lambda message: self.ask(**message))
         self._schemas = schemas
         self._readers = {traffic: UnitReader(node.capabilities) for traffic in PRIORITIES.values()}
         self._untranslated: asyncio.Queue[tuple[Partition, Range]] = asyncio.Queue()
@@ -95,14 +97,25 @@ class Upstream:
         self._send_errors: asyncio.Queue[DwcpError] = asyncio.Queue(1)
 
     @property
-    def gives_evidence(self) -> bool:
-        """Whether it reports on any partition; release 0.1.0 does so only for its own slots."""
-        return EVIDENCE in self.node.capabilities
-
-    @property
     def is_alive(self) -> bool:
         """Whether it has answered recently."""
         return self.heard_s is not None and now_s() - self.heard_s <= FRESH_S
+
+    def affinity(self, _tp: TopicPartition, /) -> int:
+        """Return how much it is preferred for a partition, before hashing decides."""
+        return 0
+
+    def patterns(self, rule: Rule) -> list[str]:
+        """Return what to ask for, so that it lists a rule's topics."""
+        return [str(rule.pattern)]
+
+    def forget_report(self, partition: Partition) -> None:
+        """Drop the report on a partition's earlier request."""
+        self.reports.pop(partition.tp, None)
+
+    def send_states(self, states: list[Record]) -> None:
+        """Send `MirrorState` records."""
+        self.ask(states=states)
 
     def ask(self, **fields: Any) -> None:
         """Send a `MirrorRequest`. A broken link ends `run`, not the caller."""
