@@ -29,7 +29,7 @@ COMPARED_MAX: Final = 100  # records; more than one, because compaction may have
 class TargetChecks:
     """The checks of one task. Each asks Kafka about many partitions at once.
 
-    A partition may change while Kafka answers. A result is used only if its generation has not.
+    A partition may change while Kafka answers. A result is used only if its request_id has not.
 
     Args:
         log_: The region's log.
@@ -70,7 +70,7 @@ class TargetChecks:
         Raises:
             LogError: Kafka is unavailable.
         """
-        generations = {partition: partition.generation for partition in partitions}
+        request_ids = {partition: partition.request_id for partition in partitions}
         bounds, _ = await asyncio.gather(
             self._log.partition_offsets([partition.target for partition in partitions]),
             self.check_ends(partitions),
@@ -80,7 +80,7 @@ class TargetChecks:
 
         async def start_each(ready: Sequence[Partition]) -> None:
             for partition in ready:
-                if partition.generation != generations[partition]:
+                if partition.request_id != request_ids[partition]:
                     continue
                 try:
                     if not await self._start(partition, bounds[partition.target]):
@@ -89,19 +89,19 @@ class TargetChecks:
                     self.fail(partition, error)
 
         for partition in partitions:
-            partition.surplus = frozenset()
+            partition.hashes_beyond_position = frozenset()
         await start_each([partition for partition in partitions if not surpluses[partition]])
         if unread := [partition for partition in partitions if surpluses[partition]]:
             on_started()
             await asyncio.gather(*(self._read_surplus(p, surpluses[p]) for p in unread))
             await start_each(unread)
         return [
-            partition for partition in occupied if partition.generation == generations[partition]
+            partition for partition in occupied if partition.request_id == request_ids[partition]
         ]
 
     async def check_ends(self, partitions: Sequence[Partition]) -> None:
         """Fail the partitions whose mirror partitions may have lost records; raises LogError."""
-        generations = {partition: partition.generation for partition in partitions}
+        request_ids = {partition: partition.request_id for partition in partitions}
         ends = {
             partition.target: end
             for partition in partitions
@@ -112,9 +112,9 @@ class TargetChecks:
             name for (name, _), error in errors.items() if isinstance(error, LogDivergedError)
         }
         topic_ids = await self._log.topic_ids(sorted(diverged)) if diverged else {}
-        for partition, generation in generations.items():
+        for partition, request_id in request_ids.items():
             error, topic = errors.get(partition.target), partition.topic
-            if error is None or partition.generation != generation:
+            if error is None or partition.request_id != request_id:
                 continue
             if not isinstance(error, LogDivergedError):
                 self.fail(partition, error)
@@ -145,23 +145,23 @@ class TargetChecks:
         """Renew the evidence that the mirror partitions are intact; raises LogError."""
         asked_s = now_s()
         targets = [partition.target for partition in partitions]
-        before = [(partition.generation, partition.target_end) for partition in partitions]
+        before = [(partition.request_id, partition.target_end) for partition in partitions]
         bounds = await self._log.partition_offsets(targets)
         answered, suspects = [], []
-        for partition, target, (generation, end) in zip(partitions, targets, before, strict=True):
+        for partition, target, (request_id, end) in zip(partitions, targets, before, strict=True):
             offsets, last = bounds[target], partition.target_bounds
             if isinstance(offsets, LogError):
                 partition.target_problem = Problem.of(offsets)
                 if isinstance(offsets, UnknownPartitionError):
                     self.check_topics()
                 continue
-            answered.append((partition, generation, end, offsets))
+            answered.append((partition, request_id, end, offsets))
             has_new_leader = last is None or last.leader_epoch != offsets.leader_epoch
             if end is not None and (has_new_leader or offsets.high_watermark < end.offset):
                 suspects.append(partition)
         await self.check_ends(suspects)
-        for partition, generation, end, offsets in answered:
-            if partition.generation == generation:
+        for partition, request_id, end, offsets in answered:
+            if partition.request_id == request_id:
                 is_hidden = end is not None and offsets.last_stable_offset < end.offset
                 partition.target_problem = (
                     self._open_transaction(partition, offsets) if is_hidden else None
@@ -213,7 +213,7 @@ class TargetChecks:
         that anybody writes then comes back, and `stop_repeats` opens the ring.
         """
         firsts = {
-            partition: partition.generation
+            partition: partition.request_id
             for partition in partitions
             if partition.topic.rule.same_name
             and partition.target_end is None
@@ -227,8 +227,8 @@ class TargetChecks:
             for partition in firsts:
                 self.fail(partition, error)
             return
-        for partition, generation in firsts.items():
-            if partition.generation != generation:
+        for partition, request_id in firsts.items():
+            if partition.request_id != request_id:
                 continue
             if isinstance(offsets := bounds[partition.target], LogError):
                 self.fail(partition, offsets)
@@ -270,7 +270,7 @@ class TargetChecks:
             raise bounds
         if self.defers(partition, bounds):
             return True
-        generation = partition.generation
+        request_id = partition.request_id
         if partition.valid_position is None and partition.decision is None:
             if not partition.topic.is_ours and partition.topic.has_records:
                 return False
@@ -282,7 +282,7 @@ class TargetChecks:
         if not partition.topic.is_ours:
             self.check_topics()
             return True
-        if partition.generation == generation and partition.is_due(now_s()):
+        if partition.request_id == request_id and partition.is_due(now_s()):
             partition.start(bounds.last_stable_offset, now_s(), wall_ms())
         return True
 
@@ -312,15 +312,15 @@ class TargetChecks:
 
     async def _read_surplus(self, partition: Partition, offsets: range) -> None:
         """Note the records beyond the stored position for `stop_repeats`, or fail the partition."""
-        generation = partition.generation
+        request_id = partition.request_id
         try:
             async with self._scans:
                 records = await self._first_records(partition.target, offsets.start, offsets.stop)
         except LogError as error:
-            if partition.generation == generation:
+            if partition.request_id == request_id:
                 self.fail(partition, error)
         else:
-            partition.surplus |= _contents(records)
+            partition.hashes_beyond_position |= _contents(records)
 
     def _open_transaction(self, partition: Partition, offsets: PartitionOffsets) -> Problem | None:
         """Name a transaction that was already open at the last check; ours end sooner."""
@@ -373,7 +373,7 @@ def _contents(records: Sequence[LogRecord]) -> frozenset[str]:
 
 
 def _would_repeat(partition: Partition) -> bool:
-    if not partition.surplus or not partition.queue:
+    if not partition.hashes_beyond_position or not partition.queue:
         return False
     records: list[LogRecord] = []
     with contextlib.suppress(LogError):  # Kafka judges a batch that we cannot open
@@ -381,4 +381,4 @@ def _would_repeat(partition: Partition) -> bool:
             records += read_records(batch)
             if len(records) >= COMPARED_MAX:
                 break
-    return not partition.surplus.isdisjoint(_contents(records))
+    return not partition.hashes_beyond_position.isdisjoint(_contents(records))

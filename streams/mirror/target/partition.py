@@ -1,19 +1,23 @@
 """The state machine of one mirrored partition at its target. Pure: times are passed in.
 
-=========  =========  ==============================================================
-from       to         when
-=========  =========  ==============================================================
-IDLE       COPYING    `start`: the mirror topic and the stored position were checked
-COPYING    IDLE       `rewind`: its route, rule or stored position changed
-any        IDLE       `fail` with a problem that may pass; it is retried later
-COPYING    IDLE       `fail` with an overrun that it may pass: see `overruns`
-any        STOPPED    `fail` with a problem that needs an operator's decision
-STOPPED    IDLE       `resume`, a new mirror topic, or another node moved the position
-STOPPED    IDLE       `note_report`: its rule now lets it pass the overrun
-=========  =========  ==============================================================
+====================  ====================  ====================================================
+from                  to                    when
+====================  ====================  ====================================================
+IDLE                  COPYING               `start`: mirror topic and position were checked
+IDLE                  FINDING_START         `find_start`: it may not begin at the earliest record
+FINDING_START         IDLE                  `begin_at`: the search has ended
+COPYING               WAITING_FOR_REGISTRY  `wait_for_registry`: a range cannot be translated
+all but STOPPED       IDLE                  `rewind`: its route or rule changed, or the registry
+                                            is back; `fail` with a problem that is retried, or
+                                            an overrun that it may pass (see `overruns`)
+all but STOPPED       STOPPED               `fail` with a problem that an operator must decide
+any                   IDLE                  `restart`: `resume`, a new mirror topic, a position
+                                            that another node moved, or a rule that lets it pass
+====================  ====================  ====================================================
 
-Each transition begins a new generation. The source repeats the generation in everything it sends,
-so what was in flight for an earlier request is dropped.
+A transition takes a new request id. The source repeats it, as `generation`, in all that it sends,
+so what was in flight for an earlier request is dropped. Whoever awaits anything about a partition
+compares the id likewise. A search keeps the id until it finds something: no request has changed.
 """
 
 import itertools
@@ -42,21 +46,23 @@ class Phase(Enum):
     """See the module's table."""
 
     IDLE = auto()
+    FINDING_START = auto()
     COPYING = auto()
+    WAITING_FOR_REGISTRY = auto()
     STOPPED = auto()
 
 
 class Transitions:
-    """Numbers the generations of a task's partitions, and notes whom the source must hear of."""
+    """Numbers the requests of a task's partitions, and notes whom the source must hear of."""
 
     def __init__(self) -> None:
         self.unsent: dict[TopicPartition, Partition] = {}
-        self._generations = itertools.count(1)
+        self._request_ids = itertools.count(1)
 
     def note(self, partition: "Partition") -> int:
-        """Note a transition and return its generation."""
+        """Note a transition and return its request id."""
         self.unsent[partition.tp] = partition
-        return next(self._generations)
+        return next(self._request_ids)
 
 
 class Partition:
@@ -75,7 +81,7 @@ class Partition:
         target_start: Its start offset; `trimmed` warns if the source retains earlier records.
         accounted_to: The mirror partition holds no unnoticed foreign record before this offset...
         unexplained: ...except perhaps in these ranges between our transactions.
-        surplus: Hashes of the first records that it held beyond the stored position at the start.
+        hashes_beyond_position: Of the first records that it held there at the start.
         active_s: When it last had a reason to be `starting`.
     """
 
@@ -102,11 +108,11 @@ class Partition:
         self.trimmed: Problem | None = None
         self.accounted_to = 0
         self.unexplained: deque[range] = deque(maxlen=16)
-        self.surplus: frozenset[str] = frozenset()
+        self.hashes_beyond_position: frozenset[str] = frozenset()
         self.active_s = now_s
         self.records = self.bytes = self.timed_records = self.latency_sum_ms = 0
         self._transitions = transitions
-        self.generation = transitions.note(self)
+        self.request_id = transitions.note(self)
         self._next_offset: int | None = None
         self._failures = 0
         self._new_seam: Seam | None = None  # of the decision
@@ -147,6 +153,11 @@ class Partition:
         is_time_old = tombstone_ms is not None and unsaved_ms > max(tombstone_ms // 4, SAVE_MS)
         return is_time_old or self.warnings != position.warnings
 
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it will be started without an operator, now or later."""
+        return self.phase not in (Phase.COPYING, Phase.STOPPED)
+
     def is_due(self, now_s: float) -> bool:
         """Tell whether it should be started."""
         return (
@@ -168,15 +179,23 @@ class Partition:
         self._next_offset = None if offset in (EARLIEST, LATEST) else offset
         if self.decision is not None and self._next_offset is not None:
             # Stored at once, because perhaps no record follows.
-            self.queue.append(Range(*self.tp, self.generation, offset, offset, ()))
+            self.queue.append(Range(*self.tp, self.request_id, offset, offset, ()))
         self._caught_up_ms = self._caught_up_ms or now_ms
         self.accounted_to = (
             target_offset if end is None else max(self.accounted_to, _after_marker(end))
         )
         self.target_checked_s, self.target_problem = now_s, None
 
-    def begin_at(self, seam: Seam, now_s: float) -> None:
-        """Make a seam its first position, whatever the mirror partition holds."""
+    def find_start(self) -> None:
+        """Wait for `begin_at`."""
+        assert self.phase is Phase.IDLE, self.phase
+        self.phase = Phase.FINDING_START
+
+    def begin_at(self, seam: Seam | None, now_s: float) -> None:
+        """Make a seam its first position, whatever the mirror partition holds; None: no seam."""
+        if seam is None:
+            self.phase = Phase.IDLE
+            return
         self.restart(now_s)
         self.decision = Start(seam.source, self.topic.source.info.topic_id)
         self._new_seam, self._accepts_any_end, self._caught_up_ms = seam, True, 0
@@ -185,6 +204,11 @@ class Partition:
         """Drop what is in flight, and continue from the stored position as soon as possible."""
         self._enter(Phase.STOPPED if self.phase is Phase.STOPPED else Phase.IDLE)
         self.retry_s = 0.0
+
+    def reroute(self, now_s: float) -> None:
+        """Rewind for another upstream, which gets its own time to answer."""
+        self.rewind()
+        self.active_s = now_s
 
     def restart(self, now_s: float) -> None:
         """Forget problems and evidence, and check everything again."""
@@ -200,13 +224,23 @@ class Partition:
         if self.request is not None and self._may_pass(problem):
             self._pass_overrun(self.request, problem.resume_offset, now_s)
             return
-        if problem.cause == Cause.RETENTION_OVERRUN and self.surplus:
+        if problem.cause == Cause.RETENTION_OVERRUN and self.hashes_beyond_position:
             text = f"{self.topic.target_name} also holds records beyond its stored position"
             problem = problem._replace(text=f"{problem.text}; {text}, so only you can decide")
         self._enter(Phase.STOPPED if problem.needs_decision else Phase.IDLE)
         self.problem = problem
         self.retry_s = now_s + RETRY_S[min(self._failures, len(RETRY_S) - 1)]
         self._failures += 1
+
+    def wait_for_registry(self, problem: Problem, now_s: float) -> None:
+        """Fail, and ask for nothing until `rewind`."""
+        self.fail(problem, now_s)
+        if self.phase is Phase.IDLE:
+            self.phase = Phase.WAITING_FOR_REGISTRY
+
+    def retry_at(self, time_s: float) -> None:
+        """Replace the back-off that `fail` has chosen, which ends at `retry_s`."""
+        self.retry_s = time_s
 
     def resume(self, at: str, now_s: float) -> None:
         """Carry out `dwcp mirror resume`; without a choice that applies, it only tries again."""
@@ -266,7 +300,7 @@ class Partition:
         Raises:
             MalformedMessageError: It does not continue the last one.
         """
-        if part.generation != self.generation or self.phase is not Phase.COPYING:
+        if part.generation != self.request_id or self.phase is not Phase.COPYING:
             return False
         if self._next_offset not in (None, part.from_offset):
             raise MalformedMessageError(
@@ -308,7 +342,7 @@ class Partition:
             assert self.position is not None, "only its position is stored again"
             offset, epoch = self.position.offset, self.position.leader_epoch
             self.queue.append(
-                Range(*self.tp, self.generation, offset, offset, (), leader_epoch=epoch)
+                Range(*self.tp, self.request_id, offset, offset, (), leader_epoch=epoch)
             )
         parts = [self.queue.popleft()]
         room = bytes_max - parts[0].size_bytes
@@ -343,7 +377,7 @@ class Partition:
                 self.timed_records += header.record_count
                 self.latency_sum_ms += header.record_count * max(0, now_ms - header.last_time_ms)
         self.bytes += sum(map(len, written.batches))
-        if part.generation != self.generation:
+        if part.generation != self.request_id:
             self.load(position, now_s)
             return
         self.warnings, self._lost_from = self._warnings_after(part), None
@@ -352,7 +386,7 @@ class Partition:
         self.queue.popleft()
         if written.end is not None and written.offsets:
             self._account_for(written, written.end)
-            self.surplus = frozenset()
+            self.hashes_beyond_position = frozenset()
             self.target_checked_s = now_s
         if (refused := written.refused) is not None:
             cause = Cause.RECORD_TOO_LARGE if refused.is_too_large else Cause.RECORD_REFUSED
@@ -368,7 +402,7 @@ class Partition:
 
     def _may_pass(self, problem: Problem) -> bool:
         """A surplus may be the very records that follow the gap, copied before."""
-        if problem.cause != Cause.RETENTION_OVERRUN or self.surplus:
+        if problem.cause != Cause.RETENTION_OVERRUN or self.hashes_beyond_position:
             return False
         return problem.resume_offset is not None or self.topic.rule.on_overrun == OnOverrun.CONTINUE
 
@@ -400,7 +434,7 @@ class Partition:
     def _enter(self, phase: Phase) -> None:
         self.phase, self.request, self._goal = phase, None, None
         self.queue.clear()
-        self.generation = self._transitions.note(self)
+        self.request_id = self._transitions.note(self)
 
     def _decide(self, problem: Problem, at: str) -> Start | None:
         topic_id = self.topic.source.info.topic_id

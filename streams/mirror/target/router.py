@@ -85,8 +85,8 @@ class Router:
                 continue
             new = self._routes[tp] = self._choose(tp)
             if new is not old:
-                partition.rewind()
-                partition.active_s, has_moved = now_s(), True
+                partition.reroute(now_s())
+                has_moved = True
                 if old is not None:
                     cancelled[old].append(_position_request(partition, None))
         self._send("positions", cancelled)
@@ -150,7 +150,7 @@ class Router:
                 is_routed = self._routes.get(tp) is upstream
                 if partition in up:
                     # Only the node that serves a partition knows its offset without being told.
-                    version = (partition.generation, None if is_routed else partition.position)
+                    version = (partition.request_id, None if is_routed else partition.position)
                     upstream.sent_up[tp] = version
                     if was_up.get(tp) == version:
                         continue
@@ -192,7 +192,7 @@ def _position_request(partition: Partition, start: Start | None) -> Record:
         "topic": partition.topic.name,
         "partition": partition.number,
         **(start or Start(NOTHING, ""))._asdict(),
-        "generation": partition.generation,
+        "generation": partition.request_id,
         "priority": rule.priority,
         "bytes_per_s": round(rule.limit_mib_s * (1 << 20)),
         "target": partition.topic.target_name,

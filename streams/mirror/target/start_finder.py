@@ -5,7 +5,6 @@ records and asks the source, so it runs apart from the writers while the partiti
 """
 
 import asyncio
-import math
 from collections.abc import Callable
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -61,7 +60,7 @@ class StartFinder:
         self._created_ms = wall_ms()
         self._first_used_ms: dict[str, int] = {}
         self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
-        self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # in a generation
+        self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # in a request_id
         self._first_seen: WeakKeyDictionary[Partition, tuple[int, int, float]] = WeakKeyDictionary()
         self._likely_offsets: WeakKeyDictionary[Partition, int | None] = WeakKeyDictionary()
 
@@ -74,7 +73,7 @@ class StartFinder:
             partition.begin_at(seam, now_s())
             self._on_done(partition)
             return True
-        if partition.decision or self._ordinary.get(partition) == partition.generation:
+        if partition.decision or self._ordinary.get(partition) == partition.request_id:
             return False
         topic = partition.topic
         if partition.valid_position is None and not (topic.is_ours or topic.has_records):
@@ -84,8 +83,8 @@ class StartFinder:
         )
         if not is_unusual and self._due_reversal(partition) is None:
             return False
-        partition.retry_s = math.inf
-        self._searches.put_nowait((partition, partition.generation, bounds))
+        partition.find_start()
+        self._searches.put_nowait((partition, partition.request_id, bounds))
         return True
 
     def is_superseded(self, partition: Partition) -> bool:
@@ -100,20 +99,21 @@ class StartFinder:
 
     async def _work(self) -> None:
         while True:
-            partition, generation, bounds = await self._searches.get()
-            if partition.generation != generation:
+            partition, request_id, bounds = await self._searches.get()
+            if partition.request_id != request_id:
                 continue
             try:
                 outcome = await self._find(partition, bounds)
             except LogError as error:
                 outcome = Problem(Cause.FINDING_START, str(Problem.of(error)))
-            if partition.generation != generation:
+            if partition.request_id != request_id:
                 continue
             if isinstance(outcome, Seam):
                 log.info("mirror.begins", partition=partition.target, **outcome._asdict())
                 partition.begin_at(outcome, now_s())
             elif outcome is None:
-                self._ordinary[partition], partition.retry_s = generation, 0.0
+                self._ordinary[partition] = request_id
+                partition.begin_at(None, now_s())
             else:
                 partition.fail(outcome, now_s())
             self._on_done(partition)

@@ -76,7 +76,7 @@ class SlotStarter:
         for partition in self.partitions.values():
             if partition.phase is Phase.COPYING or partition.is_due(now_s()):
                 self._checks.fail(partition, error)
-                partition.retry_s = now_s() + RETRY_S  # not its own fault, so no back-off
+                partition.retry_at(now_s() + RETRY_S)  # not its own fault, so no back-off
         self._flush()
 
     async def run(self) -> None:
@@ -125,9 +125,7 @@ class SlotStarter:
 
     async def _start_due(self) -> None:
         slot = await self._open()
-        idle = [
-            partition for partition in self.partitions.values() if partition.phase is Phase.IDLE
-        ]
+        idle = [partition for partition in self.partitions.values() if partition.is_waiting]
         for partition in idle:
             partition.load(slot.positions.get(partition.tp), now_s())
         due = [partition for partition in idle if partition.is_due(now_s())]

@@ -1,7 +1,6 @@
 """The target's end of one connection to a source: a link session, or the source's Kafka."""
 
 import asyncio
-import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
@@ -46,7 +45,7 @@ class Receiver(Protocol):
         """Take note that an upstream has a new list of topics."""
 
     def on_reports(self) -> None:
-        """Take note that an upstream has new reports."""
+        """Take note that an upstream has news about the status of partitions."""
 
     def on_range(self, partition: Partition, part: Range) -> None:
         """Take a range that is ready to be written."""
@@ -172,7 +171,7 @@ class Upstream:
     def _addressee(self, record: Record) -> Partition | None:
         """Return the partition that a message is about, unless it answers an earlier request."""
         partition = self._task.partitions.get((record["topic"], record["partition"]))
-        is_current = partition is not None and record["generation"] in (None, partition.generation)
+        is_current = partition is not None and record["generation"] in (None, partition.request_id)
         return partition if is_current else None
 
     async def _translate_all(self, tasks: asyncio.TaskGroup) -> None:
@@ -186,21 +185,22 @@ class Upstream:
         This range is tried again instead, and the partition restarts once that works.
         """
         async with self._turns.setdefault(partition, asyncio.Lock()):
-            generation = part.generation
-            while partition.generation == generation:
+            request_id = part.generation
+            while partition.request_id == request_id:
                 try:
                     batches = await self._schemas.translated(
                         partition.topic.rule, part.topic, part.batches
                     )
                 except SchemaRegistryError as error:
-                    if partition.generation == part.generation:
-                        self._task.on_problem(partition, Problem.of(error))
-                        generation, partition.retry_s = partition.generation, math.inf
+                    if partition.request_id == part.generation:
+                        partition.wait_for_registry(Problem.of(error), now_s())
+                        request_id = partition.request_id
+                        self._task.on_reports()
                     await asyncio.sleep(REGISTRY_RETRY_S)
                 else:
-                    if partition.generation == part.generation:
+                    if partition.request_id == part.generation:
                         self._task.on_range(partition, part._replace(batches=batches))
-                    elif partition.generation == generation:
+                    elif partition.request_id == request_id:
                         partition.rewind()
                     return
 

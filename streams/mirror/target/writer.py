@@ -155,10 +155,10 @@ class TaskWriter:
         except LogError as error:
             self._blame([*writes], error, now_s() - began_s)
             return
-        current = [p for p, (part, _) in writes.items() if part.generation == p.generation]
+        current = [p for p, (part, _) in writes.items() if part.generation == p.request_id]
         for partition, (part, _) in writes.items():
             starter, tp = self.starter(partition), partition.tp
-            if part.generation != partition.generation:
+            if part.generation != partition.request_id:
                 starter.starting.set()
             self._suspects.pop(partition, None)
             position = slots[starter].positions[tp]
@@ -220,7 +220,8 @@ class TaskWriter:
         for partition in culprits:
             self._suspects[partition] = object()
             self._checks.fail(partition, error)
-            partition.retry_s += 2 * took_s  # the others get most of the writer's time
+            # The others get most of the writer's time.
+            partition.retry_at(partition.retry_s + 2 * took_s)
         if not culprits:
             groups = [object() for _ in range(SUSPECT_GROUPS)]
             self._suspects.update(zip(partitions, itertools.cycle(groups)))
