@@ -25,6 +25,7 @@ from streams.mirror.legacy.old_target import LegacySource
 from streams.mirror.mirrormaker.checkpoints import CheckpointWriter
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.mirrormaker.heartbeats import write_heartbeats
+from streams.mirror.mirrormaker.takeover import Takeover
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.seams import Reversal
 from streams.mirror.model.timing import wall_ms
@@ -55,7 +56,8 @@ from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.source.session import Link, MirrorSource, SourceSettings
 from streams.mirror.status import rows
 from streams.mirror.status.outlook import MirrorOutlook
-from streams.mirror.target.task import MirrorTask, TaskContext
+from streams.mirror.target.context import TaskContext
+from streams.mirror.target.task import MirrorTask
 from streams.mirror.target.trim_check import TrimCheck
 from streams.mirror.target.upstream import Upstream
 from streams.mirror.translation.translator import Translator
@@ -203,7 +205,7 @@ class Mirror:
         """Offer a source node to its region's task; `begun` is told who takes its messages."""
         task = self._task(node.region)
         schemas = SchemaTranslator(node.region, self._settings.registry, self._schema_ids, send)
-        parts = (node, send, task, self.group_sync, schemas)
+        parts = (node, send, task.copier, self.group_sync, schemas)
         if EVIDENCE in node.capabilities:
             upstream = Upstream(*parts)
         else:
@@ -472,7 +474,7 @@ class Mirror:
         result = []
         for source in sorted({*self._tasks, *(rule.source for rule in rules)}):
             task = self._task(source)
-            result += rows.topic_rows(source, region, task.statuses(), "target")
+            result += rows.topic_rows(source, region, task.copier.statuses(), "target")
             result += rows.missing_rows(task, region, self._rules.of(source))
             result += rows.rule_rows(
                 task, region, [rule for rule in rules if rule.source == source]
@@ -484,8 +486,8 @@ class Mirror:
     def _lagging_rows(self) -> list[Row]:
         region, result = self._settings.region, []
         for source, task in self._tasks.items():
-            if names := task.lagging_topics:
-                result += rows.topic_rows(source, region, task.statuses(names), "target")
+            if names := task.copier.lagging_topics:
+                result += rows.topic_rows(source, region, task.copier.statuses(names), "target")
         for peer in sorted({*self._settings.peers, *self.federation()}):
             if names := self._lags.lagging_topics(peer):
                 result += rows.topic_rows(region, peer, self._lags.statuses(peer, names), "source")
@@ -572,6 +574,7 @@ class Mirror:
                 lambda: settings.replication_factors.get(source) or self.replication_factor,
                 settings.commit_s,
                 self.inspector,
+                Takeover(self._log, self.inspector).find,
                 self._audit,
                 self._view.catch_up,
                 {name for flow in settings.mirrormaker.values() for name in flow.names},

@@ -6,6 +6,7 @@ An exemption is a line in a table here, with its reason beside it.
 import ast
 import os
 import re
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -30,6 +31,11 @@ SLEEPERS: Final = (
     "tests/harness/polling.py",
     "tests/harness/waiting.py",
 )
+# Where a `Partition` is within reach, and the variables there that hold something else.
+SEE_PARTITIONS: Final = tuple(
+    f"streams/mirror/{name}" for name in ("target/", "status/", "mirrormaker/", "mirror.py")
+)
+NO_PARTITIONS: Final = ("self", "self.transitions", "copy", "topic")
 # Hosts that may be named in a URL: everybody's, or nobody's.
 HOSTS: Final = {
     "127.0.0.1": "this machine",
@@ -96,6 +102,24 @@ def test_no_test_sleeps() -> None:
     sleeping = [name_of(path) for path in TESTS if any(map(is_sleep, nodes_of(path, r"sleep\(")))]
 
     assert not [name for name in sleeping if not name.startswith(SLEEPERS)], "use `until`"
+
+
+def assigned_attributes(path: Path) -> list[ast.Attribute]:
+    attributes = (node for node in nodes_of(path, "") if isinstance(node, ast.Attribute))
+    return [node for node in attributes if not isinstance(node.ctx, ast.Load)]
+
+
+def test_a_partition_changes_only_through_its_methods() -> None:
+    """Its containers have read-only types, which mypy checks."""
+    paths = {name_of(path): path for path in SOURCES if name_of(path).startswith(SEE_PARTITIONS)}
+    names = {node.attr for node in assigned_attributes(paths["streams/mirror/target/partition.py"])}
+
+    assert not [
+        f"{name}:{node.lineno}"
+        for name, path in paths.items()
+        for node in assigned_attributes(path)
+        if node.attr in names and ast.unparse(node.value) not in NO_PARTITIONS
+    ]
 
 
 def test_no_test_module_is_imported() -> None:

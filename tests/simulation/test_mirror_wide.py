@@ -7,7 +7,7 @@ from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from schemas.errors import LogUnavailableError
 from streams import topics
-from streams.mirror.target.task import LOGGED_MAX
+from streams.mirror.target.copier import LOGGED_MAX
 from streams.mirror.target.writer import SUSPECT_GROUPS
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.waiting import pause_s, until
@@ -122,7 +122,7 @@ async def test_thin_traffic_over_many_partitions_is_committed_less_often(pair, t
 
 async def test_at_the_pace_for_many_partitions_status_neither_flaps_nor_is_late(pair, monkeypatch):
     monkeypatch.setattr("streams.mirror.source.lag_reporter.EXAMINED_MAX", 1)
-    monkeypatch.setattr("streams.mirror.target.task.REST_S", 1)
+    monkeypatch.setattr("streams.mirror.target.copier.REST_S", 1)
     pair.east.create(TopicSpec("wide", 8))
     await pair.mirror("", "wide")
     for _ in range(40):

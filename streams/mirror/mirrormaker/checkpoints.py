@@ -88,7 +88,7 @@ class CheckpointWriter:
         for partition in self._task.partitions.values():
             if topic_id := partition.topic.target_id:
                 cause = partition.problem and partition.problem.cause
-                start = partition.target_start if cause == Cause.TARGET_TRUNCATED else None
+                start = partition.evidence.start_offset if cause == Cause.TARGET_TRUNCATED else None
                 yield partition.target, _MirrorPartition(topic_id, start)
 
     def _compare_groups(self) -> None:

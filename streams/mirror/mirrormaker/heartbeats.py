@@ -30,7 +30,7 @@ async def write_heartbeats(
 def _is_reading(task: MirrorTask, slots: Slots) -> bool:
     if not all(map(is_control, task.topics)):
         tps = (tp for tp in task.partitions if not is_control(tp[0]))
-        return any(task.status_of(tp).state in (UP, CATCHING_UP) for tp in tps)
+        return any(task.copier.status_of(tp).state in (UP, CATCHING_UP) for tp in tps)
     # No topic matches yet, so the source's list of topics is all there is to read.
     return (
         slots.is_leader

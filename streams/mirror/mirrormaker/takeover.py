@@ -1,10 +1,11 @@
-"""Reads what a takeover from MirrorMaker 2 rests on: its offsets, and the ends of both logs."""
+"""Finds where a takeover from MirrorMaker 2 begins, from its offsets and the ends of both logs."""
 
 import asyncio
 import contextlib
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from connectors.log import Log, PartitionOffsets
 from connectors.record_batch import read_records
@@ -22,15 +23,18 @@ from streams.mirror.mirrormaker.resume_offset import (
     read_offsets,
 )
 from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.seams import Before, Seam
 from streams.mirror.model.timing import now_s
 from streams.mirror.rules.rules import Rule
 from streams.mirror.target.partition import Partition
+from streams.mirror.target.start_finder import Outcome
 from streams.mirror.topics.topic import MirroredTopic
 
 TAILS: Final = (1_000, 10_000, 100_000)  # offsets compared; the next size if one does not settle it
 PAGE: Final = 10_000  # records per query
 SEARCHED_MAX: Final = 2_000_000  # source records before the first one of the tail
 CACHE_S: Final = 2.0
+QUIET_S: Final = 5.0  # without a write to a mirror partition, before MirrorMaker counts as stopped
 
 
 class Takeover:
@@ -41,8 +45,50 @@ class Takeover:
         self._inspector = inspector
         self._cache: dict[str, tuple[float, StoredOffsets | None]] = {}
         self._reading = asyncio.Lock()
+        self._first_seen: WeakKeyDictionary[Partition, tuple[int, int, float]] = WeakKeyDictionary()
 
-    async def stored_offsets(self, rule: Rule) -> StoredOffsets | None:
+    async def find(
+        self, partition: Partition, bounds: PartitionOffsets, is_old_source: Callable[[], bool]
+    ) -> Outcome:
+        """See `FindTakeover`."""
+        topic, end = partition.topic, bounds.high_watermark
+        if await self._stored_offsets(topic.rule) is None:
+            return None
+        if not end:
+            text = f"the other partitions of {topic.target_name} are not taken over yet"
+            return Problem(Cause.FINDING_START, text)
+        name, region = "{}/{}".format(*partition.target), topic.rule.source
+        is_written = Problem(
+            Cause.FINDING_START,
+            f"the takeover begins when nobody has written to {name} for {QUIET_S:.0f} s and no "
+            "transaction is open: stop MirrorMaker",
+        )
+        if is_old_source():
+            text = f"{name} holds records, and a takeover needs a newer release in {region}"
+            return Problem(Cause.UNKNOWN_POSITION, text)
+        source = await self._inspector.bounds(region, *partition.tp)
+        seen = self._first_seen.get(partition)
+        if seen is None or seen[0] != end:
+            seen = self._first_seen[partition] = (end, source.high_watermark, now_s())
+        _, source_end, seen_s = seen
+        if now_s() - seen_s < QUIET_S or bounds.last_stable_offset < end:
+            return is_written
+        if source.last_stable_offset < min(source_end, source.high_watermark):
+            text = f"MirrorMaker may have copied records of a transaction that is open in {region}"
+            return Problem(Cause.FINDING_START, text)
+        outcome: Outcome
+        try:
+            offset = await self._resume_offset(partition, bounds, source)
+            outcome = None if offset is None else Seam(Before.MIRRORMAKER, offset, end)
+        except AmbiguousError as error:
+            text = f"cannot tell where MirrorMaker stopped in {name}: {error}"
+            outcome = Problem(Cause.UNKNOWN_POSITION, text, error.likely_offset)
+        if not (topic.is_ours or await self._names(topic)):
+            outcome = _without_offsets(partition, outcome)
+        current = await self._inspector.bounds(self._inspector.region, *partition.target)
+        return outcome if current.high_watermark == end else is_written
+
+    async def _stored_offsets(self, rule: Rule) -> StoredOffsets | None:
         """Return MirrorMaker's offsets; None if this cluster has no topic for them."""
         async with self._reading:
             read_s, offsets = self._cache.get(rule.mm2_offsets, (-math.inf, None))
@@ -51,15 +97,15 @@ class Takeover:
                 self._cache[rule.mm2_offsets] = (now_s(), offsets)
             return offsets
 
-    async def names(self, topic: MirroredTopic) -> bool:
+    async def _names(self, topic: MirroredTopic) -> bool:
         """Tell whether MirrorMaker has stored an offset for any partition of a topic."""
-        offsets = await self.stored_offsets(topic.rule) or {}
+        offsets = await self._stored_offsets(topic.rule) or {}
         return any(
             _stored_offset(offsets, topic, number) is not None
             for number in range(topic.source.info.partition_count)
         )
 
-    async def resume_offset(
+    async def _resume_offset(
         self, partition: Partition, target: PartitionOffsets, source: PartitionOffsets
     ) -> int | None:
         """Return the source offset to continue at, given the bounds of both partitions.
@@ -72,7 +118,7 @@ class Takeover:
         """
         topic = partition.topic
         stored = _stored_offset(
-            await self.stored_offsets(topic.rule) or {}, topic, partition.number
+            await self._stored_offsets(topic.rule) or {}, topic, partition.number
         )
         if stored is not None and stored > source.high_watermark:
             raise AmbiguousError(
@@ -167,6 +213,20 @@ class Takeover:
                 newest[name, record.key] = record
         records = sorted(newest.values(), key=lambda record: record.record_time_ms)
         return read_offsets(records) if existing else None
+
+
+def _without_offsets(partition: Partition, outcome: Outcome) -> Outcome:
+    """Judge a search in a topic for which MirrorMaker has stored no offset.
+
+    Equal records show that a prefixed topic is a copy. A same-named one may be the original.
+    """
+    if isinstance(outcome, Problem) and outcome.resume_offset is None:
+        return None  # nothing says that MirrorMaker ever wrote to it
+    if not (isinstance(outcome, Seam) and partition.topic.rule.same_name):
+        return outcome
+    name, number = partition.target
+    text = f"{name}/{number} holds records of its source, but MirrorMaker has no offset for it"
+    return Problem(Cause.UNKNOWN_POSITION, text, outcome.source)
 
 
 def _stored_offset(offsets: StoredOffsets, topic: MirroredTopic, partition: int) -> int | None:

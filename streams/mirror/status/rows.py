@@ -12,9 +12,9 @@ from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.rules.fields import RESERVED
 from streams.mirror.rules.patterns import PatternIndex
 from streams.mirror.rules.rules import Rule, is_internal, match_rules, regex_hint, target_name
-from streams.mirror.target.evidence import OVERDUE_S, Verdict
-from streams.mirror.target.missing_topics import unlisted
+from streams.mirror.target.partition_status import OVERDUE_S, Verdict
 from streams.mirror.target.task import MirrorTask
+from streams.mirror.topics.missing_topics import unlisted
 from streams.mirror.topics.topic import MirroredTopic
 
 
@@ -30,7 +30,7 @@ class Copies(Mapping[tuple[str, TopicPartition], CopyStatus]):
     def __getitem__(self, key: tuple[str, TopicPartition]) -> CopyStatus:
         task, tp = self._tasks[key[0]], key[1]
         if tp in task.partitions:
-            return task.status_of(tp)
+            return task.copier.status_of(tp)
         if not task.owns(*tp) or (copy := _stored_status(task, tp)) is None:
             raise KeyError(key)
         return copy

@@ -2,7 +2,8 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import islice
 from typing import Final
 
 import structlog
@@ -16,10 +17,13 @@ from streams.mirror.inspection.checksums import digest
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.slots import Slots
-from streams.mirror.target.partition import Partition
+from streams.mirror.target.evidence import BeyondPosition, EndCheck, Scanned
+from streams.mirror.target.partition import Partition, Phase
+from streams.mirror.target.start_finder import StartFinder
 
 log = structlog.get_logger(__name__)
 
+WATCH_S: Final = 3.0  # between checks of the mirror partitions' ends
 SCAN_S: Final = 10.0  # for reading a range of a mirror partition up to its first record
 SCAN_ROUND_S: Final = 1.0  # after this, further scans wait for the next round
 SCANS_MAX: Final = 8  # at a time
@@ -29,17 +33,8 @@ COMPARED_MAX: Final = 100  # records; more than one, because compaction may have
 class TargetChecks:
     """The checks of one task. Each asks Kafka about many partitions at once.
 
-    A partition may change while Kafka answers. A result is used only if its request_id has not.
-
-    Args:
-        log_: The region's log.
-        region: Our region.
-        slots: Hold the offset maps.
-        check_topics: Has the mirror topics inspected soon, because one seems gone, or ours.
-
-    Attributes:
-        defers: Tells whether a partition's first offset has to be found before it starts.
-        is_superseded: Tells whether a reversal is about to replace its stored position.
+    A partition may change while Kafka answers. A result is used only if its request has not.
+    `check_topics` has the mirror topics inspected soon, because one seems gone, or ours.
     """
 
     def __init__(
@@ -47,11 +42,11 @@ class TargetChecks:
         log_: Log,
         region: str,
         slots: Slots,
+        finder: StartFinder,
         check_topics: Callable[[], None],
     ) -> None:
-        self.check_topics = check_topics
-        self.defers: Callable[[Partition, PartitionOffsets], bool] = lambda *_: False
-        self.is_superseded: Callable[[Partition], bool] = lambda _: False
+        self._check_topics = check_topics
+        self._finder = finder
         self._log = log_
         self._id_prefix = f"{group_of(region)}-mirror-"
         self._slots = slots
@@ -75,7 +70,7 @@ class TargetChecks:
             self._log.partition_offsets([partition.target for partition in partitions]),
             self.check_ends(partitions),
         )
-        surpluses = {p: self._surplus_range(p, bounds[p.target]) for p in partitions}
+        beyond = {p: self._beyond_position(p, bounds[p.target]) for p in partitions}
         occupied = []
 
         async def start_each(ready: Sequence[Partition]) -> None:
@@ -89,11 +84,11 @@ class TargetChecks:
                     self.fail(partition, error)
 
         for partition in partitions:
-            partition.hashes_beyond_position = frozenset()
-        await start_each([partition for partition in partitions if not surpluses[partition]])
-        if unread := [partition for partition in partitions if surpluses[partition]]:
+            partition.note_check(BeyondPosition())
+        await start_each([partition for partition in partitions if not beyond[partition]])
+        if unread := [partition for partition in partitions if beyond[partition]]:
             on_started()
-            await asyncio.gather(*(self._read_surplus(p, surpluses[p]) for p in unread))
+            await asyncio.gather(*(self._read_beyond(p, beyond[p]) for p in unread))
             await start_each(unread)
         return [
             partition for partition in occupied if partition.request_id == request_ids[partition]
@@ -105,7 +100,7 @@ class TargetChecks:
         ends = {
             partition.target: end
             for partition in partitions
-            if (end := partition.target_end) and not self.is_superseded(partition)
+            if (end := partition.target_end) and not self._finder.is_superseded(partition)
         }
         errors = await self._log.check_positions(ends) if ends else {}
         diverged = {
@@ -141,70 +136,68 @@ class TargetChecks:
                 "mirror.commit_not_restored", topic=name, partition=number, error=str(error)
             )
 
-    async def watch(self, partitions: Sequence[Partition]) -> None:
-        """Renew the evidence that the mirror partitions are intact; raises LogError."""
+    async def keep_watching(self, partitions: Collection[Partition]) -> None:
+        """Renew the evidence that the mirror partitions are intact, until cancelled."""
+        while True:
+            await asyncio.sleep(WATCH_S)
+            copying = [partition for partition in partitions if partition.phase is Phase.COPYING]
+            try:
+                if copying:
+                    await self._watch(copying)
+            except LogError as error:
+                for partition in copying:
+                    partition.note_check(Problem.of(error))
+
+    async def _watch(self, partitions: Sequence[Partition]) -> None:
         asked_s = now_s()
-        targets = [partition.target for partition in partitions]
-        before = [(partition.request_id, partition.target_end) for partition in partitions]
-        bounds = await self._log.partition_offsets(targets)
+        asked = [(p, p.target, p.request_id, p.target_end) for p in partitions]
+        bounds = await self._log.partition_offsets([target for _, target, _, _ in asked])
         answered, suspects = [], []
-        for partition, target, (request_id, end) in zip(partitions, targets, before, strict=True):
-            offsets, last = bounds[target], partition.target_bounds
+        for partition, target, request_id, end in asked:
+            offsets, last = bounds[target], partition.evidence.bounds
             if isinstance(offsets, LogError):
-                partition.target_problem = Problem.of(offsets)
+                partition.note_check(Problem.of(offsets))
                 if isinstance(offsets, UnknownPartitionError):
-                    self.check_topics()
+                    self._check_topics()
                 continue
-            answered.append((partition, request_id, end, offsets))
+            answered.append((partition, request_id, EndCheck(target, offsets, end, asked_s)))
             has_new_leader = last is None or last.leader_epoch != offsets.leader_epoch
             if end is not None and (has_new_leader or offsets.high_watermark < end.offset):
                 suspects.append(partition)
         await self.check_ends(suspects)
-        for partition, request_id, end, offsets in answered:
+        for partition, request_id, check in answered:
             if partition.request_id == request_id:
-                is_hidden = end is not None and offsets.last_stable_offset < end.offset
-                partition.target_problem = (
-                    self._open_transaction(partition, offsets) if is_hidden else None
-                )
-                partition.target_checked_s, partition.target_start = asked_s, offsets.start_offset
-                partition.target_bounds = offsets
-                # With an empty queue no transaction of ours is under way.
-                if not partition.queue and offsets.last_stable_offset > partition.accounted_to:
-                    partition.unexplained.append(
-                        range(partition.accounted_to, offsets.last_stable_offset)
-                    )
-                    partition.accounted_to = offsets.last_stable_offset
-
-    async def find_foreign_records(self, partitions: Sequence[Partition]) -> None:
-        """Read offsets that we did not write. Mostly they hold only an aborted transaction."""
+                partition.note_check(check)
         deadline_s = now_s() + SCAN_ROUND_S
         for partition in partitions:
-            if not partition.unexplained:
-                continue
-            bounds = partition.target_bounds
-            if any(warning.startswith(Cause.FOREIGN_RECORDS) for warning in partition.warnings):
-                partition.unexplained.clear()
-            while bounds and partition.unexplained and now_s() < deadline_s:
-                gap = partition.unexplained[0]
-                if gap.stop > bounds.last_stable_offset or partition.target_problem:
-                    break
-                try:
-                    offset = await self._first_record(
-                        partition.target, max(gap.start, bounds.start_offset), gap.stop
-                    )
-                except LogError as error:
-                    partition.target_problem = Problem.of(error)
-                    break
-                if gap not in partition.unexplained:
-                    break
-                partition.unexplained.remove(gap)
-                if offset is not None:
-                    text = (
-                        f"{partition.topic.target_name}/{partition.number} holds records "
-                        f"from offset {offset} on that the stored position does not account for, "
-                        "usually from another producer"
-                    )
-                    partition.warn(Problem(Cause.FOREIGN_RECORDS, text))
+            if partition.evidence.unexplained:
+                await self._find_foreign_records(partition, deadline_s)
+
+    async def _find_foreign_records(self, partition: Partition, deadline_s: float) -> None:
+        """Read offsets that we did not write. Mostly they hold only an aborted transaction."""
+        bounds = partition.evidence.bounds
+        if any(warning.startswith(Cause.FOREIGN_RECORDS) for warning in partition.warnings):
+            partition.note_check(Scanned(partition.evidence.unexplained))
+        while bounds and partition.evidence.unexplained and now_s() < deadline_s:
+            gap = partition.evidence.unexplained[0]
+            if gap.stop > bounds.last_stable_offset or partition.evidence.problem:
+                return
+            start = max(gap.start, bounds.start_offset)
+            try:
+                records = await self._first_records(partition.target, start, gap.stop)
+            except LogError as error:
+                partition.note_check(Problem.of(error))
+                return
+            if gap not in partition.evidence.unexplained:
+                return
+            partition.note_check(Scanned([gap]))
+            if records:
+                text = (
+                    f"{partition.topic.target_name}/{partition.number} holds records from offset "
+                    f"{records[0].offset} on that the stored position does not account for, "
+                    "usually from another producer"
+                )
+                partition.warn(Problem(Cause.FOREIGN_RECORDS, text))
 
     async def look_for_echoes(self, partitions: Sequence[Partition]) -> None:
         """Before the first records of a same-named partition, note what it holds by now.
@@ -234,7 +227,7 @@ class TargetChecks:
                 self.fail(partition, offsets)
             else:
                 start = max(offsets.start_offset, self._mapped_end(partition))
-                await self._read_surplus(partition, range(start, offsets.last_stable_offset))
+                await self._read_beyond(partition, range(start, offsets.last_stable_offset))
 
     def stop_repeats(self, partitions: Sequence[Partition]) -> bool:
         """Stop the partitions whose next records are already mirrored; returns whether any are.
@@ -263,35 +256,32 @@ class TargetChecks:
             problem = problem._replace(cause="BatchRefused")
         partition.fail(problem, now_s())
         if isinstance(error, UnknownPartitionError | TopicIdChangedError):
-            self.check_topics()
+            self._check_topics()
 
     async def _start(self, partition: Partition, bounds: PartitionOffsets | LogError) -> bool:
         if isinstance(bounds, LogError):
             raise bounds
-        if self.defers(partition, bounds):
+        if self._finder.defers(partition, bounds):
             return True
         request_id = partition.request_id
         if partition.valid_position is None and partition.decision is None:
-            if not partition.topic.is_ours and partition.topic.has_records:
-                return False
-            first = await self._first_record(
-                partition.target, bounds.start_offset, bounds.last_stable_offset
-            )
-            if first is not None:
+            is_local = partition.topic.has_records and not partition.topic.is_ours
+            start, end = bounds.start_offset, bounds.last_stable_offset
+            if is_local or await self._first_records(partition.target, start, end):
                 return False
         if not partition.topic.is_ours:
-            self.check_topics()
+            self._check_topics()
             return True
         if partition.request_id == request_id and partition.is_due(now_s()):
             partition.start(bounds.last_stable_offset, now_s(), wall_ms())
         return True
 
-    def _surplus_range(self, partition: Partition, offsets: PartitionOffsets | LogError) -> range:
+    def _beyond_position(self, partition: Partition, offsets: PartitionOffsets | LogError) -> range:
         """Return the offsets of a mirror partition beyond its stored position."""
         position = partition.valid_position
         if position is None or partition.decision or isinstance(offsets, LogError):
             return range(0)
-        if self.is_superseded(partition):
+        if self._finder.is_superseded(partition):
             return range(0)
         if position.target_end is not None:
             start = position.target_end.offset
@@ -310,7 +300,7 @@ class TargetChecks:
         slot = self._slots.of(partition.topic.rule.source, partition.number)
         return slot.map(partition.tp).to_target(position.offset)
 
-    async def _read_surplus(self, partition: Partition, offsets: range) -> None:
+    async def _read_beyond(self, partition: Partition, offsets: range) -> None:
         """Note the records beyond the stored position for `stop_repeats`, or fail the partition."""
         request_id = partition.request_id
         try:
@@ -320,21 +310,8 @@ class TargetChecks:
             if partition.request_id == request_id:
                 self.fail(partition, error)
         else:
-            partition.hashes_beyond_position |= _contents(records)
-
-    def _open_transaction(self, partition: Partition, offsets: PartitionOffsets) -> Problem | None:
-        """Name a transaction that was already open at the last check; ours end sooner."""
-        last, stable = partition.target_bounds, offsets.last_stable_offset
-        if last is None or not last.high_watermark > last.last_stable_offset == stable:
-            return None
-        name, number = partition.target
-        text = f"an open transaction hides {name}/{number} from offset {stable} on"
-        return Problem(Cause.OPEN_TRANSACTION, text)
-
-    async def _first_record(self, target: TopicPartition, start: int, end: int) -> int | None:
-        """Return the offset of the first committed record in a range."""
-        records = await self._first_records(target, start, end)
-        return records[0].offset if records else None
+            hashes = {digest(record).content for record in records}
+            partition.note_check(BeyondPosition(partition.evidence.hashes_beyond_position | hashes))
 
     async def _first_records(self, target: TopicPartition, start: int, end: int) -> list[LogRecord]:
         """Return the first committed records in a range, from one fetch."""
@@ -359,26 +336,12 @@ class TargetChecks:
         return []
 
 
-def _leading(batches: Sequence[bytes]) -> list[LogRecord]:
-    records: list[LogRecord] = []
-    for batch in batches:
-        records += read_records(batch)
-        if len(records) >= COMPARED_MAX:
-            break
-    return records
-
-
-def _contents(records: Sequence[LogRecord]) -> frozenset[str]:
-    return frozenset(digest(record).content for record in records[:COMPARED_MAX])
+def _leading(batches: Sequence[bytes]) -> Iterator[LogRecord]:
+    return islice((record for batch in batches for record in read_records(batch)), COMPARED_MAX)
 
 
 def _would_repeat(partition: Partition) -> bool:
-    if not partition.hashes_beyond_position or not partition.queue:
-        return False
-    records: list[LogRecord] = []
-    with contextlib.suppress(LogError):  # Kafka judges a batch that we cannot open
-        for batch in partition.queue[0].batches:
-            records += read_records(batch)
-            if len(records) >= COMPARED_MAX:
-                break
-    return not partition.hashes_beyond_position.isdisjoint(_contents(records))
+    if (hashes := partition.evidence.hashes_beyond_position) and partition.queue:
+        with contextlib.suppress(LogError):  # Kafka judges a batch that we cannot open
+            return any(digest(r).content in hashes for r in _leading(partition.queue[0].batches))
+    return False

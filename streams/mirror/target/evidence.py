@@ -1,195 +1,180 @@
-"""Derives a partition's status from what was recently observed. Pure.
+"""What is observed of a mirror partition, and the problems that it reveals. Pure and frozen."""
 
-No state is stored, so none can be left over: a partition is `up` only while both the source's high
-watermark and the end of the mirror partition have been compared with its position.
-"""
-
-import functools
-import shlex
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from streams.mirror.model import copy_status as status
-from streams.mirror.model.copy_status import CopyStatus
-from streams.mirror.model.problems import (
-    OFFSETS_INCOMPARABLE,
-    TOPIC_BLOCKED,
-    Cause,
-    Problem,
-    remedy,
-)
-from streams.mirror.target.partition import Partition, Phase
+from connectors.log import EpochOffset, PartitionOffsets, TopicPartition, Written
+from connectors.record_batch import read_header
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.positions.records import Position
+from streams.mirror.protocol.units import Range
+from streams.mirror.rules.rules import BATCH_BYTES_MAX
 from streams.mirror.topics.topic import MirroredTopic
 
-OVERDUE_S: Final = 10.0  # a start, check or commit that takes longer is reported as `waiting`
+UNEXPLAINED_MAX: Final = 16  # the latest ranges are kept
+USUAL_DELAY_MS: Final = 3_000  # `caught_up_ms` is this old even when nothing is wrong
 
-Verdict = tuple[str, Problem | None]
+
+class EndCheck(NamedTuple):
+    """The offsets of a mirror partition at `asked_s`, when it had to reach `required_end`."""
+
+    tp: TopicPartition
+    bounds: PartitionOffsets
+    required_end: EpochOffset | None
+    asked_s: float
 
 
-class Surroundings(NamedTuple):
-    """What a task knows beyond the partition.
+class BeyondPosition(NamedTuple):
+    """Hashes of the first records that a mirror partition holds beyond its stored position."""
+
+    hashes: frozenset[str] = frozenset()
+
+
+class Scanned(NamedTuple):
+    """Unexplained ranges that need no more reading."""
+
+    gaps: Sequence[range]
+
+
+class Trimmed(NamedTuple):
+    """Has a warning if the source retains records before the mirror partition's start."""
+
+    warning: Problem | None = None
+
+
+Finding = EndCheck | BeyondPosition | Scanned | Trimmed | Problem
+"""What a check returns; a problem says why the mirror partition cannot be checked."""
+
+
+class Evidence(NamedTuple):
+    """The results of the checks and commits so far.
 
     Attributes:
-        region: The target region.
-        outage: Set while no upstream answers.
-        committed_s: When the partition's writer last committed records of any partition.
+        checked_s: When the end of the mirror partition was last found intact.
+        problem: Why the latest such check failed.
+        bounds: What the last successful one found.
+        accounted_to: There is no unnoticed foreign record before this offset...
+        unexplained: ...except perhaps in these ranges between our transactions.
     """
 
-    region: str
-    now_s: float
-    outage: Problem | None = None
-    committed_s: float = 0.0
+    checked_s: float | None = None
+    problem: Problem | None = None
+    bounds: PartitionOffsets | None = None
+    trimmed: Problem | None = None
+    accounted_to: int = 0
+    unexplained: tuple[range, ...] = ()
+    hashes_beyond_position: frozenset[str] = frozenset()
+
+    @property
+    def start_offset(self) -> int:
+        """Of the mirror partition; 0 until it is known."""
+        return 0 if self.bounds is None else self.bounds.start_offset
+
+    def after_start(self, stable: int, end: EpochOffset | None, now_s: float) -> "Evidence":
+        """Take the last stable offset, and the end that the stored position requires."""
+        accounted_to = stable if end is None else max(self.accounted_to, _after_marker(end))
+        return self._replace(checked_s=now_s, problem=None, accounted_to=accounted_to)
+
+    def after_commit(self, written: Written, end: EpochOffset, now_s: float) -> "Evidence":
+        """Take a transaction that wrote records."""
+        gaps, expected = [], self.accounted_to
+        for batch, offset in zip(written.batches, written.offsets, strict=True):
+            if offset > expected:
+                gaps.append(range(expected, offset))
+            expected = offset + read_header(batch).record_count
+        accounted = self._accounted(gaps, _after_marker(end))
+        return accounted._replace(checked_s=now_s, hashes_beyond_position=frozenset())
+
+    def after(self, finding: Finding, *, is_writing: bool) -> "Evidence":
+        """Take a finding; while we are writing, the newest offsets may be our own."""
+        match finding:
+            case EndCheck(bounds=bounds, asked_s=asked_s):
+                gap = range(self.accounted_to, bounds.last_stable_offset)
+                accounted = self._accounted([gap], gap.stop) if gap and not is_writing else self
+                problem = self._open_transaction(finding)
+                return accounted._replace(checked_s=asked_s, problem=problem, bounds=bounds)
+            case BeyondPosition(hashes):
+                return self._replace(hashes_beyond_position=hashes)
+            case Scanned(gaps):
+                return self._replace(unexplained=(*(g for g in self.unexplained if g not in gaps),))
+            case Trimmed(warning):
+                return self._replace(trimmed=warning)
+            case Problem():
+                return self._replace(problem=finding)
+
+    def _open_transaction(self, check: EndCheck) -> Problem | None:
+        """Name a transaction that was already open at the last check; ours end sooner."""
+        last, stable, end = self.bounds, check.bounds.last_stable_offset, check.required_end
+        is_stuck = last is not None and last.high_watermark > last.last_stable_offset == stable
+        if not is_stuck or end is None or stable >= end.offset:
+            return None
+        text = f"an open transaction hides {check.tp[0]}/{check.tp[1]} from offset {stable} on"
+        return Problem(Cause.OPEN_TRANSACTION, text)
+
+    def _accounted(self, gaps: Sequence[range], offset: int) -> "Evidence":
+        unexplained = (*self.unexplained, *gaps)[-UNEXPLAINED_MAX:]
+        return self._replace(accounted_to=offset, unexplained=unexplained)
 
 
-def status_of(partition: Partition, around: Surroundings) -> CopyStatus:
-    """Return a partition's status."""
-    topic, position = partition.topic, partition.valid_position
-    trimmed = () if partition.trimmed is None else (str(partition.trimmed),)
-    copy = CopyStatus(
-        topic.target_name,
-        offset=None if position is None else position.offset,
-        records=partition.records,
-        bytes=partition.bytes,
-        timed_records=partition.timed_records,
-        latency_sum_s=partition.latency_sum_ms / 1_000,
-        warnings=(*partition.warnings, *trimmed, *topic.warnings),
-        topic_id=topic.source.info.topic_id,
-        target_id=topic.target_id,
-    )
-    if partition.source_checked_s is not None:
-        copy.checked_s = around.now_s - partition.source_checked_s
-        if copy.checked_s <= status.FRESH_S:
-            copy.lag_records, copy.lag_s = _lag(partition)
-    verdict = _held_up(partition, around) or _unchecked(partition, copy, around)
-    copy.set_state(*(verdict or _progress(partition, copy.lag_s or 0.0, around)))
-    if partition.phase is Phase.STOPPED and partition.problem is not None:
-        copy.cause = str(partition.problem.cause)  # also under a pause: `resume` needs to know
-        copy.resume_offset = partition.problem.resume_offset
-    if topic.rule.paused:
-        copy.state, copy.reason = status.PAUSED, "paused by command"
-    if topic.rule.promoted:
-        text = f"it is now a normal topic of {around.region}"
-        if position is None and partition.position is not None:
-            regions = ("--from", topic.rule.source, "--to", around.region)
-            command = shlex.join(("dwcp", "mirror", "reverse", topic.name, *regions))
-            text += f"; if it has been lost here since, `{command}` fills it again"
-        copy.set_state(status.PAUSED, Problem(Cause.PROMOTED, text))
-    return copy
+class Totals(NamedTuple):
+    """What this node has committed since it started; see `CopyStatus`."""
+
+    records: int = 0
+    size_bytes: int = 0
+    timed_records: int = 0
+    latency_sum_ms: int = 0
+
+    def plus(self, batches: Sequence[bytes], now_ms: int) -> "Totals":
+        """Count batches that were committed just now."""
+        records, size_bytes, timed_records, latency_sum_ms = self
+        for header in map(read_header, batches):
+            records += header.record_count
+            if header.last_time_ms >= 0:  # a batch's latest timestamp stands for all its records
+                timed_records += header.record_count
+                latency_sum_ms += header.record_count * max(0, now_ms - header.last_time_ms)
+        return Totals(records, size_bytes + sum(map(len, batches)), timed_records, latency_sum_ms)
 
 
-def plainly_up(partitions: Iterable[Partition], now_s: float) -> set[Partition]:
-    """Return partitions that `status_of` calls `up` without warnings while the source answers.
-
-    It may leave some out. Periodic work skips these, at a tenth of the cost of their status.
-    """
-    is_sound = functools.cache(_is_sound)
-    return {
-        partition
-        for partition in partitions
-        if partition.phase is Phase.COPYING
-        and not (partition.problem or partition.target_problem or partition.decision)
-        and not (partition.warnings or partition.trimmed)
-        and (report := partition.report) is not None
-        and report.problem is None
-        and report.age_s <= status.CATCHING_UP_S
-        and (source_s := partition.source_checked_s) is not None
-        and (target_s := partition.target_checked_s) is not None
-        and now_s - source_s <= status.FRESH_S
-        and now_s - target_s <= OVERDUE_S
-        and (position := partition.position) is not None
-        and is_sound(partition.topic, position.topic_id, position.target_id)
-    }
-
-
-def _is_sound(topic: MirroredTopic, topic_id: str, target_id: str) -> bool:
-    return (
-        topic.accepts(topic.source.info.partition_count - 1)
-        and (topic_id, target_id) == (topic.source.info.topic_id, topic.target_id)
-        and not (topic.check_error or topic.warnings or topic.rule.promoted)
-    )
-
-
-def _lag(partition: Partition) -> tuple[int | None, float | None]:
-    report, position, problem = partition.report, partition.valid_position, partition.problem
-    if report is None or report.problem or position is None or partition.decision:
-        return None, None
-    is_lost = problem is not None and problem.cause in OFFSETS_INCOMPARABLE
-    if is_lost or position.topic_id != partition.topic.source.info.topic_id:
-        return None, None
-    if report.high_watermark is None:
-        return report.records, report.age_s
-    records = max(0, report.high_watermark - position.offset)
-    return records, report.age_s if records else 0.0
-
-
-def _held_up(partition: Partition, around: Surroundings) -> Verdict | None:
-    topic, problem = partition.topic, partition.problem
-    if topic.rule.paused:
-        return status.PAUSED, None
-    if partition.phase is Phase.STOPPED and problem is not None:
-        regions = ("--from", topic.rule.source, "--to", around.region)
-        command = shlex.join(("dwcp", "mirror", "resume", topic.name, *regions))
-        text = problem.text
-        if problem.cause == Cause.UNKNOWN_POSITION:
-            text += _hazards_of_resuming(topic)
-        elif problem.cause == Cause.TOPIC_RECREATED and topic.rule.same_name:
-            text += (
-                "; if it was restored from here, going on repeats all: use `dwcp mirror reverse`"
-            )
-        return status.STOPPED, problem._replace(text=f"{text}; {remedy(problem, command)}")
-    blocker = topic.refusal or topic.blocker
-    if blocker is not None and blocker.cause in TOPIC_BLOCKED:
-        return status.STOPPED, blocker
-    if around.outage is not None or (blocker is not None and blocker.cause == Cause.NO_LINK):
-        return status.DOWN, around.outage or blocker
-    at_source = None if partition.report is None else partition.report.problem
-    problem = blocker or problem or at_source or partition.target_problem or topic.check_error
-    return None if problem is None else (status.WAITING, problem)
-
-
-def _hazards_of_resuming(topic: MirroredTopic) -> str:
-    text, source = "", topic.rule.source
-    if topic.rule.same_name:
-        text += f"; if {source} got it from here, going on is a loop: use `dwcp mirror reverse`"
-    if topic.rule.follow_settings and not topic.is_ours:
-        text += "; going on gives it the source topic's retention, which may delete what it holds"
-    return text
-
-
-def _unchecked(partition: Partition, copy: CopyStatus, around: Surroundings) -> Verdict | None:
-    checked_s = partition.target_checked_s
-    if not partition.topic.accepts(partition.number):
-        text = f"{copy.target} is being created or checked"
-    elif checked_s is None or around.now_s - checked_s > OVERDUE_S:
-        text = f"this region's Kafka has not confirmed the end of {copy.target}"
-    elif copy.offset is None or partition.decision:
-        text = "the first position has not been stored"
-    elif copy.lag_records is None:
-        text = f"{partition.topic.rule.source} has not reported the high watermark"
-    else:
+def missed_deletes(topic: MirroredTopic, part: Range, behind_ms: int) -> Problem | None:
+    """Warn if the source may have cleaned away a tombstone before we could read it."""
+    tombstone_ms = topic.tombstone_ms
+    if tombstone_ms is None or behind_ms <= max(tombstone_ms, USUAL_DELAY_MS):
         return None
-    is_new = around.now_s - partition.active_s <= OVERDUE_S
-    return status.STARTING if is_new else status.WAITING, Problem(Cause.NOT_CHECKED, text)
+    record_count = sum(read_header(batch).record_count for batch in part.batches)
+    if record_count >= part.to_offset - part.from_offset:
+        return None
+    text = (
+        f"{part.topic} was behind for longer than its delete.retention.ms ({tombstone_ms}), "
+        f"so deletes may be missing; delete {topic.target_name} to have it copied again"
+    )
+    return Problem(Cause.DELETES_MAY_BE_MISSING, text)
 
 
-def _progress(partition: Partition, lag_s: float, around: Surroundings) -> Verdict:
-    state, report, position = status.copying_state(lag_s), partition.report, partition.position
-    if state == status.UP or report is None or position is None:
-        return state, None
-    name = f"{partition.topic.name}/{partition.number}"
-    if report.last_stable_offset is not None and position.offset >= report.last_stable_offset:
-        text = (
-            f"an open transaction at the source holds back {name} from offset {position.offset} on"
-        )
-        return status.WAITING if lag_s > OVERDUE_S else state, Problem(Cause.OPEN_TRANSACTION, text)
-    idle_s = around.now_s - max(around.committed_s, partition.active_s)
-    if min(lag_s, idle_s) > OVERDUE_S and (partition.queue or not partition.topic.rule.limit_mib_s):
-        text = (
-            "this region's Kafka has not committed"
-            if partition.queue
-            else "the link has not delivered"
-        )
-        return status.WAITING, Problem(
-            Cause.NO_PROGRESS, f"{text} records of {name} for over {OVERDUE_S:.0f} s"
-        )
-    return state, None
+def bad_record(part: Range, written: Written) -> Problem | None:
+    """Return why the record after those that were written cannot be copied, if that is so."""
+    if (refused := written.refused) is not None:
+        cause = Cause.RECORD_TOO_LARGE if refused.is_too_large else Cause.RECORD_REFUSED
+        return Problem(cause, str(refused), refused.offset + 1)
+    if written.rest or not part.too_large_bytes:
+        return None
+    text = (
+        f"{part.topic}/{part.partition}: the record at offset {part.to_offset} has "
+        f"{part.too_large_bytes:,} bytes, more than a link carries ({BATCH_BYTES_MAX:,})"
+    )
+    return Problem(Cause.RECORD_TOO_LARGE, text, part.to_offset + 1)
+
+
+def rollback(before: Position, now: Position) -> Problem | None:
+    """No writer moves the target's end back, except under the new leader that truncated it."""
+    old, new = before.target_end, now.target_end
+    if old is None or new is None or before.ids != now.ids:
+        return None
+    if new.offset >= old.offset or new.leader_epoch > old.leader_epoch:
+        return None
+    text = f"dwcp.mirror lost the position {before.offset} and has {now.offset} again"
+    return Problem(Cause.UNKNOWN_POSITION, text, before.offset)
+
+
+def _after_marker(end: EpochOffset) -> int:
+    """Return the offset after the commit marker that follows a transaction's last record."""
+    return end.offset + 1

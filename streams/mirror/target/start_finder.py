@@ -5,7 +5,7 @@ records and asks the source, so it runs apart from the writers while the partiti
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -14,8 +14,6 @@ import structlog
 from connectors.log import Log, PartitionOffsets
 from schemas.errors import LogError
 from streams.mirror.inspection.inspector import Inspector, LogRange
-from streams.mirror.mirrormaker.resume_offset import AmbiguousError
-from streams.mirror.mirrormaker.takeover import Takeover
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, ReversedPartition, Seam
 from streams.mirror.model.timing import now_s, wall_ms
@@ -28,12 +26,13 @@ from streams.settings_topic import load_settings, save_setting
 log = structlog.get_logger(__name__)
 
 WORKERS: Final = 4
-QUIET_S: Final = 5.0  # without a write to a mirror partition, before MirrorMaker counts as stopped
 CLOCK_SKEW_MS: Final = 5_000
 FIRST_USED: Final = "rule-first-used/"  # of keys in dwcp.settings
 
 Outcome = Seam | Problem | None
 """None: the partition is an ordinary one after all."""
+FindTakeover = Callable[[Partition, PartitionOffsets, Callable[[], bool]], Awaitable[Outcome]]
+"""Searches a mirror topic that has held records, given the bounds and `is_old_source`."""
 
 
 class StartFinder:
@@ -48,6 +47,7 @@ class StartFinder:
         log_: Log,
         rules: Rules,
         inspector: Inspector,
+        find_takeover: FindTakeover,
         on_done: Callable[[Partition], None],
         is_old_source: Callable[[], bool],
     ) -> None:
@@ -56,12 +56,11 @@ class StartFinder:
         self._rules = rules
         self._inspector = inspector
         self._on_done = on_done
-        self._takeover = Takeover(log_, inspector)
+        self._find_takeover = find_takeover
         self._created_ms = wall_ms()
         self._first_used_ms: dict[str, int] = {}
         self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
-        self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # in a request_id
-        self._first_seen: WeakKeyDictionary[Partition, tuple[int, int, float]] = WeakKeyDictionary()
+        self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # for a request
         self._likely_offsets: WeakKeyDictionary[Partition, int | None] = WeakKeyDictionary()
 
     def defers(self, partition: Partition, bounds: PartitionOffsets) -> bool:
@@ -115,6 +114,7 @@ class StartFinder:
                 self._ordinary[partition] = request_id
                 partition.begin_at(None, now_s())
             else:
+                self._likely_offsets[partition] = outcome.resume_offset
                 partition.fail(outcome, now_s())
             self._on_done(partition)
 
@@ -123,13 +123,10 @@ class StartFinder:
         if (reversal := self._due_reversal(partition)) is not None:
             return await self._after_reversal(partition, reversal)
         is_local = topic.has_records and not topic.is_ours
-        has_past = is_local or bounds.high_watermark > 0
-        if has_past and await self._takeover.stored_offsets(topic.rule) is not None:
-            if not bounds.high_watermark:
-                text = f"the other partitions of {topic.target_name} are not taken over yet"
-                return Problem(Cause.FINDING_START, text)
-            if (outcome := await self._after_mirrormaker(partition, bounds)) is not None:
-                return outcome
+        if (is_local or bounds.high_watermark > 0) and (
+            outcome := await self._find_takeover(partition, bounds, self._is_old_source)
+        ):
+            return outcome
         if is_local or topic.rule.at == AT_EARLIEST or await self._has_records(partition, 0):
             return None
         return await self._at_time(partition, bounds)
@@ -154,9 +151,8 @@ class StartFinder:
                 f"offsets {planned.target} to {planned.target_end - 1}; "
                 "`dwcp mirror resume` clears this warning"
             )
-            cause = Cause.UNREPLICATED_RECORDS
-            partition.warnings = (*(w for w in partition.warnings if not w.startswith(cause)),)
-            partition.warn(Problem(cause, text))
+            partition.clear_warnings(Cause.UNREPLICATED_RECORDS)
+            partition.warn(Problem(Cause.UNREPLICATED_RECORDS, text))
         if planned.first_skipped is not None:
             text = (
                 f"{name} lacks what producers wrote in {source} before its promotion, between "
@@ -164,54 +160,6 @@ class StartFinder:
             )
             partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
         return planned.seam
-
-    async def _after_mirrormaker(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
-        name, region = "{}/{}".format(*partition.target), partition.topic.rule.source
-        end = bounds.high_watermark
-        is_written = Problem(
-            Cause.FINDING_START,
-            f"the takeover begins when nobody has written to {name} for {QUIET_S:.0f} s and no "
-            "transaction is open: stop MirrorMaker",
-        )
-        if self._is_old_source():
-            text = f"{name} holds records, and a takeover needs a newer release in {region}"
-            return Problem(Cause.UNKNOWN_POSITION, text)
-        source = await self._inspector.bounds(region, *partition.tp)
-        seen = self._first_seen.get(partition)
-        if seen is None or seen[0] != end:
-            seen = self._first_seen[partition] = (end, source.high_watermark, now_s())
-        _, source_end, seen_s = seen
-        if now_s() - seen_s < QUIET_S or bounds.last_stable_offset < end:
-            return is_written
-        if source.last_stable_offset < min(source_end, source.high_watermark):
-            text = f"MirrorMaker may have copied records of a transaction that is open in {region}"
-            return Problem(Cause.FINDING_START, text)
-        outcome: Outcome
-        try:
-            offset = await self._takeover.resume_offset(partition, bounds, source)
-            outcome = None if offset is None else Seam(Before.MIRRORMAKER, offset, end)
-        except AmbiguousError as error:
-            text = f"cannot tell where MirrorMaker stopped in {name}: {error}"
-            outcome = Problem(Cause.UNKNOWN_POSITION, text, error.likely_offset)
-            self._likely_offsets[partition] = error.likely_offset
-        if not (partition.topic.is_ours or await self._takeover.names(partition.topic)):
-            outcome = self._without_offsets(partition, outcome)
-        current = await self._inspector.bounds(self._inspector.region, *partition.target)
-        return outcome if current.high_watermark == end else is_written
-
-    def _without_offsets(self, partition: Partition, outcome: Outcome) -> Outcome:
-        """Judge a search in a topic for which MirrorMaker has stored no offset.
-
-        Equal records show that a prefixed topic is a copy. A same-named one may be the original.
-        """
-        if isinstance(outcome, Problem) and outcome.resume_offset is None:
-            return None  # nothing says that MirrorMaker ever wrote to it
-        if not (isinstance(outcome, Seam) and partition.topic.rule.same_name):
-            return outcome
-        self._likely_offsets[partition] = outcome.source
-        name, number = partition.target
-        text = f"{name}/{number} holds records of its source, but MirrorMaker has no offset for it"
-        return Problem(Cause.UNKNOWN_POSITION, text, outcome.source)
 
     async def _at_time(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
         """Look up `at`. `latest` is a time too, so that later topics and partitions come whole."""

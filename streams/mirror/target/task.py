@@ -1,81 +1,38 @@
-"""A node's share of the topics of one source region. It outlives the upstreams that feed it."""
+"""Decides which partitions of one source region this node mirrors. It outlives its upstreams."""
 
 import asyncio
 import contextlib
-from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Container, Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final
 
 import structlog
 
-from connectors.log import Log, TopicInfo, TopicPartition
+from connectors.log import TopicInfo, TopicPartition
 from schemas.errors import LogError
-from streams.mirror.inspection.inspector import Inspector
-from streams.mirror.model import copy_status as status
-from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.marks import Loop, loop_text, standby_text
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.positions.records import Position
-from streams.mirror.positions.slots import Slots
 from streams.mirror.positions.stored_slots import stored_positions
 from streams.mirror.protocol.messages import Listing
-from streams.mirror.protocol.units import Range
-from streams.mirror.rules.rules import Rule, Rules, match_rules, target_name
+from streams.mirror.rules.rules import Rule, match_rules, target_name
 from streams.mirror.sharing.roster import Roster
-from streams.mirror.target.checks import TargetChecks
-from streams.mirror.target.evidence import Surroundings, plainly_up, status_of
-from streams.mirror.target.missing_topics import find_missing_topics
+from streams.mirror.target.context import TaskContext
+from streams.mirror.target.copier import GATHER_S, TICK_S, Copier
 from streams.mirror.target.partition import Partition, Phase
-from streams.mirror.target.router import Router
-from streams.mirror.target.start_finder import StartFinder
 from streams.mirror.target.stored_topics import StoredTopics
 from streams.mirror.target.upstream import Upstream
-from streams.mirror.target.writer import TaskWriter
-from streams.mirror.topics.change_log import Audit, ChangeLog
+from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.conflicts import Conflicts
+from streams.mirror.topics.missing_topics import find_missing_topics
 from streams.mirror.topics.ownership import TopicOwnership
 from streams.mirror.topics.provisioner import Provisioner
 from streams.mirror.topics.topic import MirroredTopic
 
 log = structlog.get_logger(__name__)
 
-TICK_S: Final = 1.0
-REST_S: Final = 0.000_7  # after a tick, for each partition that it has visited
-REST_MAX_S: Final = 2.0  # well within `status.FRESH_S`
-WATCH_S: Final = 3.0  # between checks of the mirror partitions' ends
 PROVISION_S: Final = 5.0  # between checks of the mirror topics' ids and settings
-GATHER_S: Final = 0.1  # least time between two rounds of a loop that is woken often
-LOGGED_MAX: Final = 10  # topics that are held up at once; the others are only counted
-
-
-@dataclass(frozen=True, slots=True)
-class TaskContext:
-    """What the tasks of a node share.
-
-    Attributes:
-        region: Our region.
-        replication_factor: Returns that of new mirror topics.
-        commit_s: Least time between two transactions of a task.
-        audit: Records changes to the region's topics.
-        read_rules: Waits for the rules that any node has stored by now; raises LogError.
-        own_topics: Those that we write ourselves, so that no pattern may mirror into them.
-        group_id: Of the node's consumer group, unless that is the region's.
-    """
-
-    region: str
-    log: Log
-    slots: Slots
-    rules: Rules
-    replication_factor: Callable[[], int]
-    commit_s: float
-    inspector: Inspector
-    audit: Audit
-    read_rules: Callable[[], Awaitable[None]]
-    own_topics: Collection[str] = ()
-    group_id: str = ""
 
 
 class MirrorTask:
@@ -91,20 +48,19 @@ class MirrorTask:
         left_out: Why some topics that a pattern selects need no mirror topic, by name.
         assignment_error: Why new topics cannot be shared out among the nodes.
         asked_s: When the source was last asked for other topics.
-        lagging_topics: Those with a partition that had lag and was not `up` at the last tick.
     """
 
     def __init__(self, source: str, context: TaskContext) -> None:
         self.source = source
         self.topics: dict[str, MirroredTopic] = {}
-        self.partitions: dict[TopicPartition, Partition] = {}
         self.listing: Listing | None = None
         self.missing: dict[str, TopicInfo] = {}
         self.left_out: dict[str, str] = {}
         self.assignment_error: Problem | None = None
         self.asked_s = now_s()
-        self.lagging_topics: set[str] = set()
-        self.router = Router(source, self.partitions)
+        self._provisioning = Wakeup()
+        self.copier = Copier(source, context, self._on_listing, self._provisioning.set)
+        self.partitions, self.router = self.copier.partitions, self.copier.router
         self.stored = StoredTopics(context.log, context.rules, source, lambda: self.listing)
         self.owns = partial(context.slots.owns, source)
         self._context = context
@@ -112,8 +68,6 @@ class MirrorTask:
         self._has_rules = False  # until they are read; asking for nothing would erase saved lags
         self._resumed_ms: dict[str, int] = {}  # by rule: one that is read again decides nothing
         self._targets: dict[MirroredTopic, tuple[str, bool]] = {}  # last `target_id`, `is_ours`
-        self._logged: set[tuple[str, str]] = set()
-        self._ticking, self._provisioning = Wakeup(), Wakeup()
         self._returned: dict[str, MirroredTopic] = {}  # their records came from this cluster
         self._old_rules: list[Rule] = []
         self._ownership = TopicOwnership(
@@ -128,25 +82,6 @@ class MirrorTask:
             ChangeLog(context.audit),
             context.replication_factor,
             self._on_checked,
-        )
-        self._checks = TargetChecks(
-            context.log, context.region, context.slots, self._provisioning.set
-        )
-        self._finder = StartFinder(
-            context.log,
-            context.rules,
-            context.inspector,
-            lambda partition: self._writer.starter(partition).starting.set(),
-            lambda: {upstream.is_legacy for upstream in self.router.upstreams} == {True},
-        )
-        self._checks.defers = self._finder.defers
-        self._checks.is_superseded = self._finder.is_superseded
-        self._writer = TaskWriter(
-            [partial(context.slots.get, source, number) for number in range(context.slots.count)],
-            self._checks,
-            self.router,
-            context.commit_s,
-            context.read_rules,
         )
         self._revoked: dict[TopicPartition, Partition] = {}
 
@@ -163,18 +98,10 @@ class MirrorTask:
     async def run(self) -> None:
         """Run until cancelled. Errors of Kafka and of links end up in the status."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._writer.run())
-            tasks.create_task(self._finder.run())
+            tasks.create_task(self.copier.run())
             tasks.create_task(self._keep_provisioning())
-            tasks.create_task(self._keep_watching())
             tasks.create_task(self._keep_finding_missing())
             tasks.create_task(self.stored.run())
-            rest_s = 0.0
-            while True:
-                await self._ticking.sleep(max(0.0, TICK_S - rest_s))
-                self._tick()
-                rest_s = min(max(GATHER_S, REST_S * len(self.partitions)), REST_MAX_S)
-                await asyncio.sleep(rest_s)
 
     @contextlib.contextmanager
     def attached(self, upstream: Upstream) -> Iterator[None]:
@@ -186,21 +113,7 @@ class MirrorTask:
             yield
         finally:
             self.router.detach(upstream)
-            self._ticking.set()
-
-    def status_of(self, tp: TopicPartition) -> CopyStatus:
-        """Return the status of one of our partitions."""
-        time_s = now_s()
-        return self._status(self.partitions[tp], self.router.outage_at(time_s), time_s)
-
-    def statuses(self, topics: Container[str] | None = None) -> dict[TopicPartition, CopyStatus]:
-        """Return the status of our partitions, of all topics or of some."""
-        outage, time_s = self.router.outage, now_s()
-        return {
-            tp: self._status(partition, outage, time_s)
-            for tp, partition in self.partitions.items()
-            if topics is None or tp[0] in topics
-        }
+            self.copier.on_reports()
 
     def on_rules(self) -> None:
         """Follow a change of the region's rules, whether or not the source is reachable."""
@@ -218,37 +131,16 @@ class MirrorTask:
         """Give up all partitions at once; those that are still ours are taken up again."""
         self._revoked |= self.partitions
         for partition in [*self.partitions.values()]:
-            self._remove(partition)
+            self.copier.remove(partition)
         for topic in self.topics.values():
             topic.listed_s, topic.is_provisioned = now_s(), False
         self.router.flush()
         self._provisioning.set()
 
-    def on_listing(self) -> None:
-        """See `Receiver`."""
-        self._reroute()
-        listing = self.router.listing
-        if listing is not None and listing is not self.listing:
+    def _on_listing(self, listing: Listing) -> None:
+        if listing is not self.listing:
             self.listing = listing
             self._match_topics()
-
-    def on_reports(self) -> None:
-        """See `Receiver`."""
-        self._ticking.set()
-
-    def on_range(self, partition: Partition, part: Range) -> None:
-        """See `Receiver`."""
-        partition.queue.append(part)
-        self._writer.schedule(partition)
-
-    def on_problem(self, partition: Partition, problem: Problem) -> None:
-        """See `Receiver`."""
-        partition.fail(problem, now_s())
-        self._ticking.set()
-
-    def _status(self, partition: Partition, outage: Problem | None, time_s: float) -> CopyStatus:
-        committed_s = self._writer.starter(partition).committed_s
-        return status_of(partition, Surroundings(self._context.region, time_s, outage, committed_s))
 
     def _partitions_of(self, topic: MirroredTopic) -> list[Partition]:
         tps = ((topic.name, number) for number in range(topic.source.info.partition_count))
@@ -262,46 +154,6 @@ class MirrorTask:
             topics=sorted({line for r in (*self._rules, *self._old_rules) for line in lines(r)}),
             acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
         )
-
-    def _tick(self) -> None:
-        self.on_listing()
-        self.router.deliver_reports()
-        for partition in self.partitions.values():
-            if partition.has_writes:
-                self._writer.schedule(partition)
-        outage, time_s = self.router.outage, now_s()
-        up = set() if outage else plainly_up(self.partitions.values(), time_s)
-        copies = {
-            tp: self._status(partition, outage, time_s)
-            for tp, partition in self.partitions.items()
-            if partition not in up
-        }
-        self.router.publish(lambda tp: copies.get(tp) or self.status_of(tp), up)
-        self.lagging_topics = {
-            tp[0] for tp, copy in copies.items() if copy.lag_records and copy.state != status.UP
-        }
-        self._log_held_up(copies)
-
-    def _log_held_up(self, copies: Mapping[TopicPartition, CopyStatus]) -> None:
-        held_up = {
-            (tp[0], copy.cause): (tp[1], copy)
-            for tp, copy in copies.items()
-            if copy.state in (status.STOPPED, status.WAITING)
-        }
-        unlogged = sorted(held_up.keys() - self._logged)
-        for topic, cause in unlogged[:LOGGED_MAX]:
-            number, copy = held_up[topic, cause]
-            log.warning(
-                "mirror.held_up", topic=topic, partition=number, state=copy.state, text=copy.reason
-            )
-        if more := Counter(cause for _, cause in unlogged[LOGGED_MAX:]):
-            log.warning("mirror.more_held_up", source=self.source, topics_by_cause=dict(more))
-        self._logged = {*held_up}
-
-    def _reroute(self) -> None:
-        if self.router.reroute():
-            for starter in self._writer.starters:
-                starter.starting.set()
 
     def _match_topics(self) -> None:
         """Apply the rules to the source's topics."""
@@ -331,7 +183,7 @@ class MirrorTask:
         for (name, number), partition in [*self.partitions.items()]:
             topic = partition.topic
             if topics.get(name) is not topic or number >= topic.source.info.partition_count:
-                self._remove(partition)
+                self.copier.remove(partition)
             elif partition.phase is Phase.COPYING and not topic.accepts(number):
                 partition.rewind()
         self.router.flush()
@@ -352,23 +204,19 @@ class MirrorTask:
             ):
                 partition.resume(rule.resume_at if is_resumed else "", now_s())
             elif is_resumed and not rule.resume_at and not has_stops:
-                partition.warnings = ()
+                partition.clear_warnings()
             is_placed = partition.valid_position is not None
             if not is_placed and (rule.at, rule.mm2_offsets) != (old.at, old.mm2_offsets):
                 partition.restart(now_s())
             if _request_options(rule) != _request_options(old):
                 partition.rewind()
 
-    def _remove(self, partition: Partition) -> None:
-        del self.partitions[partition.tp]
-        self._writer.remove(partition)
-
     def _release_partitions(self) -> None:
         """A command's rule lets a node of release 0.2.0 copy a share that we have taken over."""
         if self.roster.old_nodes:
             for tp, partition in [*self.partitions.items()]:
                 if not self._context.slots.owns(self.source, *tp):
-                    self._remove(partition)
+                    self.copier.remove(partition)
 
     def _source_ids(self, topic: MirroredTopic) -> set[str]:
         starts = (p.decision or p.valid_position for p in self._partitions_of(topic))
@@ -457,10 +305,9 @@ class MirrorTask:
                     partition = self._revoked.get(tp)
                     if partition is None or partition.topic is not topic:
                         partition = Partition(topic, number, self.router.transitions, now_s())
-                    self.partitions[tp] = partition
-                    self._writer.starter(partition).partitions[tp] = partition
+                    self.copier.add(partition)
         self._revoked.clear()
-        self._reroute()
+        self.copier.reroute()
 
     def _on_checked(self, topic: MirroredTopic, damage: Problem | None) -> None:
         if topic not in self._targets:
@@ -479,7 +326,7 @@ class MirrorTask:
             if damage is not None:
                 partition.warn(damage)
             if partition.is_due(now_s()):
-                self._writer.starter(partition).starting.set()
+                self.copier.start_soon(partition)
 
     async def _keep_finding_missing(self) -> None:
         context = self._context
@@ -492,22 +339,6 @@ class MirrorTask:
                 )
             except LogError as error:
                 log.warning("mirror.topics_unknown", error=str(error))
-
-    async def _keep_watching(self) -> None:
-        while True:
-            await asyncio.sleep(WATCH_S)
-            copying = [
-                partition
-                for partition in self.partitions.values()
-                if partition.phase is Phase.COPYING
-            ]
-            try:
-                if copying:
-                    await self._checks.watch(copying)
-                    await self._checks.find_foreign_records(copying)
-            except LogError as error:
-                for partition in copying:
-                    partition.target_problem = Problem.of(error)
 
 
 def _request_options(rule: Rule) -> tuple[object, ...]:

@@ -20,6 +20,7 @@ from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.slots import Slots
 from streams.mirror.protocol.queries import Json
+from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.topics.topic import MirroredTopic
@@ -60,15 +61,12 @@ class TrimCheck:
             if not self._inspector.queries.reaches(source):
                 continue
             for tp, partition in task.partitions.items():
-                topic = partition.topic
-                if (
-                    not partition.target_start
-                    or partition.valid_position is None
-                    or not topic.expires_with_source
-                ):
-                    partition.trimmed = None
+                topic, start = partition.topic, partition.evidence.start_offset
+                if not (start and partition.valid_position and topic.expires_with_source):
+                    if partition.evidence.trimmed:
+                        partition.note_check(Trimmed())
                 elif partition.request is not None:
-                    offset = self._slots.of(source, tp[1]).map(tp).to_source(partition.target_start)
+                    offset = self._slots.of(source, tp[1]).map(tp).to_source(start)
                     if self._harmless.get(partition) != (topic.target_id, offset):
                         moved[topic][partition] = offset
         return moved
@@ -82,7 +80,7 @@ class TrimCheck:
             if retention_ms is None
             else max(0, wall_ms() - retention_ms + CLOCK_SKEW_MS),
         }
-        starts = {partition.target: partition.target_start for partition in first_offsets}
+        starts = {partition.target: partition.evidence.start_offset for partition in first_offsets}
         reply = await self._inspector.queries.ask(topic.rule.source, "retained", query)
         # An application that runs here, or ran here before a reversal, purges this topic too.
         purged = await confirm_purges(self._log, starts)
@@ -92,7 +90,8 @@ class TrimCheck:
             is_purged = purged.get(partition.target)
             # The logs differ in size, so once both drop records by size either may be ahead.
             if retained >= offset or (topic.has_size_limit and retained > 0) or is_purged is True:
-                partition.trimmed, self._harmless[partition] = None, (topic.target_id, offset)
+                partition.note_check(Trimmed())
+                self._harmless[partition] = topic.target_id, offset
                 continue
             if isinstance(is_purged, LogError):
                 raise is_purged
@@ -100,7 +99,7 @@ class TrimCheck:
                 f"{topic.target_name}/{partition.number} lacks the records before source offset "
                 f"{offset}, which have not expired at the source; delete the topic to refill it"
             )
-            partition.trimmed = Problem(Cause.TARGET_TRIMMED, text)
+            partition.note_check(Trimmed(Problem(Cause.TARGET_TRIMMED, text)))
 
     async def _answer(self, peer: str, query: Json) -> Json:
         topic, numbers = query["topic"], query["partitions"]

@@ -35,7 +35,7 @@ REGISTRY_RETRY_S: Final = 5.0
 
 
 class Receiver(Protocol):
-    """The task, as an upstream sees it."""
+    """The task's copier, as an upstream sees it."""
 
     @property
     def partitions(self) -> Mapping[TopicPartition, Partition]:
@@ -64,7 +64,7 @@ class Upstream:
         reports: Its last report on each partition. It sends only changes, so each answer confirms
             all of them.
         sent_states: What it was last told about each partition.
-        sent_up: For those that were plainly up then, what else that word depended on.
+        sent_up: For those that were `up` without warnings then, what else that word depended on.
     """
 
     is_legacy = False
