@@ -88,11 +88,11 @@ class Evidence(NamedTuple):
     def after(self, finding: Finding, *, is_writing: bool) -> "Evidence":
         """Take a finding; while we are writing, the newest offsets may be our own."""
         match finding:
-            case EndCheck(bounds=bounds, asked_s=asked_s):
-                gap = range(self.accounted_to, bounds.last_stable_offset)
+            case EndCheck():  # for every partition, every few seconds: `_replace` is too slow
+                gap = range(self.accounted_to, finding.bounds.last_stable_offset)
                 accounted = self._accounted([gap], gap.stop) if gap and not is_writing else self
                 problem = self._open_transaction(finding)
-                return accounted._replace(checked_s=asked_s, problem=problem, bounds=bounds)
+                return Evidence._make((finding.asked_s, problem, finding.bounds, *accounted[3:]))
             case BeyondPosition(hashes):
                 return self._replace(hashes_beyond_position=hashes)
             case Scanned(gaps):
