@@ -345,3 +345,9 @@ class PeerRefusedError(LinkError):
 
 class NodeError(DwcpError):
     """The node's HTTP API could not be reached or answered with an error."""
+
+
+def first_error(group: BaseExceptionGroup[DwcpError]) -> DwcpError:
+    """Return what ended a group of tasks, however deeply they are nested."""
+    error = group.exceptions[0]
+    return first_error(error) if isinstance(error, BaseExceptionGroup) else error

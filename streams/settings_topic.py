@@ -5,12 +5,13 @@ It is compacted. A key is `<part>/<name>`, for example `peer/us-east`, a value J
 
 import asyncio
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import aclosing
 from typing import Any, Final, NoReturn
 
 import structlog
 
-from connectors.log import Log, LogRecord, NewRecord
+from connectors.log import Log, LogRecord, NewRecord, RecordRange
 from connectors.records import records_until
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
@@ -18,7 +19,6 @@ from streams import topics
 log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 1.0
-CATCH_UP_S: Final = 10.0
 
 OnSetting = Callable[[str, Any], None]
 """Told name and value; raises TypeError or ValueError if it knows no such value."""
@@ -33,117 +33,164 @@ async def save_setting(log_: Log, key: str, value: Any) -> None:
     await save_settings(log_, {key: value})
 
 
-async def save_settings(log_: Log, settings: Mapping[str, Any]) -> None:
-    """Write settings down in this order; raises LogError.
+async def save_settings(log_: Log, settings: Mapping[str, Any]) -> list[int]:
+    """Write settings down in this order, and return their offsets; raises LogError.
 
     Those that fit one record batch are stored together or not at all.
     """
     records = [NewRecord(k.encode(), json.dumps(value).encode()) for k, value in settings.items()]
-    await log_.append(topics.SETTINGS, 0, records)
+    return await log_.append(topics.SETTINGS, 0, records)
 
 
-async def load_settings(log_: Log, prefix: str, on_setting: OnSetting, from_offset: int = 0) -> int:
+async def load_settings(log_: Log, prefix: str, on_setting: OnSetting) -> None:
     """Tell `on_setting` what stands in the topic now, of keys that begin with `prefix`.
-
-    Returns:
-        The `from_offset` with which a later call tells only what is new.
 
     Raises:
         LogError: Kafka is away.
     """
-    starts = {0: max(from_offset, (await log_.start_offsets(topics.SETTINGS))[0])}
+    starts = await log_.start_offsets(topics.SETTINGS)
     ends = await log_.end_offsets(topics.SETTINGS)
     async for _, record in records_until(log_, topics.SETTINGS, starts, ends):
         _tell(record, prefix, on_setting)
-    return ends[0]
 
 
 async def follow_settings(
     log_: Log, prefix: str, on_setting: OnSetting, on_change: Callable[[], None]
 ) -> NoReturn:
-    """Go on telling `on_setting`, from the first record on, for ever; begin again when Kafka fails.
-
-    Args:
-        log_: The region's log.
-        prefix: Only of keys that begin with it.
-        on_setting: Told the rest of the key, and the value.
-        on_change: Told after each group of them.
-    """
-    await _follow(log_, prefix, on_setting, lambda _: on_change())
+    """Follow the keys that begin with `prefix` in a view of their own; see `SettingsView`."""
+    view = SettingsView(log_, on_change)
+    view.subscribe(prefix, on_setting)
+    await view.follow()
 
 
 class SettingsView:
-    """Tells `on_setting` all settings, and knows how far it has read them.
+    """Reads a cluster's settings for all who subscribe, and keeps only what they keep.
+
+    `follow` brings it up to date soon. Whoever must not miss a setting calls `catch_up`, which
+    needs no follower and raises what keeps it from reading. Subscribers are told nothing until the
+    end is reached, so nobody acts on a value that has since been replaced.
+
+    Args:
+        on_change: Called after the subscribers have been told a group of settings.
 
     Attributes:
-        is_loaded: Whether `load` has succeeded.
+        is_loaded: Whether the topic has been read.
     """
 
-    def __init__(self, log_: Log, on_setting: OnSetting, on_change: Callable[[], None]) -> None:
+    def __init__(self, log_: Log, on_change: Callable[[], None] = lambda: None) -> None:
         self.is_loaded = False
         self._log = log_
-        self._on_setting = on_setting
         self._on_change = on_change
+        self._subscribers: list[tuple[str, OnSetting, Callable[[], None]]] = []
+        self._tables: dict[str, dict[str, Any]] = {}
         self._next_offset = 0
-        self._changed = asyncio.Event()
-        self._loading = asyncio.Lock()
+        self._is_followed = False
+        self._reading = asyncio.Lock()
+
+    def subscribe(
+        self, prefix: str, on_setting: OnSetting, on_reset: Callable[[], None] = lambda: None
+    ) -> None:
+        """Have settings told in the log's order, named without `prefix`.
+
+        Subscribe before the first read, or before `follow`, which begins at the start.
+        `on_reset` is called before all are told again, because the topic may have lost records.
+        """
+        self._subscribers.append((prefix, on_setting, on_reset))
+
+    def table(self, prefix: str) -> Mapping[str, Any]:
+        """Subscribe once, and return the live last values, in the order of their first records."""
+        if prefix not in self._tables:
+            values = self._tables[prefix] = {}
+            self.subscribe(prefix, values.__setitem__, values.clear)
+        return self._tables[prefix]
 
     async def load(self) -> None:
         """Read the settings, unless that is done; waits for Kafka."""
-        async with self._loading:
-            while not self.is_loaded:
-                try:
-                    end = await load_settings(self._log, "", self._on_setting)
-                except LogError as error:
-                    log.warning("settings.unknown", error=str(error))
-                    await asyncio.sleep(RETRY_S)
-                else:
-                    self.is_loaded = True
-                    self._on_read(end)
+        while not self.is_loaded:
+            try:
+                await self.catch_up()
+            except LogError as error:
+                log.warning("settings.unknown", error=str(error))
+                await asyncio.sleep(RETRY_S)
 
     async def follow(self) -> NoReturn:
-        """See `follow_settings`."""
-        await _follow(self._log, "", self._on_setting, self._on_read)
+        """Read for ever. After an error it begins at the start: records may have been lost."""
+        self._is_followed = True
+        try:
+            while True:
+                try:
+                    await self._read_again()
+                    async with aclosing(self._tail(self._next_offset)) as tail:
+                        async for ranges in tail:
+                            self._apply(ranges)
+                except LogError as error:
+                    log.warning("settings.unknown", error=str(error))
+                await asyncio.sleep(RETRY_S)
+        finally:
+            self._is_followed = False
 
-    async def catch_up(self) -> None:
-        """Wait until all that is stored by now has been told; raises LogError."""
+    async def catch_up(self, timeout_s: float | None = None) -> None:
+        """Read all that is stored by now; raises LogError."""
+        read_to = self._next_offset
         end = (await self._log.end_offsets(topics.SETTINGS))[0]
         try:
-            async with asyncio.timeout(CATCH_UP_S):
-                while self._next_offset < end:
-                    self._changed.clear()
-                    await self._changed.wait()
+            async with asyncio.timeout(timeout_s):
+                await (self._on_short_log() if end < read_to else self._read_until(end))
         except TimeoutError:
             raise LogUnavailableError(f"the end of {topics.SETTINGS} cannot be read") from None
 
-    def _on_read(self, next_offset: int) -> None:
-        self._next_offset = next_offset
+    async def save(self, settings: Mapping[str, Any]) -> None:
+        """Write settings, and read them back with all that was written before; raises LogError."""
+        if settings:
+            read_to = self._next_offset
+            offsets = await save_settings(self._log, settings)
+            is_short = offsets[0] < read_to
+            await (self._on_short_log() if is_short else self._read_until(offsets[-1] + 1))
+
+    async def _on_short_log(self) -> None:
+        """The topic has lost records, or a broker that was paused has told an old end.
+
+        Going back to an old end could undo a promotion. A follower's fetch fails only for a loss.
+        """
+        if self._is_followed:
+            raise LogUnavailableError(f"{topics.SETTINGS} ends before what was read of it")
+        await self._read_again()
+
+    async def _read_until(self, end: int) -> None:
+        if not self.is_loaded or self._next_offset < end:
+            async with self._reading:
+                if not self.is_loaded or self._next_offset < end:
+                    self._apply(await self._fetch(self._next_offset, end))
+
+    async def _read_again(self) -> None:
+        async with self._reading:
+            ranges = await self._fetch(0, (await self._log.end_offsets(topics.SETTINGS))[0])
+            for _, _, on_reset in self._subscribers:
+                on_reset()
+            self._next_offset = 0
+            self._apply(ranges)
+
+    async def _fetch(self, offset: int, end: int) -> list[RecordRange]:
+        start = max(offset, (await self._log.start_offsets(topics.SETTINGS))[0])
+        ranges = [RecordRange(0, offset, start, [])]
+        async with aclosing(self._tail(start)) as tail:
+            while ranges[-1].to_offset < end:
+                ranges += await anext(tail)
+        return ranges
+
+    def _tail(self, offset: int) -> AsyncGenerator[list[RecordRange], None]:
+        return self._log.tail(topics.SETTINGS, {0: offset})
+
+    def _apply(self, ranges: Sequence[RecordRange]) -> None:
+        """The follower and `catch_up` may both have fetched a record: it is told once."""
+        if self.is_loaded and ranges[-1].to_offset <= self._next_offset:
+            return
+        for record in (record for part in ranges for record in part.records):
+            if record.offset >= self._next_offset:
+                for prefix, on_setting, _ in self._subscribers:
+                    _tell(record, prefix, on_setting)
+        self._next_offset, self.is_loaded = ranges[-1].to_offset, True
         self._on_change()
-        self._changed.set()
-
-
-async def _follow(
-    log_: Log, prefix: str, on_setting: OnSetting, on_read: Callable[[int], None]
-) -> NoReturn:
-    while True:
-        try:
-            end = (await log_.end_offsets(topics.SETTINGS))[0]
-            records: list[LogRecord] = []
-            tail = log_.tail(topics.SETTINGS, await log_.start_offsets(topics.SETTINGS))
-            try:
-                async for ranges in tail:
-                    records += (record for part in ranges for record in part.records)
-                    if ranges[-1].to_offset < end:
-                        continue  # nobody may act on a value that has since been replaced
-                    for record in records:
-                        _tell(record, prefix, on_setting)
-                    records.clear()
-                    on_read(ranges[-1].to_offset)
-            finally:
-                await tail.aclose()
-        except LogError as error:
-            log.warning("settings.unknown", error=str(error))
-        await asyncio.sleep(RETRY_S)
 
 
 def _tell(record: LogRecord, prefix: str, on_setting: OnSetting) -> None:

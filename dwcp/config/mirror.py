@@ -21,10 +21,11 @@ from dwcp.config.rule_names import (
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 from streams.mirror.groups.homes import Home
-from streams.mirror.mirror import MirrorSettings
 from streams.mirror.registry.client import Registry
+from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.patterns import Pattern
-from streams.mirror.rules.rules import Rule, make_rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.settings import MirrorSettings
 
 _URL: Final = re.compile(r"https?://[^@\s]+")
 

@@ -37,7 +37,9 @@ from schemas.ids import check_region
 from streams.federation.peers import check_address
 from streams.links.shaping import SHARE_MAX
 from streams.mirror.rules.commands import check_target_is_free
-from streams.mirror.rules.rules import CONTROL_TOPICS, Rule, make_rule, target_name
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.naming import CONTROL_TOPICS, target_name
+from streams.mirror.rules.rule import Rule
 
 _PORT_MAX = 65_535
 

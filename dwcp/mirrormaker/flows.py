@@ -5,8 +5,9 @@ from typing import Any, Final
 
 from dwcp.mirrormaker.model import Flow, cut, shown
 from dwcp.mirrormaker.name_lists import name_patterns
+from streams.mirror.rules.naming import is_control
 from streams.mirror.rules.patterns import Pattern
-from streams.mirror.rules.rules import OnOverrun, is_control
+from streams.mirror.rules.rule import OnOverrun
 
 REPLICAS_MAX: Final = 15
 

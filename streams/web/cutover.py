@@ -53,7 +53,8 @@ def add_cutover_routes(
     async def on_promote(request: web.Request) -> web.Response:
         order = await read_order(request)
         settle = partial(settle_region, mirror, forwarder, order.source)
-        return answer(order, await promote(mirror, order, partial(status, request), settle))
+        rows = partial(status, request)
+        return answer(order, await promote(mirror.rule_store, mirror.reverser, order, rows, settle))
 
     async def on_settled(request: web.Request) -> web.Response:
         source = request.query.get("from", "")
@@ -67,7 +68,8 @@ def add_cutover_routes(
         if order.source not in peers:
             remedy = f"name a linked region: {', '.join(peers) or 'there is none'}"
             raise InvalidChangeError("from", order.source, remedy)
-        return answer(order, await reverse(mirror, order, partial(status, request)))
+        rows = partial(status, request)
+        return answer(order, await reverse(mirror.rule_store, mirror.reverser, order, rows))
 
     app.router.add_post("/mirror/promote", on_promote)
     app.router.add_post("/mirror/reverse", on_reverse)

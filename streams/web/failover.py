@@ -86,7 +86,8 @@ class Failover:
         if report["moved"]:
             *others, last = (homes.moved(line, self._region, source) for line in meant)
             await self._mirror.group_sync.move(*others)
-            await self._mirror.move(last, stored_report(report))
+            await self._mirror.group_sync.move(last)
+            await self._mirror.group_sync.stored_homes.note_move(last, stored_report(report))
             log.info("mirror.group_moved", group=group, source=source)
         return report
 
@@ -157,8 +158,8 @@ class Failover:
             for report in reports
         ]
         await self._mirror.group_sync.move(*(home for home, _ in moves))
-        # Each home is known by now, so only the reports are written.
-        await for_each(moves, lambda move: self._mirror.move(*move), BATCH_GROUPS)
+        stored_homes = self._mirror.group_sync.stored_homes
+        await for_each(moves, lambda move: stored_homes.note_move(*move), BATCH_GROUPS)
         for report in reports:
             log.info("mirror.group_moved", group=report["name"], source=report["from"])
 
@@ -184,12 +185,12 @@ class Failover:
                 f"{plain_name(group)}: {text}: what it has read of theirs is not known"
             )
         topics = {p["topic"] for row in rows for p in row["partitions"] if p["region"] == source}
-        rules = match_rules(self._mirror.rules_of(source), topics)
+        rules = match_rules(self._mirror.rules.of(source), topics)
         report["warnings"] += acl_warnings(rules.values(), self._region)
         return report | {"at_ms": wall_ms()}
 
     def _unheld(self, survey: Json) -> str:
-        missing = self._mirror.slot_count - len(survey["slots"])
+        missing = self._mirror.settings.partition_count - len(survey["slots"])
         if not (survey["slots"] and missing):  # a region without state has no such partitions
             return ""
         return f"{missing} partitions of dwcp.state are held by no node that answers"

@@ -109,7 +109,9 @@ class GroupRoutes:
 
     async def _own_rows(self, patterns: Sequence[str], **options: bool) -> list[dict[str, Any]]:
         """Ask for all patterns at once, so that they share a round of the sync."""
-        answers = await asyncio.gather(*(self._mirror.groups(text, **options) for text in patterns))
+        answers = await asyncio.gather(
+            *(self._mirror.group_sync.rows(text, **options) for text in patterns)
+        )
         return [*{(row["group"], row["home"]): row for rows in answers for row in rows}.values()]
 
     async def _add(self, request: web.Request) -> web.Response:
@@ -126,11 +128,11 @@ class GroupRoutes:
             remedy = f"it is at home in {home.region}: use `dwcp mirror failover`, or remove-group"
             raise InvalidChangeError("home", fields["home"], remedy)
         if pattern.regex or pattern.exclude:
-            self._mirror.require_current_nodes("group", pattern.text)
+            self._mirror.rule_store.require_current_nodes("group", pattern.text)
         added = homes.moved(str(pattern), fields["home"])
-        await self._mirror.move(added)
+        await self._mirror.group_sync.move(added)
         if home is not None and home.group == group != added.group:  # its options have changed
-            await self._mirror.move(homes.removed(group, self._region))
+            await self._mirror.group_sync.move(homes.removed(group, self._region))
         hints = pattern.hints()
         return web.json_response(added.to_json() | ({"warnings": hints} if hints else {}))
 
@@ -181,14 +183,14 @@ class GroupRoutes:
         is_foreign = self._mirror.homes.is_foreign
         moves = [
             report
-            for report in await self._mirror.moves()
+            for report in await self._mirror.group_sync.stored_homes.moves()
             if not is_foreign(Home(report["group"], self._region, 1, report["from"]))
         ]
         return web.json_response({"moves": moves})
 
     async def _current_homes(self) -> Homes:
         """A command must count on from the last move, which this node may not have read yet."""
-        await self._mirror.group_sync.read_homes()
+        await self._mirror.group_sync.stored_homes.read()
         return self._mirror.homes
 
     async def _fields(self, request: web.Request, *names: str, **others: object) -> dict[str, Any]:

@@ -30,7 +30,9 @@ from streams.mirror.model.copy_status import joined_rows, legacy_row
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.offset_sync.reports import joined_not_synced
 from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
-from streams.mirror.rules.rules import Rule, is_control, make_rule, target_name
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.naming import is_control, target_name
+from streams.mirror.rules.rule import Rule
 from streams.web.checksums import add_checksum_routes
 from streams.web.cutover import add_cutover_routes, settle_region
 from streams.web.groups import GroupRoutes
@@ -50,13 +52,13 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     """
 
     async def show(request: web.Request) -> web.Response:
-        kept = mirror.residency.to_json()
+        kept = mirror.settings.residency.to_json()
         others = await _other_nodes(request, forwarder, KNOWN_S)
         found = {
             "topics": _joined(request, mirror, others),
             "rules": _rules(mirror, region),
             "residency": {region: kept},
-            "left_out": mirror.left_out(),
+            "left_out": mirror.status.left_out(),
             "overrides": [
                 {
                     "from": override.source,
@@ -64,7 +66,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
                     "topic": override.topic,
                     "text": override.text,
                 }
-                for override in mirror.overrides()
+                for override in mirror.rule_store.overrides()
             ],
             "groups_not_synced": joined_not_synced(
                 [mirror.group_sync.not_synced(), *(o.get("groups_not_synced", ()) for o in others)]
@@ -84,11 +86,11 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         _check_source(rule, region, mirror)
         rows = [
             row
-            for row in joined_rows([mirror.to_json()], mirror.expected_rows())
+            for row in joined_rows([mirror.to_json()], mirror.status.expected_rows())
             if row["to"] == region
         ]
-        plan = plan_add(rule, mirror.all_rules(), rows, wall_ms())
-        replaces = any(old.key == rule.key and old != rule for old in mirror.all_rules())
+        plan = plan_add(rule, mirror.rules.all(), rows, wall_ms())
+        replaces = any(old.key == rule.key and old != rule for old in mirror.rules.all())
         return await carry_out(rule, plan, stops=replaces or rule.paused)
 
     async def remove(request: web.Request) -> web.Response:
@@ -96,8 +98,8 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
 
     async def pause(request: web.Request) -> web.Response:
         source, topic = _place(await read_fields(request, region))
-        rule = mirror.covering_rule(source, topic)
-        return await carry_out(rule, plan_pause(rule, mirror.rules_of(source)), stops=True)
+        rule = mirror.rules.covering(source, topic)
+        return await carry_out(rule, plan_pause(rule, mirror.rules.of(source)), stops=True)
 
     async def resume(request: web.Request) -> web.Response:
         fields = await read_fields(request, region)
@@ -105,14 +107,14 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         source, topic = _place(fields)
         if at not in (None, "earliest", "latest", "next"):
             raise InvalidChangeError("at", at, "choose earliest, latest or next")
-        rule = mirror.covering_rule(source, topic)
+        rule = mirror.rules.covering(source, topic)
         rows = [row for row in await _copies(request, mirror, forwarder) if row["from"] == source]
         return await carry_out(
-            rule, plan_resume(rule, mirror.rules_of(source), rows, at or "", wall_ms())
+            rule, plan_resume(rule, mirror.rules.of(source), rows, at or "", wall_ms())
         )
 
     async def carry_out(named: Rule, plan: Plan, *, stops: bool = False) -> web.Response:
-        await mirror.change_all(plan.rules)
+        await mirror.rule_store.save(plan.rules)
         warnings = [
             *plan.warnings,
             *(await _stop(mirror, forwarder, named.source) if stops else ()),
@@ -140,11 +142,11 @@ async def _remove(
     if not isinstance(is_override, bool):
         raise InvalidChangeError("override", is_override, "give true or false")
     if is_override:
-        rule, warnings = await mirror.follow_file(source, topic), []
+        rule, warnings = await mirror.rule_store.follow_file(source, topic), []
     else:
-        rule = mirror.rule(source, topic)
-        await mirror.change(source, topic, None)
-        warnings = [*removal_warnings(rule, mirror.rules_of(source))]
+        rule = mirror.rules.get(source, topic)
+        await mirror.rule_store.remove(source, topic)
+        warnings = [*removal_warnings(rule, mirror.rules.of(source))]
     return _answer(rule, region, {"warnings": warnings + await _stop(mirror, forwarder, source)})
 
 
@@ -179,12 +181,12 @@ def _joined(
         rows = joined_rows([mirror.to_json()])
         return rows if "rows" in request.query else [*map(legacy_row, rows)]
     return joined_rows(
-        [mirror.to_json(), *(answer["topics"] for answer in others)], mirror.expected_rows()
+        [mirror.to_json(), *(answer["topics"] for answer in others)], mirror.status.expected_rows()
     )
 
 
 def _rules(mirror: Mirror, region: str) -> list[dict[str, Any]]:
-    rules = mirror.all_rules()
+    rules = mirror.rules.all()
     return [rule.to_fields() | {"to": region, "promoted": rule.promoted} for rule in rules]
 
 

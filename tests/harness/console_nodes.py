@@ -4,7 +4,8 @@ import contextlib
 import random
 
 from connectors.log import NewRecord
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
+from streams.mirror.settings import MirrorSettings
 from streams.ownership.assignment import CAPABILITIES, MIRROR, Assignment, Owner, Share
 from streams.web.mirror import add_routes
 from streams.web.modules import add_off_routes

@@ -17,7 +17,7 @@ from streams.mirror.offset_sync import move_check
 from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.positions import offset_map as offsets
 from streams.mirror.protocol.queries import QueryError
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.residency import Residency
 from streams.web.server.forwarding import SILENCE_S
 from tests.harness.simulated.mirror_commands import verify
@@ -85,9 +85,9 @@ def unread(cluster):
 
 async def move(node):
     home, region = node.homes.region_of("g"), node.inspector.region
-    report = move_report(await node.groups("g", check=True), "g", home, region)
+    report = move_report(await node.group_sync.rows("g", check=True), "g", home, region)
     if not report["problems"]:
-        await node.move(node.homes.moved("g", region, home))
+        await node.group_sync.move(node.homes.moved("g", region, home))
         await pause_s(5)
     return report
 
@@ -245,7 +245,9 @@ async def test_many_groups_move_at_once_on_a_slow_kafka(mirrors, monkeypatch):
 
     monkeypatch.setattr(MemoryGroups, "commits", slow_commits)
     async with asyncio.timeout(SILENCE_S):  # virtual; then other nodes give up on this one
-        answers = await asyncio.gather(*(mirrors.target.groups(n, check=True) for n in names))
+        answers = await asyncio.gather(
+            *(mirrors.target.group_sync.rows(n, check=True) for n in names)
+        )
     for name, (row,) in zip(names, answers, strict=True):
         assert row["group"] == name
         assert move_report([row], name, "east", "west")["exact"]
@@ -277,7 +279,7 @@ async def test_a_move_from_an_older_release_works_but_promises_nothing(mirrors):
 
 async def test_a_silent_home_is_unknown_and_an_idle_rule_has_a_row(mirrors):
     await begin(mirrors, "abc", 2)
-    await mirrors.target.move(Home("bill.*", "east", 1))
+    await mirrors.target.group_sync.move(Home("bill.*", "east", 1))
 
     async def rows():
         answer = await mirrors.ask(mirrors.target, "/mirror/groups")
@@ -302,7 +304,7 @@ async def test_a_group_may_be_removed_during_its_sync(mirrors, monkeypatch):
 
     monkeypatch.setattr(MemoryGroups, "commits", removed_meanwhile)
     await commit(mirrors, 2)
-    assert (await node.groups(), unread(mirrors.west)) == ([], "bc")
+    assert (await node.group_sync.rows(), unread(mirrors.west)) == ([], "bc")
     await mirrors.stop()  # raises what has ended a node
 
 

@@ -4,21 +4,32 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
+from schemas.access_errors import KafkaAccessError
 from streams import topics
 from tests.harness.simulated.mirror_files import IDENTITY, SETTLED_S, shown
 from tests.harness.simulated.mirror_regions import Cluster
 from tests.harness.waiting import pause_s
 
 
+def hide_marks(monkeypatch, is_hidden):
+    """The source's login may neither see nor read dwcp.settings in some clusters."""
+
+    class SourceLog(MemoryLog):
+        async def list_topics(self):
+            names = await super().list_topics()
+            return [n for n in names if n != topics.SETTINGS or not is_hidden(self._cluster)]
+
+        async def end_offsets(self, topic, partitions=None):
+            if topic == topics.SETTINGS and is_hidden(self._cluster):
+                raise KafkaAccessError(f"no right to describe {topic}")
+            return await super().end_offsets(topic, partitions)
+
+    monkeypatch.setattr("tests.harness.simulated.mirror_regions.MemoryLog", SourceLog)
+
+
 @pytest.fixture
 def hidden_marks(monkeypatch):
-    """The source's login may not see dwcp.settings."""
-    list_topics = MemoryLog.list_topics
-
-    async def without_settings(log):
-        return [name for name in await list_topics(log) if name != topics.SETTINGS]
-
-    monkeypatch.setattr(MemoryLog, "list_topics", without_settings)
+    hide_marks(monkeypatch, lambda _: True)
 
 
 @pytest.mark.parametrize("before", ["", "a"])
@@ -49,7 +60,7 @@ async def test_a_prefix_works_within_one_cluster(processes, request, alias, are_
 
     copy = f"{alias}.orders"
     assert (cluster.user_topics(), cluster.values(copy)) == ({"orders", copy}, "x")
-    assert [(row["topic"], row["is_copy"]) for row in mirror.left_out()] == [(copy, True)]
+    assert [(row["topic"], row["is_copy"]) for row in mirror.status.left_out()] == [(copy, True)]
 
 
 async def test_two_prefixes_within_one_cluster_do_not_copy_each_other(processes):
@@ -135,7 +146,9 @@ async def test_a_selected_topic_is_copied_or_named_whatever_it_is_called(process
     a.create(TopicSpec("dwcp.notes", 1))
 
     assert await processes.states(mirror) == {"b.orders": "up", "b.payments": "up"}
-    assert [(row["topic"], row["is_copy"]) for row in mirror.left_out()] == [("dwcp.notes", False)]
+    assert [(row["topic"], row["is_copy"]) for row in mirror.status.left_out()] == [
+        ("dwcp.notes", False)
+    ]
 
 
 @pytest.mark.parametrize("is_lowest", [False, True])
@@ -143,13 +156,7 @@ async def test_a_ring_that_one_flow_cannot_see_is_opened_by_the_other(
     processes, monkeypatch, is_lowest
 ):
     a, b = sorted((Cluster("t"), Cluster("t")), key=lambda c: c.cluster_id, reverse=is_lowest)
-    list_topics = MemoryLog.list_topics
-
-    async def hiding_marks_of_b(log):
-        names = await list_topics(log)
-        return [name for name in names if name != topics.SETTINGS or log._cluster is not b]
-
-    monkeypatch.setattr(MemoryLog, "list_topics", hiding_marks_of_b)
+    hide_marks(monkeypatch, lambda cluster: cluster is b)
     sighted = processes.start(a, b, IDENTITY)
     await pause_s(10)
     processes.start(b, a, IDENTITY, ("X", "Y"))

@@ -9,7 +9,7 @@ from connectors.log import NewRecord, TopicAcl, TopicSpec
 from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError
 from streams import topics
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.topics import provisioner
 from tests.harness.simulated.mirror_files import IDENTITY
 from tests.harness.simulated.mirror_regions import COPY, Cluster
@@ -226,7 +226,7 @@ async def test_a_topic_stays_ours_by_its_positions_when_it_has_no_mark(pair):
     pair.west.recreate(topics.SETTINGS)  # as after an upgrade
     pair.east.grow("t", 2)
     pair.start_target()
-    await pair.target.change("east", "t", Rule("east", "t"))
+    await pair.target.rule_store.save([Rule("east", "t")])
     pair.write("b", ("t", 1))
 
     assert await pair.verdict() == ("up", "")
@@ -263,8 +263,8 @@ async def test_an_operator_can_give_a_topic_to_another_alias(processes):
     mirror = processes.start(a, b, IDENTITY, ("C", "B"))
     assert "it is the mirror topic of t from a" in (await processes.rows(mirror))["t"]["reason"]
 
-    rule = replace(mirror.covering_rule("c", "t"), resume_at="latest", resumed_ms=1)
-    await mirror.change("c", "t", rule)
+    rule = replace(mirror.rules.covering("c", "t"), resume_at="latest", resumed_ms=1)
+    await mirror.rule_store.save([rule])
     a.set_settings("t", {"segment.ms": "5"})
 
     row = (await processes.rows(mirror))["t"]
@@ -287,7 +287,7 @@ async def test_equal_records_alone_do_not_make_a_same_named_topic_ours(processes
     assert (b.describe("t").settings, b.values("t")) == ({}, "x")
     for advice in ("going on is a loop", "may delete what it holds", "to go on at offset 1"):
         assert advice in reason
-    await mirror.change(
-        "a", "t", replace(mirror.covering_rule("a", "t"), resume_at="next", resumed_ms=1)
+    await mirror.rule_store.save(
+        [replace(mirror.rules.covering("a", "t"), resume_at="next", resumed_ms=1)]
     )
     assert (await processes.states(mirror), b.values("t")) == ({"t": "up"}, "x y")

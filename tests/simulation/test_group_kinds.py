@@ -9,10 +9,11 @@ from connectors.log import TopicSpec
 from connectors.memory import MemoryGroups, MemoryLog
 from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
-from streams.mirror.mirror import Mirror, MirrorSettings
-from streams.mirror.offset_sync.group_sync import HOMES
+from streams.mirror.groups.stored_homes import HOMES
+from streams.mirror.mirror import Mirror
 from streams.mirror.routes.direct import DirectSource
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.settings import MirrorSettings
 from streams.mirror.status.readiness import readiness, region_view
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror import SLOTS
@@ -153,12 +154,12 @@ async def test_an_older_home_never_replaces_a_stored_one(regions):
     await regions.stop()
     await save_setting(MemoryLog(regions.west), HOMES + "g", removed.to_json())
     starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))
-    await starting.move(Home("g", "east", 1, "west"))
+    await starting.group_sync.move(Home("g", "east", 1, "west"))
     assert await regions.west.stored_homes() == [removed]
 
     unheard = Home("g", "west", 4, "east")  # another process has just stored it
     await save_setting(MemoryLog(regions.west), HOMES + "g", unheard.to_json())
-    await starting.move(Home("g", "east", 3))
+    await starting.group_sync.move(Home("g", "east", 3))
     assert await regions.west.stored_homes() == [unheard]
 
     starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))

@@ -13,7 +13,7 @@ from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.routes.direct import DirectSource
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.status.readiness import readiness, region_view
 from streams.web.mirror_metrics import mirror_metrics
 from tests.harness.simulated.mirror_regions import COPY, share
@@ -150,7 +150,7 @@ async def test_commands_show_in_the_rows_and_claim_no_more_than_they_do(regions)
 async def test_a_promoted_topic_hides_no_other(regions):
     await mirror_all(regions, same_name=True)
     rule = replace(Rule("east", "t", same_name=True), paused=True, promoted=True)
-    await regions.target.change("east", "t", rule)
+    await regions.target.rule_store.save([rule])
     await regions.stop()
     regions.target = regions.start("west")
     await pause_s(0.5)

@@ -13,7 +13,7 @@ from schemas.errors import InvalidChangeError, NodeError
 from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync import group_sync
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
@@ -145,7 +145,7 @@ async def test_from_leaves_the_other_source_alone(regions, move, source, other):
     regions.produce(north, "a b")
     commit(north, "north-1")
     regions.target.federation = lambda: {"north": None}
-    await regions.target.change("north", "t", Rule("north", "t"))
+    await regions.target.rule_store.save([Rule("north", "t")])
     groups = {"east": "billing", "north": "north-1"}
     async with (
         reading(regions.target, "north", north, "^.* --regex"),
@@ -175,7 +175,8 @@ async def test_many_groups_share_rounds_and_leave_small_records(regions, move, m
     commit(regions.east, *(f"g{number}" for number in range(119)))
     async with syncing(regions, is_direct=True):
         sync = regions.target.group_sync
-        monkeypatch.setattr(sync, "read_homes", reads := AsyncMock(side_effect=sync.read_homes))
+        homes = sync.stored_homes
+        monkeypatch.setattr(homes, "read", reads := AsyncMock(side_effect=homes.read))
         monkeypatch.setattr(sync.remote, "fetch", asks := AsyncMock(side_effect=sync.remote.fetch))
         assert len((await move(regions))["exact"]) == 120
         assert max(reads.call_count, asks.call_count) < 30

@@ -14,8 +14,9 @@ from schemas.framing import frame
 from schemas.partitioning import partition_of
 from streams.clear_text.io.search import RemainsSearch
 from streams.clear_text.remains import is_readable
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
+from streams.mirror.settings import MirrorSettings
 from streams.residency import Residency
 from streams.state.io import merged_publisher
 from streams.state.merged import encode_value

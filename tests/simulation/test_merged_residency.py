@@ -5,7 +5,8 @@ import pytest
 from dwcp.config.region import RegionConfig
 from dwcp.node.mirror import make_mirror
 from schemas.errors import InvalidChangeError
-from streams.mirror.rules.rules import Rule, make_rule
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.source.chains import merged_refusal
 from streams.residency import Residency
 from streams.topics import MERGED
@@ -83,7 +84,7 @@ def test_unknown_rules_of_a_third_region_keep_it_back():
 @pytest.mark.parametrize("topic", [MERGED, COPY])
 def test_each_setting_that_keeps_state_back_keeps_the_topic_back(section, reason, topic):
     config = RegionConfig.model_validate({"region": "eu"} | section)
-    residency = make_mirror(config, None, {}).residency
+    residency = make_mirror(config, None, {}).settings.residency
 
     assert residency.refusal(topic, "us").startswith(reason)
     assert not residency.refusal("orders", "us")

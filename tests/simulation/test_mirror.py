@@ -61,7 +61,11 @@ async def test_a_promotion_fences_a_stale_owner_that_claimed_after_the_idle_memb
 
         order = Order("east", PROMOTED, force=True)
         await promote(
-            member, order, status, lambda: member.settler.settle_region("east", no_other_member)
+            member.rule_store,
+            member.reverser,
+            order,
+            status,
+            lambda: member.settler.settle_region("east", no_other_member),
         )
         for tp in partitions:
             await member.log.append(*tp, [NewRecord(None, NEW)])

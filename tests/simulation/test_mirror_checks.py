@@ -5,7 +5,7 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
@@ -138,7 +138,7 @@ async def test_a_correction_that_may_be_too_late_is_named_until_it_is_cleared(pa
 async def test_a_correction_is_named_whatever_happens_while_it_is_made(pair, meanwhile):
     async def alter(topic, settings):
         if meanwhile == "pause":
-            await pair.target.change("east", "t", Rule("east", "t", paused=True))
+            await pair.target.rule_store.save([Rule("east", "t", paused=True)])
         else:
             pair.west.leaderless.add(COPY)
         return await MemoryLog.alter_topic_settings(pair.target.log, topic, settings)

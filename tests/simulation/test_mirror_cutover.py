@@ -105,7 +105,7 @@ async def test_promotion_is_refused_while_records_may_be_missing(regions, troubl
     report = await promote(regions)
     assert not report["promoted"]
     assert text in str(report["problems"])
-    assert not regions.target.rule("east", "t").promoted
+    assert not regions.target.rules.get("east", "t").promoted
 
 
 async def test_a_pattern_is_not_promoted_while_one_of_its_topics_has_no_mirror_topic(regions):
@@ -184,7 +184,7 @@ async def test_records_that_never_left_are_listed_until_they_are_accepted(region
 @pytest.mark.parametrize(("reset_to", "unread"), [(None, "s0 s1 x y"), (6, "y")])
 async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, reset_to, unread):
     regions.east.group_offsets["g"] = {SOURCE: 4}
-    await regions.source.move(Home("g", "east", 1))
+    await regions.source.group_sync.move(Home("g", "east", 1))
     await mirrored(regions)
     await outage(regions, "s0 s1")
     await regions.ask(regions.target, "/mirror/failover", {"group": "g", "force": True})
@@ -298,7 +298,7 @@ async def test_the_new_rule_keeps_options_and_covers_new_and_empty_partitions(re
     regions.produce(regions.west, "p2", ("t", 2))
     await back_online(regions)
     await reverse(regions)
-    rule = regions.source.rule("west", "t")
+    rule = regions.source.rules.get("west", "t")
     assert (rule.priority, rule.limit_mib_s, rule.keep_retention) == ("state", 5, True)
     assert [regions.read(regions.east, ("t", n)) for n in range(3)] == ["a b c x y", "p1", "p2"]
     assert verdict(regions.source) == ("up",)
@@ -312,13 +312,13 @@ async def test_an_open_transaction_or_a_write_after_the_plan_stops_the_way_home(
     with pytest.raises(InvalidChangeError, match="transaction is open"):
         await reverse(regions)
     regions.east.open_transactions.clear()
-    store = regions.source.change_all
+    store = regions.source.rule_store.save
 
     async def store_late(*arguments):
         regions.produce(regions.east, "s1")
         await store(*arguments)
 
-    with patch.object(regions.source, "change_all", store_late):
+    with patch.object(regions.source.rule_store, "save", store_late):
         assert "not being mirrored yet" in (await reverse(regions))["warnings"][0]
     assert "reverse it again" in row_in(regions.source)["reason"]
     await regions.ask(regions.source, "/mirror/remove", HOMEWARD)

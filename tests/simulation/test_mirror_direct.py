@@ -5,7 +5,7 @@ import pytest
 from connectors.log import NewRecord, TopicAcl, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.access_errors import KafkaAccessError
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
 from tests.harness.waiting import pause_s
 
@@ -27,21 +27,21 @@ async def test_a_node_added_at_the_source_takes_over_and_hands_back(pair):
 async def test_flows_both_ways_neither_loop_nor_undo_an_offset_reset(pair):
     await pair.stop(pair.source, pair.target)
     async with reading(pair.target, "east", pair.east), reading(pair.source, "west", pair.west):
-        await pair.source.change("west", "*", Rule("west", "*"))
+        await pair.source.rule_store.save([Rule("west", "*")])
         await pair.mirror("a b c", "*")
         for offset in (2, 1):
             pair.east.group_offsets["g"] = {SOURCE: offset}
             await pause_s(30)
             assert pair.east.group_offsets["g"] == {SOURCE: offset}
             assert pair.west.group_offsets["g"] == {COPY: offset}
-        assert await pair.source.groups() == []
+        assert await pair.source.group_sync.rows() == []
         assert "west.east.t" not in await MemoryLog(pair.east).list_topics()
 
 
 async def test_a_same_named_copy_is_not_copied_back(pair):
     await pair.stop(pair.source, pair.target)
     async with reading(pair.target, "east", pair.east), reading(pair.source, "west", pair.west):
-        await pair.source.change("west", "*", Rule("west", "*", same_name=True))
+        await pair.source.rule_store.save([Rule("west", "*", same_name=True)])
         await pair.mirror("", same_name=True)
         pair.write("a")
         await pause_s(30)
@@ -56,10 +56,10 @@ async def test_a_group_of_the_same_name_is_carried_from_each_source(pair):
     north.append(*SOURCE, NewRecord(b"k", b"n"))
     north.group_offsets["g"], pair.east.group_offsets["g"] = {SOURCE: 1}, {SOURCE: 2}
     async with reading(pair.target, "east", pair.east), reading(pair.target, "north", north, "g*"):
-        await pair.target.change("north", "t", Rule("north", "t"))
+        await pair.target.rule_store.save([Rule("north", "t")])
         await pair.mirror("a b")
         assert pair.west.group_offsets["g"] == {COPY: 3, ("north.t", 0): 2}
-        assert {row["home"] for row in await pair.target.groups("g")} == {"east", "north"}
+        assert {row["home"] for row in await pair.target.group_sync.rows("g")} == {"east", "north"}
         assert await MemoryLog(north).list_topics() == ["t"]
 
 

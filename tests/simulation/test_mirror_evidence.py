@@ -10,8 +10,8 @@ from connectors.memory_reader import MemoryBatchReader
 from connectors.regions import claim_region
 from schemas.errors import LogUnavailableError
 from streams.mirror.model.copy_status import joined_rows
-from streams.mirror.routes.fallback import copy_from_kafka, publish_switch
-from streams.mirror.rules.rules import Rule
+from streams.mirror.routes.fallback import copy_from_kafka, publish_switch, take_from_kafka
+from streams.mirror.rules.rule import Rule
 from streams.mirror.target.upstream import Upstream
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
@@ -25,14 +25,14 @@ async def hang(*_):
 
 
 def region_row(*nodes):
-    (row,) = joined_rows([node.to_json() for node in nodes], nodes[0].expected_rows())
+    (row,) = joined_rows([node.to_json() for node in nodes], nodes[0].status.expected_rows())
     return row
 
 
 async def test_a_new_copy_is_starting_with_unknown_lag_until_it_was_compared(pair):
     pair.write("a")
     await pause_s(1)
-    await pair.target.change("east", "t", Rule("east", "t"))
+    await pair.target.rule_store.save([Rule("east", "t")])
     seen = []
     for _ in range(300):
         row = region_row(pair.target)
@@ -100,12 +100,12 @@ async def test_a_removed_rule_leaves_no_row_at_either_end(pair, is_linked):
     await pair.mirror("a")
     if not is_linked:
         await pair.stop(pair.source, pair.target)
-    await pair.target.change("east", "t", None)
+    await pair.target.rule_store.remove("east", "t")
     assert pair.row() is None
     if not is_linked:
         pair.link(pair.source, pair.target)
     await pair.settled()
-    assert (pair.target.to_json(), pair.source.to_json(), pair.source.expected_rows()) == (
+    assert (pair.target.to_json(), pair.source.to_json(), pair.source.status.expected_rows()) == (
         [],
         [],
         [],
@@ -182,7 +182,7 @@ async def test_a_node_reports_only_its_partitions_and_unowned_ones_are_down(pair
 
 async def test_link_and_fallback_may_overlap(pair):
     await pair.mirror("a")
-    fallback = asyncio.ensure_future(pair.target.take_from_kafka("east", MemoryLog(pair.east)))
+    fallback = asyncio.ensure_future(take_from_kafka(pair.target, "east", MemoryLog(pair.east)))
     await pair.mirror("b")
     await pair.stop(pair.source, pair.target)
     assert ((await pair.mirror("c"))["state"], pair.copied()) == ("up", "a b c")

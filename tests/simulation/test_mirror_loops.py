@@ -2,7 +2,7 @@
 
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import TopicSpec
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.waiting import pause_s
 
 REGIONS = ("east", "west", "north")

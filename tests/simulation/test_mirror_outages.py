@@ -7,10 +7,11 @@ from connectors.log import NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryLog
 from connectors.record_batch import build_batch, read_records, sealed
 from schemas.errors import InvalidChangeError
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.rules.commands import plan_resume
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.settings import MirrorSettings
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
@@ -114,9 +115,11 @@ async def test_retrying_a_record_keeps_the_warnings_of_other_topics(pair):
     pair.west.set_settings("east.t", COMPACT)
     await pair.settled()
     node = pair.target
-    plan = plan_resume(node.rule("east", "*"), node.rules_of("east"), node.to_json(), "", wall_ms())
+    plan = plan_resume(
+        node.rules.get("east", "*"), node.rules.of("east"), node.to_json(), "", wall_ms()
+    )
     assert plan.resumed == ["other/0"]
-    await node.change("east", "*", *plan.rules)
+    await node.rule_store.save(plan.rules)
     assert warnings_of(await pair.settled()) == ["SettingCorrected"]
 
 
@@ -132,7 +135,7 @@ async def test_a_trimmed_target_with_a_size_limit_is_named_while_the_source_is_w
 async def test_a_topic_that_is_mirrored_without_a_rule_cannot_be_removed(pair):
     node = Mirror(MirrorSettings("west", ("east",), 1, always=("dwcp.log",)), MemoryLog(pair.west))
     with pytest.raises(InvalidChangeError, match="no rule"):
-        await node.change("east", "dwcp.log", None)
+        await node.rule_store.remove("east", "dwcp.log")
 
 
 async def test_a_topic_that_patterns_skip_does_not_count_as_their_match(pair):
@@ -188,7 +191,7 @@ async def test_skipped_records_are_named_until_an_operator_accepts_that(pair, at
 
 async def test_the_advice_for_a_stop_does_not_decide_for_a_whole_pattern(pair):
     await stop_at_a_refused_record(pair)
-    await pair.target.change("east", "t*", Rule("east", "t*"))
-    await pair.target.change("east", "t", None)
+    await pair.target.rule_store.save([Rule("east", "t*")])
+    await pair.target.rule_store.remove("east", "t")
 
     assert "`dwcp mirror resume t --from" in (await pair.settled())["reason"]

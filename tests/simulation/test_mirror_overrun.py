@@ -13,6 +13,7 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.groups.homes import Home
 from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.status.readiness import Verdict, topic_verdict
 from streams.mirror.target import upstream
 from tests.harness.simulated.mirror_commands import promote, reverse, row_in, translated, verify
@@ -66,7 +67,7 @@ async def route(regions, kind):
         async with reading(regions.target, "east", regions.east):
             yield
     elif kind == "fallback":
-        task = asyncio.create_task(regions.target.take_from_kafka("east", MemoryLog(regions.east)))
+        task = asyncio.create_task(take_from_kafka(regions.target, "east", MemoryLog(regions.east)))
         yield
         task.cancel()
         await asyncio.wait([task])
@@ -275,7 +276,7 @@ async def test_a_topic_that_was_purged_before_it_was_mirrored(regions):
 @pytest.mark.parametrize("unread", ["", "d"])
 async def test_an_application_moves_there_and_back_while_it_purges(regions, unread):
     east, west = regions.east, regions.west
-    await regions.source.move(Home("my-app", "east", 1))
+    await regions.source.group_sync.move(Home("my-app", "east", 1))
     await mirrored(regions, PURGED)
     east.group_offsets["my-app"] = {PURGED: 3}
     await overrun(regions, f"b c {unread}", 3, PURGED)
@@ -342,7 +343,7 @@ async def test_only_an_offset_past_the_gap_translates_exactly(regions, is_linked
 
 @pytest.mark.parametrize(("offset", "is_exact"), [(1, False), (2, False), (3, True)])
 async def test_only_a_group_past_the_gap_moves_exactly(regions, offset, is_exact):
-    await regions.source.move(Home("g", "east", 1))
+    await regions.source.group_sync.move(Home("g", "east", 1))
     await mirrored(regions, on_overrun="continue")
     regions.east.group_offsets["g"] = {SOURCE: offset}
     await overrun(regions, "b c d", 3)

@@ -3,6 +3,7 @@
 East has the topic `t`, and west mirrors it under the same name.
 """
 
+import asyncio
 import re
 from unittest.mock import patch
 
@@ -11,11 +12,11 @@ import pytest
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from schemas.errors import LogUnavailableError
-from streams import settings_topic, topics
+from streams import topics
 from streams.mirror.cutover import commands as cutover
 from streams.mirror.model.copy_status import joined_rows
 from streams.mirror.routes import restore
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.settings_topic import load_settings, save_setting
 from tests.harness.simulated.mirror_commands import (
@@ -89,18 +90,11 @@ async def test_a_fenced_node_that_has_not_read_the_promotion_copies_nothing(regi
     regions.add_node()
     await mirrored(regions)
     regions.silent = regions.others
-    view, tell = regions.others[0]._view, settings_topic._tell
-    offset = view._next_offset
-
-    def all_but_the_late_node(record, prefix, on_setting):
-        if on_setting != view._on_setting:
-            tell(record, prefix, on_setting)
-
-    view._on_change = lambda: setattr(view, "_next_offset", offset)
-    with patch.object(settings_topic, "_tell", all_but_the_late_node):
-        await promote(regions, force=True)
-        regions.produce(regions.east, "late", SECOND)
-        await pause_s(30)
+    view = regions.others[0]._view
+    view._apply, view._fetch = lambda _: None, lambda *_: asyncio.Event().wait()
+    await promote(regions, force=True)
+    regions.produce(regions.east, "late", SECOND)
+    await pause_s(30)
     assert regions.read(regions.west, SECOND) == ""
 
 
@@ -192,7 +186,7 @@ async def test_a_rule_is_stored_whole_or_not_at_all(pair):
     await pause_s(1)
     await pair.stop(pair.source)
     with patch.object(MemoryLog, "append", counted):
-        await pair.target.change("east", rule.topic, rule)
+        await pair.target.rule_store.save([rule])
     assert appends == [3]
 
 
@@ -313,15 +307,15 @@ async def test_the_first_file_does_not_undo_a_restore(processes):
 
 async def command(mirror, action, source, topic="*"):
     async def status():
-        return joined_rows([mirror.to_json()], mirror.expected_rows())
+        return joined_rows([mirror.to_json()], mirror.status.expected_rows())
 
     async def settle():
         await mirror.settler.settle(source)
 
     order = cutover.Order(source, topic)
     if action == "promote":
-        return await cutover.promote(mirror, order, status, settle)
-    return await cutover.reverse(mirror, order, status)
+        return await cutover.promote(mirror.rule_store, mirror.reverser, order, status, settle)
+    return await cutover.reverse(mirror.rule_store, mirror.reverser, order, status)
 
 
 async def test_a_restored_topic_goes_back_to_the_first_file_without_a_repeat(processes):
@@ -346,7 +340,8 @@ async def test_two_files_move_all_topics_with_their_options_and_without_heartbea
     assert (await command(opposite, "reverse", "b"))["topics"] == ["t"]
     b.write("t", "b")
     await processes.rows(opposite)
-    assert (opposite.rule("b", "t").follow_settings, opposite.overrides()) == (True, [])
+    assert opposite.rules.get("b", "t").follow_settings is True
+    assert opposite.rule_store.overrides() == []
     assert (await command(opposite, "promote", "b"))["problems"] == []
     await command(forward, "reverse", "a")
     await processes.stop(forward)

@@ -15,7 +15,8 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError, NoLeaderError
 from streams import topics
 from streams.mirror.groups.homes import Home
-from streams.mirror.rules.rules import Rule
+from streams.mirror.routes.fallback import take_from_kafka
+from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_orders import (
     ORDERS,
     PARTITIONS,
@@ -253,7 +254,7 @@ async def test_the_lag_of_a_peer_that_is_away_outlives_the_node_that_counted_it(
     assert row["reason"] == "no link to west for at least 10 s"
 
     copying.source.hold(ALL_SLOTS)
-    await copying.target.change("east", "orders", None)
+    await copying.target.rule_store.remove("east", "orders")
     await copying.link_for(15)
     await restart()
     assert [row["topic"] for row in copying.source.to_json()] == ["payments"]
@@ -271,7 +272,7 @@ async def test_a_partition_without_a_leader_hides_no_lag_of_others(copying):
 
 
 async def test_a_pattern_is_shown_while_its_region_has_not_answered(copying):
-    await copying.target.change("east", "new*", Rule("east", "new*"))
+    await copying.target.rule_store.save([Rule("east", "new*")])
     await pause_s(1)
     assert copying.row("new*")["state"] == "down"
     await copying.link_for(2)
@@ -316,7 +317,7 @@ async def test_a_group_keeps_its_place_in_a_copy_that_another_mirror_began(copyi
     await pause_s(2)
     copying.write("d")
     await pause_s(2)
-    (row,) = await copying.target.groups()
+    (row,) = await copying.target.group_sync.rows()
     assert [one["committed"] for one in row["partitions"]] == [2]
     await linked
     assert copying.copied() == "b c d"
@@ -407,8 +408,8 @@ async def test_a_topic_whose_acls_cannot_follow_is_not_copied(copying, what, mon
     monkeypatch.setattr(MemoryLog, what, refuse)
     copying.east.acls.add(TopicAcl("*", False, "User:a", "*", "READ"))  # noqa: FBT003
     rule = Rule("east", "*", follow_acls=True)  # `payments` has one of its own
-    await copying.target.change("east", "*", rule)
-    await copying.target.change("east", "orders", replace(rule, topic="orders"))
+    await copying.target.rule_store.save([rule])
+    await copying.target.rule_store.save([replace(rule, topic="orders")])
     write_elsewhere(copying)
     await copying.link_for(2, SOME)
     assert copying.row()["state"] == "stopped"
@@ -427,7 +428,7 @@ async def test_no_copy_begins_before_its_acls_are_set(copying, monkeypatch):
     await copying.change_rule(follow_acls=True)
     copying.write("a")
     copying.write("b", to=("payments", 0))
-    fallback = copying.target.take_from_kafka("east", copying.source.log)
+    fallback = take_from_kafka(copying.target, "east", copying.source.log)
     with pytest.raises(TimeoutError):  # it does not tell ACLs
         await asyncio.wait_for(fallback, 2)
     assert copying.row()["state"] == "stopped"
@@ -511,7 +512,7 @@ async def test_new_topics_are_found_while_others_are_tried_again(copying, monkey
         return await append_all(self, appends)
 
     monkeypatch.setattr(MemoryWriter, "append_all", fail_some)
-    await copying.target.change("east", "new*", Rule("east", "new*"))
+    await copying.target.rule_store.save([Rule("east", "new*")])
     write_elsewhere(copying)
     linked = asyncio.ensure_future(copying.link_for(60))
     await pause_s(5)

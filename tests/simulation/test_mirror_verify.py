@@ -12,7 +12,7 @@ from dwcp.cli import mirror_verify
 from schemas.errors import InvalidChangeError
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.slot_contents import SlotContents
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_commands import verify
 from tests.harness.simulated.mirror_orders import ORDERS, restart_target
 from tests.harness.waiting import pause_s
@@ -27,11 +27,12 @@ async def test_patterns_are_expanded_and_unknown_topics_refused(copying):
     copying.write("c", to=("payments", 1))
     await copying.link_for(2)
     assert (await verified(copying))["records"] == 2
-    assert {row["to_offset"] for row in await copying.target.ranges("east", "orders")} == {0, 2}
+    plan = await copying.target.verification_plan("east", "orders")
+    assert {row["to_offset"] for row in plan["ranges"]} == {0, 2}
     for source, topic in (("eats", "orders"), ("east", "order"), ("east", "*")):
         with pytest.raises(InvalidChangeError, match="no such mirror"):
             await verified(copying, topic, source)
-    await copying.target.change("east", "*", Rule("east", "*"))
+    await copying.target.rule_store.save([Rule("east", "*")])
     await copying.link_for(2)
     assert (await verified(copying, "*"))["records"] == 3
 

@@ -10,7 +10,8 @@ from connectors.memory import MemoryLog
 from dwcp.config.mirror import MirrorConfig
 from dwcp.mirrormaker.translation import translate
 from schemas.errors import LogUnavailableError
-from streams.mirror.rules.rules import match_rules, target_name
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rules import match_rules
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
 from tests.harness.simulated.mirrormaker import CHECKPOINTS, checkpoints, unread
 from tests.harness.waiting import pause_s
@@ -72,7 +73,7 @@ async def test_heartbeats_end_when_the_source_is_not_read(regions, trouble, monk
     elif trouble == "stop":
         regions.east.recreate("t")
     elif trouble == "kafka":
-        monkeypatch.setattr(regions.source._log, "list_topics", fail)
+        monkeypatch.setattr(regions.source.log, "list_topics", fail)
     else:
         path = "/mirror/pause" if trouble == "pause" else "/mirror/remove"
         await regions.ask(regions.target, path, {"from": "east", "topic": "t"})

@@ -7,7 +7,8 @@ import pytest
 from connectors.memory import MemoryLog
 from schemas.errors import InvalidChangeError
 from streams.audit import write_act
-from streams.mirror.rules.rules import Rule, stored_rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.stored import stored_rule
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror_files import IDENTITY
 from tests.harness.simulated.mirror_regions import Cluster
@@ -32,8 +33,8 @@ def owned(mirror):
 
 async def pause_and_resume(mirror, topic, source="a"):
     for paused in (True, False):
-        rule = replace(mirror.covering_rule(source, topic), paused=paused)
-        await mirror.change(source, topic, rule)
+        rule = replace(mirror.rules.covering(source, topic), paused=paused)
+        await mirror.rule_store.save([rule])
 
 
 async def test_each_partition_goes_to_a_process_whose_file_selects_it(processes):
@@ -117,7 +118,7 @@ async def test_a_process_does_not_report_the_rules_of_another_source(processes):
     from_a, from_c = processes.start(a, b), processes.start(c, b, aliases=("C", "B"))
     await pause_s(10)
     await pause_and_resume(from_a, "x")
-    await from_a.change("a", "z", Rule("a", "z"))
+    await from_a.rule_store.save([Rule("a", "z")])
 
     assert await processes.states(from_c) == {"y": "up"}
 
@@ -134,20 +135,20 @@ async def test_a_pause_that_has_ended_does_not_outlive_the_file(processes, pause
     mirror = processes.start(a, b, "topics.exclude = private")
 
     assert await processes.states(mirror) == {"public": "up"}
-    assert (b.values("A.private"), mirror.overrides()) == ("", [])
+    assert (b.values("A.private"), mirror.rule_store.overrides()) == ("", [])
 
 
 async def test_a_pause_holds_when_the_file_changes(processes):
     a, b = Cluster("x"), Cluster()
     mirror = processes.start(a, b)
     await pause_s(10)
-    await mirror.change("a", "x", replace(mirror.covering_rule("a", "x"), paused=True))
+    await mirror.rule_store.save([replace(mirror.rules.covering("a", "x"), paused=True)])
     await processes.stop(mirror)
 
     mirror = processes.start(a, b, "topics = x.*\nsync.topic.acls.enabled = false")
 
     assert (await processes.states(mirror))["x"] == "paused"
-    assert not mirror.rule("a", "x").follow_acls
+    assert not mirror.rules.get("a", "x").follow_acls
 
 
 @pytest.mark.parametrize(
@@ -163,18 +164,18 @@ async def test_a_command_that_contradicts_the_file_is_reported(processes, topic,
     a, b = Cluster("private", "public", "other"), Cluster()
     mirror = processes.start(a, b, "topics = p.*\ntopics.exclude = private")
     await pause_s(10)
-    await mirror.change("a", topic, rule)
+    await (mirror.rule_store.save([rule]) if rule else mirror.rule_store.remove("a", topic))
 
     rows = await processes.rows(mirror)
 
-    (override,) = mirror.overrides()
+    (override,) = mirror.rule_store.overrides()
     assert text in override.text
     warnings = [warning for row in rows.values() for warning in row["warnings"]]
     assert warnings == [f"RuleConflict: {override.text}"] * (topic == "private")
-    await mirror.follow_file("a", topic)
-    assert (await processes.states(mirror), mirror.overrides()) == ({"public": "up"}, [])
+    await mirror.rule_store.follow_file("a", topic)
+    assert (await processes.states(mirror), mirror.rule_store.overrides()) == ({"public": "up"}, [])
     with pytest.raises(InvalidChangeError, match="no command has stored"):
-        await mirror.follow_file("a", "unknown")
+        await mirror.rule_store.follow_file("a", "unknown")
 
 
 async def test_a_file_with_other_sources_for_the_same_pair_is_reported(processes):
@@ -192,12 +193,12 @@ async def test_a_pause_by_the_last_release_gets_the_newer_options(processes):
     a, b = Cluster("x"), Cluster()
     mirror = processes.start(a, b)
     await processes.stop(mirror)
-    rule = replace(mirror.covering_rule("a", "x"), paused=True)
+    rule = replace(mirror.rules.covering("a", "x"), paused=True)
     newer = ("defaults_from", "exclude_settings", "literal_acls", "from_file")
     for key, value in stored_rule(rule.key, rule).items():
         await save_setting(MemoryLog(b), key, value and {k: value[k] for k in value.keys() - newer})
 
     mirror = processes.start(a, b)
 
-    assert (await processes.states(mirror), mirror.overrides()) == ({"x": "paused"}, [])
-    assert mirror.rule("a", "x").literal_acls
+    assert (await processes.states(mirror), mirror.rule_store.overrides()) == ({"x": "paused"}, [])
+    assert mirror.rules.get("a", "x").literal_acls

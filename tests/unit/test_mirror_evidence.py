@@ -10,7 +10,7 @@ from streams.mirror.model.source_topic import SourceTopic
 from streams.mirror.positions.decision import Decision
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.messages import SourceReport
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.target.evidence import Evidence
 from streams.mirror.target.partition import Partition, Phase, Transitions
 from streams.mirror.target.partition_status import Surroundings, is_up, status_of

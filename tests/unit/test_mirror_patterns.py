@@ -10,8 +10,11 @@ import yaml
 from dwcp.config.mirror import MirrorConfig
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups.homes import Home, Homes
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.patterns import Pattern, parse
-from streams.mirror.rules.rules import Rule, make_rule, rule_for, target_name
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import rule_for
 
 NAMES = ["".join(name) for size in range(1, 5) for name in itertools.product("abA.", repeat=size)]
 

@@ -7,7 +7,7 @@ import pytest
 from schemas.errors import InvalidChangeError
 from streams.mirror.model.copy_status import CopyStatus, joined_rows, topic_row
 from streams.mirror.rules.commands import plan_add, plan_pause, plan_resume, removal_warnings
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 
 RULE = Rule("east", "t")
 PATTERN = Rule("east", "*")

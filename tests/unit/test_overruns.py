@@ -3,7 +3,9 @@
 import pytest
 
 from streams.mirror.positions.overruns import application_ids, loss_ahead, read_loss, with_gap
-from streams.mirror.rules.rules import RULES, Rule, Rules, stored_rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 
 OTHER = "RecordsSkipped: `resume --at next` passed over records of t/0"
 
@@ -42,9 +44,9 @@ def test_the_applications_that_may_purge_a_topic(topic, ids):
 
 def test_the_option_is_stored_where_the_first_release_does_not_look():
     rule, rules = Rule("east", "t", on_overrun="continue"), Rules()
-    settings = stored_rule(rule.key, rule)
+    settings, loader = stored_rule(rule.key, rule), RuleLoader(rules)
     for key, value in settings.items():
-        rules.load(key.removeprefix(RULES), value)
+        loader.load(key.removeprefix(RULES), value)
 
     assert rules.all() == [rule]
     assert "on_overrun" not in settings["mirror/east/t"]

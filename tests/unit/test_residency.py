@@ -9,7 +9,9 @@ from connectors.log import LogRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from streams.mirror.rules.rules import Rules
 from streams.mirror.source.session import MirrorSource, SourceSettings
+from streams.mirror.topics.mark_store import MarkStore
 from streams.residency import Residency
+from streams.settings_topic import SettingsView
 from streams.state.outcomes import Position
 from streams.state.partition import PartitionState
 from tests.harness.events import APPENDED_MS, batch, event, put
@@ -57,7 +59,7 @@ async def test_a_source_refuses_a_topic_also_to_a_target_that_never_asked_whethe
         window_bytes=1 << 20,
         flush_s=0.0,
         regions=("west",),
-        own_rules=Rules(),
+        marks=MarkStore(SettingsView(log), Rules()),
         residency=RULES,
     )
     link = (answers.append, lambda _traffic, _unit: None)

@@ -12,7 +12,7 @@ from schemas.registry import Record
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_ids import OpenedBatch, SchemaId, without_id
 from streams.mirror.registry.schema_translator import SchemaTranslator
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.virtual_time import run
 
 

@@ -49,7 +49,7 @@ class RemainsSearch:
         }
 
     def _may_learn(self, region: str, subject: str) -> bool:
-        return key_space_of(subject) not in self._mirror.residency.kept_from(region)
+        return key_space_of(subject) not in self._mirror.settings.residency.kept_from(region)
 
     async def _ask(self, region: str, query: Json) -> Json:
         reason = "the route to it passes a region that residency.key_spaces excludes"
@@ -74,7 +74,7 @@ class RemainsSearch:
         return {"readable": list(readable.values()), "unsearched": unsearched}
 
     async def _topics(self) -> list[str]:
-        rows = self._mirror.to_json() + self._mirror.expected_rows()
+        rows = self._mirror.to_json() + self._mirror.status.expected_rows()
         mirrored = {row["topic" if row["from"] == self._region else "target"] for row in rows}
         prefixes = tuple(f"{region}." for region in self._mirror.regions)  # also of removed rules
         existing = sorted(await self._log.list_topics())

@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 
 from schemas.access_errors import TlsError
-from schemas.errors import DwcpError, PeerRefusedError
+from schemas.errors import DwcpError, PeerRefusedError, first_error
 from streams.links.io.outbound import OutboundLink
 from streams.links.io.outbound_settings import OutboundSettings
 
@@ -27,7 +27,7 @@ async def run_sender(outgoing: OutboundSettings) -> None:
         try:
             await _serve(outgoing)
         except* DwcpError as group:
-            error = _first(group)
+            error = first_error(group)
             is_refused = isinstance(error, PeerRefusedError | TlsError)
             status.cuts += status.state == "up"
             status.state = "refused" if is_refused else "down"
@@ -72,11 +72,3 @@ async def _run_to_the_end(shipping: OutboundLink, moved: asyncio.Event) -> None:
         finally:
             running.cancel()
             await asyncio.gather(running, moving, return_exceptions=True)
-
-
-def _first(group: BaseExceptionGroup[DwcpError]) -> DwcpError:
-    error: BaseException = group
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    assert isinstance(error, DwcpError), "a group of our errors"
-    return error

@@ -8,12 +8,14 @@ from typing import Final, NamedTuple
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.cutover.commit_markers import marker_notes
 from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
-from streams.mirror.mirror import Mirror
+from streams.mirror.cutover.reversal import Reverser
+from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.copy_status import CATCHING_UP, UP, Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rules import match_rules, selection
+from streams.mirror.rules.store import RuleStore
 
 QUIET_S: Final = 2.0  # for which the source must not have grown
 BEGIN_S: Final = 20.0  # for reversed partitions to store their first position
@@ -38,7 +40,11 @@ class Order(NamedTuple):
 
 
 async def promote(
-    mirror: Mirror, order: Order, status: Status, settle: Callable[[], Awaitable[None]]
+    store: RuleStore,
+    reverser: Reverser,
+    order: Order,
+    status: Status,
+    settle: Callable[[], Awaitable[None]],
 ) -> Json:
     """Stop mirroring same-named topics for good; `settle` is `Settler.settle_region`.
 
@@ -46,18 +52,18 @@ async def promote(
         InvalidChangeError: There is no such mirror topic.
         LogError: This region's Kafka is unavailable, or a mirrored record may still be committed.
     """
-    source = order.source
-    await mirror.read_rules()
-    names = await mirror.reverser.same_named(source, order.topic)
+    source, inspector = order.source, reverser.inspector
+    await store.catch_up()
+    names = await reverser.same_named(source, order.topic)
     # A topic that has no mirror topic yet is the one that lacks the most.
-    selected = selection(mirror.rules_of(source), order.topic)
+    selected = selection(store.rules.of(source), order.topic)
     unfilled = (
         row["topic"]
         for row in await status()
         if row["from"] == source and row["partitions"] and row["cause"] != Cause.REFUSED
     )
     names = sorted({*names, *filter(selected.matches, unfilled)})
-    rules = match_rules(mirror.rules_of(source), names)
+    rules = match_rules(store.rules.of(source), names)
     topics = [name for name, rule in rules.items() if rule.same_name]
     if not topics:
         remedy = (
@@ -65,16 +71,16 @@ async def promote(
             "other mirror topics need no promotion: use `dwcp mirror remove`"
         )
         raise InvalidChangeError("topic", order.topic, remedy)
-    mirror.require_current_nodes("topic", order.topic)
-    earlier = _ends(await _source_partitions(mirror, source, topics))
+    store.require_current_nodes("topic", order.topic)
+    earlier = _ends(await _source_partitions(inspector, source, topics))
 
     async def our_rows() -> list[Row]:
         return [row for row in await status() if row["from"] == source and row["topic"] in topics]
 
     async def report() -> Json:
         rows = await our_rows()
-        at_source = await _source_partitions(mirror, source, topics) if earlier else []
-        doubts = await mirror.reverser.doubts(source, at_source)
+        at_source = await _source_partitions(inspector, source, topics) if earlier else []
+        doubts = await reverser.doubts(source, at_source)
         return promotion_report(topics, rows, earlier, _ends(at_source), doubts)
 
     await asyncio.sleep(QUIET_S if earlier else 0)
@@ -82,8 +88,8 @@ async def promote(
     pending = [name for name in topics if not rules[name].promoted]
     # A repeated command settles again: the first may have failed at that.
     if order.goes_ahead(result["problems"] if pending else ()):
-        await mirror.change_all(
-            replace(mirror.covering_rule(source, name), paused=True, promoted=True)
+        await store.save(
+            replace(store.rules.covering(source, name), paused=True, promoted=True)
             for name in pending
         )
         try:
@@ -93,20 +99,20 @@ async def promote(
             remedy = "repeat the command, and start no producer before it succeeds"
             raise LogUnavailableError(f"{text} ({error}): {remedy}") from error
         result, pending = await report(), []  # a late producer may have written meanwhile
-    result["warnings"] += acl_warnings((rules[name] for name in topics), mirror.inspector.region)
+    result["warnings"] += acl_warnings((rules[name] for name in topics), inspector.region)
     return result | {"notes": marker_notes(topics), "topics": topics, "promoted": not pending}
 
 
-async def reverse(mirror: Mirror, order: Order, status: Status) -> Json:
+async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: Status) -> Json:
     """Mirror topics that were promoted in another region back into their originals here.
 
     Raises:
         InvalidChangeError: They are not promoted, or share no past with the topics here.
         LogError: A Kafka is unavailable, or there is no link.
     """
-    source, reverser = order.source, mirror.reverser
-    mirror.require_current_nodes("topic", order.topic)
-    await mirror.read_rules()
+    source = order.source
+    store.require_current_nodes("topic", order.topic)
+    await store.catch_up()
     topics = await reverser.promoted_topics(source, order.topic)
     # Under an earlier rule, a takeover may have found the place of only some partitions.
     unplaced = {
@@ -118,7 +124,7 @@ async def reverse(mirror: Mirror, order: Order, status: Status) -> Json:
     }
     positions = await reverser.positions(source)
     # After a restore, the rule and its positions are those of the topic that was lost.
-    for row in await mirror.inspector.partitions(source, topics):
+    for row in await reverser.inspector.partitions(source, topics):
         position = positions.get((row["topic"], row["partition"]))
         if position is not None and position.topic_id != row["topic_id"]:
             unplaced.add(row["topic"])
@@ -129,7 +135,7 @@ async def reverse(mirror: Mirror, order: Order, status: Status) -> Json:
     warnings = [f"{name} is mirrored from {source} already" for name in done]
     if pending and order.goes_ahead(problems):
         # A rule that was added earlier has stopped, because the topic holds records.
-        await mirror.change_all(
+        await store.save(
             (replace(plan.rule, resume_at="again", resumed_ms=wall_ms()) for plan in pending),
             {plan.rule.key: plan.reversal for plan in pending if plan.reversal},
         )
@@ -170,10 +176,12 @@ async def _await_begin(source: str, topics: Collection[str], status: Status) -> 
             return [f"{name} is not being mirrored yet: {why}" for name, why in held_up.items()]
 
 
-async def _source_partitions(mirror: Mirror, source: str, topics: Sequence[str]) -> list[Json]:
+async def _source_partitions(
+    inspector: Inspector, source: str, topics: Sequence[str]
+) -> list[Json]:
     try:
         async with asyncio.timeout(ANSWER_S):
-            return await mirror.inspector.partitions(source, topics)
+            return await inspector.partitions(source, topics)
     except (QueryError, TimeoutError):
         return []
 

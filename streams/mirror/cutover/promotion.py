@@ -7,7 +7,7 @@ from typing import Any
 from connectors.log import TopicPartition
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 
 SourceEnds = Mapping[TopicPartition, int]
 """The high watermark of each source partition that answered."""

@@ -22,8 +22,9 @@ from streams.mirror.positions.records import Position, due_reversal
 from streams.mirror.positions.stored_slots import stored_positions
 from streams.mirror.protocol.queries import Json
 from streams.mirror.protocol.units import NO_EPOCH
-from streams.mirror.rules.fields import AT_EARLIEST
-from streams.mirror.rules.rules import Rule, Rules, make_rule, rule_for, selection
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.rule import AT_EARLIEST, Rule
+from streams.mirror.rules.rules import Rules, rule_for, selection
 from streams.mirror.translation.translator import (
     NothingMirroredError,
     NotTranslatableError,
@@ -79,8 +80,8 @@ class Reverser:
         self._log = log_
         self._rules = rules
         self._translator = translator
-        self._inspector = translator.inspector
-        self._inspector.queries.handlers |= {
+        self.inspector = translator.inspector
+        self.inspector.queries.handlers |= {
             "promoted": self._answer_promoted,
             "handover": self._answer_handover,
         }
@@ -118,8 +119,8 @@ class Reverser:
         Raises:
             InvalidChangeError: None, or it still mirrors one of them.
         """
-        region = self._inspector.region
-        reply = await self._inspector.queries.ask(source, "promoted", {"pattern": text})
+        region = self.inspector.region
+        reply = await self.inspector.queries.ask(source, "promoted", {"pattern": text})
         if reply["mirrored"]:
             name = reply["mirrored"][0]
             command = f"dwcp mirror promote {name} --from {region} --to {source}"
@@ -140,7 +141,7 @@ class Reverser:
         Raises:
             InvalidChangeError: The two topics do not share the past that the positions claim.
         """
-        reply = await self._inspector.queries.ask(source, "handover", {"topic": topic})
+        reply = await self.inspector.queries.ask(source, "handover", {"topic": topic})
         rule = self._rule(source, topic, reply["options"])
         descriptions = await self._log.inspect_topics([topic])
         if not descriptions or not any((await self._log.end_offsets(topic)).values()):
@@ -191,7 +192,7 @@ class Reverser:
             )
         options = {name: old_options[name] for name in old_options.keys() & _KEPT_OPTIONS}
         fields = options | {"from": source, "topic": topic, "same_name": True}
-        return make_rule(self._inspector.region, fields)
+        return make_rule(self.inspector.region, fields)
 
     def stored(self, source: str, topic: str) -> ReversalPlan | None:
         """Return the plan of a topic that is mirrored from that region by now."""
@@ -221,7 +222,7 @@ class Reverser:
     async def _plan_partition(
         self, source: str, home: TopicDescription, number: int, handover: Handover
     ) -> ReversedPartition:
-        inspector, tp = self._inspector, (home.info.name, number)
+        inspector, tp = self.inspector, (home.info.name, number)
         bounds = await inspector.bounds(inspector.region, *tp)
         end = bounds.high_watermark
         if bounds.last_stable_offset < end:
@@ -245,7 +246,7 @@ class Reverser:
 
         The outage may have cost our log records that had been mirrored; those come back.
         """
-        inspector, tp = self._inspector, (home.info.name, number)
+        inspector, tp = self.inspector, (home.info.name, number)
         theirs, ours = handover.promoted_end, min(handover.home_end, end)
         if handover.leader_epoch >= 0:
             position = EpochOffset(handover.home_end, handover.leader_epoch)
@@ -280,7 +281,7 @@ class Reverser:
 
     async def _answer_handover(self, peer: str, query: Json) -> Json:
         name = str(query["topic"])
-        if refusal := self._inspector.refusal(name, peer):
+        if refusal := self.inspector.refusal(name, peer):
             raise ResidencyError(refusal)
         topic = described(await self._log.inspect_topics([name]), name)
         rule = rule_for(self._rules.of(peer), name) or Rule(peer, name)
@@ -302,7 +303,7 @@ class Reverser:
         return planned and Handover(planned.target, planned.source, NO_EPOCH, reversal.topic_id)
 
     async def _handover(self, origin: Origin, topic: TopicDescription) -> Handover:
-        start = (await self._inspector.bounds(self._inspector.region, *origin[1:])).start_offset
+        start = (await self.inspector.bounds(self.inspector.region, *origin[1:])).start_offset
         try:
             copy = await self._translator.copy(origin, topic)
         except NothingMirroredError:

@@ -9,7 +9,7 @@ from connectors.log import TopicPartition
 from schemas.registry import Record
 from streams.mirror.offset_sync.exchange import GroupReceiver
 from streams.mirror.protocol.messages import request
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.upstream import Upstream
 

@@ -7,7 +7,7 @@ from streams.mirror.model.copy_status import CATCHING_UP, UP
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.slots import Slots
 from streams.mirror.protocol.mirrormaker_records import heartbeat_record
-from streams.mirror.rules.rules import is_control, target_name
+from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.target.task import MirrorTask
 
 

@@ -25,7 +25,7 @@ from streams.mirror.mirrormaker.resume_offset import (
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, Seam
 from streams.mirror.model.timing import now_s
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.start_finder import Outcome
 from streams.mirror.topics.topic import MirroredTopic

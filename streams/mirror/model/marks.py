@@ -67,6 +67,10 @@ class Marks:
             del marks[origin]  # it queues anew for another topic of this name
         marks[origin] = mark
 
+    def clear(self) -> None:
+        """Forget all marks."""
+        self._marks.clear()
+
     def get(self, target: str, origin: Origin) -> Mark | None:
         """Return a rule's mark for a topic's name."""
         return self._marks.get(target, {}).get(origin)

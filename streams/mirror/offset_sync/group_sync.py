@@ -12,13 +12,13 @@ from schemas.errors import LogError
 from streams.kafka_access import group_of
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup
-from streams.mirror.groups.homes import Home, Homes, matches
+from streams.mirror.groups.homes import Home, matches
 from streams.mirror.groups.names import spelled_group
 from streams.mirror.groups.remote_groups import RemoteGroups
 from streams.mirror.groups.rotation import Rotation
 from streams.mirror.groups.rounds import Rounds, for_each
 from streams.mirror.groups.state_check import StateCheck
-from streams.mirror.groups.stored_homes import HOMES, StoredHomes
+from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
 from streams.mirror.offset_sync.move_check import check_move
@@ -27,8 +27,6 @@ from streams.mirror.offset_sync.reports import sync_state, unmatched_rules
 from streams.mirror.offset_sync.results import GroupResult
 from streams.mirror.offset_sync.stored_groups import StoredGroups
 from streams.mirror.translation.translator import Translator
-
-__all__ = ["HOMES", "LOOK_S", "GroupSync"]
 
 log = structlog.get_logger(__name__)
 
@@ -65,11 +63,12 @@ class GroupSync:
         self,
         region: str,
         log_: Log,
-        homes: Homes,
+        stored_homes: StoredHomes,
         translator: Translator,
         is_mirrored: Callable[[str, str], bool],
     ) -> None:
-        self.homes = homes
+        self.stored_homes = stored_homes
+        self.homes = homes = stored_homes.homes
         self.queries = translator.inspector.queries
         self.at_home = HomeGroups(region, log_, homes, translator)
         self.remote = RemoteGroups(self.queries, translator.slots)
@@ -87,7 +86,6 @@ class GroupSync:
         self._settled: dict[tuple[str, str], _Settled] = {}
         self._rotation = Rotation()
         self._syncing = asyncio.Lock()
-        self._stored_homes = StoredHomes(log_, homes)
         self._watch = OffsetWatch()
         self._state_check = StateCheck(log_, translator, is_mirrored)
         self._rounds = Rounds(self._sync_now)
@@ -97,7 +95,7 @@ class GroupSync:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._repeat(self.at_home.poll))
             tasks.create_task(self._repeat(self._sync_all))
-            tasks.create_task(self._repeat(self._stored_homes.repair))
+            tasks.create_task(self._repeat(self.stored_homes.repair))
 
     async def rows(
         self, pattern: str = "*", *, check: bool = False, commit: bool = False
@@ -198,21 +196,13 @@ class GroupSync:
         Raises:
             LogError: Kafka did not take it, or does not tell what was said before.
         """
-        await self._stored_homes.save(homes)
-
-    async def read_homes(self) -> None:
-        """Read what commands have said up to now; raises LogError."""
-        await self._stored_homes.read()
-
-    def on_home(self, _: str, value: dict[str, Any]) -> None:
-        """Take what `dwcp.settings` says."""
-        self._stored_homes.on_record(Home(**value))
+        await self.stored_homes.save(homes)
 
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         while True:
             try:
                 if not self.homes.is_complete:
-                    await self.read_homes()
+                    await self.stored_homes.read()
                 await step()
             except LogError as error:
                 log.warning("groups.unknown", error=str(error))

@@ -14,7 +14,8 @@ from streams.mirror.model.problems import OFFSETS_INCOMPARABLE, Cause
 from streams.mirror.offset_sync.carrier import Carried
 from streams.mirror.offset_sync.move_check import check_move
 from streams.mirror.positions.overruns import loss_ahead, read_loss
-from streams.mirror.rules.rules import Rules, match_rules, target_name
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rules import Rules, match_rules
 from streams.mirror.translation.partition_offsets import TranslatedOffset
 from streams.mirror.translation.translator import (
     Copy,

@@ -37,6 +37,7 @@ from streams.mirror.sharing.selection import Selection
 from streams.mirror.sharing.topic_order import TopicOrder
 from streams.ownership.assignment import Assignment, Share
 from streams.ownership.io.membership import Membership
+from streams.settings_topic import SettingsView
 
 __all__ = ["Position", "Slot", "Slots", "Stored"]
 
@@ -336,8 +337,12 @@ class Slots:
         count: int = 1,
         selection: Selection | None = None,
         rules: Rules | None = None,
+        view: SettingsView | None = None,
     ) -> None:
-        self._roster_of = partial(Roster, log_, selection or Selection((), {}), rules or Rules())
+        self._view = view = view or SettingsView(log_)
+        self._roster_of = partial(
+            Roster, log_, view, selection or Selection((), {}), rules or Rules()
+        )
         self.roster = self._roster_of()
         self.count = count
         self.held = frozenset(range(count))
@@ -345,7 +350,7 @@ class Slots:
         self._region = region
         self._share: Share | None = None
         self._membership = Membership()
-        self._order = TopicOrder(log_)
+        self._order = TopicOrder(view)
         self._slots: dict[tuple[str, int], Slot] = {}
         self._writers: dict[str, SharedWriter] = {}  # by source region
         self._revoked: list[Slot] = []
@@ -369,7 +374,7 @@ class Slots:
         """Follow a rebalance: all slots are revoked, and positions must be read again."""
         self.held, self._share = assignment.partitions, assignment.share
         self._membership = Membership(assignment.confirm)
-        self._order = TopicOrder(self._log)  # read anew, as a node that has just joined does
+        self._order = TopicOrder(self._view)  # counts anew, as a node that has just joined does
         self.roster = self._roster_of(assignment.colleagues if self._is_shared else ())
         for slot in self._slots.values():
             slot.is_revoked = True

@@ -9,7 +9,7 @@ from streams.mirror.model import copy_status as status
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.source_topic import SourceTopic
 from streams.mirror.protocol.units import NO_EPOCH
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 
 EVIDENCE: Final = "mirror-evidence"  # capability: leader epochs, watermarks and states
 

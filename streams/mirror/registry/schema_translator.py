@@ -18,7 +18,8 @@ from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_ids import NO_NUMBER, OpenedBatch, SchemaId, name_of, subject
-from streams.mirror.rules.rules import Rule, target_name
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rule import Rule
 
 log = structlog.get_logger(__name__)
 

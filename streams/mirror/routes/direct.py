@@ -20,16 +20,22 @@ from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
+from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.mirror import Mirror
-from streams.mirror.offset_sync.group_sync import HOMES, LOOK_S
+from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.stored_slots import StoredSlots
 from streams.mirror.protocol.queries import Json, Queries, QueryClient, QueryServer
+from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.routes.restore import LostTopics
-from streams.mirror.rules.rules import RULES, SAME_NAMED, Rule, Rules, is_internal, match_rules
+from streams.mirror.rules.naming import is_internal
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules, match_rules
+from streams.mirror.rules.stored import RULES, RuleLoader
 from streams.mirror.source.catalog import DENIED_RETRY_S
+from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.translation.translator import Translator
-from streams.settings_topic import follow_settings
+from streams.settings_topic import SettingsView
 
 log = structlog.get_logger(__name__)
 
@@ -90,9 +96,8 @@ class DirectSource:
         self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
         self._all_groups = self._queries.handlers["groups"]
         self._queries.handlers["groups"] = self._answer_groups
-        self._lost = LostTopics(self._target, mirror.log, source, source_log)
+        self._lost = LostTopics(self._target, mirror.log, mirror.marks, source, source_log)
         self._moves: dict[str, Home] = {}
-        mirror.source_logs[source] = source_log
         mirror.homes.is_foreign = self._is_foreign
 
     async def run(self) -> None:
@@ -107,13 +112,13 @@ class DirectSource:
 
     async def _serve_until_linked(self) -> None:
         ours = self._mirror.inspector.queries
+        view = SettingsView(self._log)
+        marks = MarkStore(view, self._source_rules)
         jobs = (
-            self._mirror.take_from_kafka(
-                self._source, self._log, (self._source_rules, self._hidden_regions)
-            ),
+            take_from_kafka(self._mirror, self._source, self._log, (marks, self._hidden_regions)),
             _connect(ours, self._target, self._queries, self._source),
             _connect(self._queries, self._source, ours, self._target),
-            self._follow_source_settings(),
+            self._follow_source_settings(view),
             self._keep_reading_groups(),
             self._keep_finding_lost(),
         )
@@ -125,7 +130,7 @@ class DirectSource:
             for task in tasks:
                 task.cancel()
 
-    async def _follow_source_settings(self) -> None:
+    async def _follow_source_settings(self, view: SettingsView) -> None:
         description: TopicDescription | LogError | None = None
         while True:
             with contextlib.suppress(LogError):  # the catalog reports an unreachable source
@@ -140,26 +145,25 @@ class DirectSource:
         self._source_rules.change(any_copy.key, any_copy)
         self._source_peers.add(self._target)
         # MirrorMaker's file says by its exclusions which names are those of mirror topics.
-        if not any(rule.defaults_from for rule in self._mirror.rules_of(self._source)):
+        if not any(rule.defaults_from for rule in self._mirror.rules.of(self._source)):
             self._hidden_regions.add(self._target)
-        await follow_settings(self._log, "", self._on_setting, lambda: None)
+        loader = RuleLoader(self._source_rules, lambda source: source == self._target)
+        view.subscribe(RULES, loader.load)  # a promoted topic is no copy
+        view.subscribe(HOMES, self._on_home)
+        await view.follow()
 
     async def _keep_finding_lost(self) -> None:
         rules = self._source_rules
         while True:
             await asyncio.sleep(RETRY_S)
-            wanted = match_rules(self._mirror.rules_of(self._source), rules.standbys())
+            wanted = match_rules(self._mirror.rules.of(self._source), rules.standbys())
             try:
                 rules.restored = await self._lost.among([n for n in wanted if wanted[n].same_name])
             except LogError as error:
                 log.warning("mirror.topics_unknown", source=self._source, error=str(error))
 
-    def _on_setting(self, key: str, value: Any) -> None:
-        if key.startswith(SAME_NAMED):
-            self._source_rules.same_named.add(key.removeprefix(SAME_NAMED))
-        elif key.startswith(RULES) and key.partition("/")[2].startswith(f"{self._target}/"):
-            self._source_rules.load(key.removeprefix(RULES), value)  # a promoted topic is no copy
-        elif key.startswith(HOMES) and (home := Home(**value)).before and home.region:
+    def _on_home(self, _: str, value: Any) -> None:
+        if (home := Home(**value)).before and home.region:
             self._moves[home.group] = home
 
     def _is_foreign(self, home: Home) -> bool:
@@ -197,7 +201,7 @@ class DirectSource:
         come back only for a group that a command has named.
         """
         names = {origin.topic for group in all_groups.values() for origin in group.positions}
-        mirrored = match_rules(self._mirror.rules_of(self._source), names)
+        mirrored = match_rules(self._mirror.rules.of(self._source), names)
         named = {*patterns} - {"*"}
         groups = {}
         for name, group in all_groups.items():
@@ -223,7 +227,7 @@ class DirectSource:
     def _refusal(self, topic: str, peer: str) -> str:
         if is_internal(topic):
             return f"{topic} is Kafka's or DWCP's own topic"
-        return self._mirror.residency.refusal(topic, peer)
+        return self._mirror.settings.residency.refusal(topic, peer)
 
 
 async def _connect(asker: Queries, asker_region: str, answerer: Queries, region: str) -> None:

@@ -2,7 +2,8 @@
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -10,8 +11,16 @@ import structlog
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.regions import REGION_TOPIC, check_owner, region_of
-from schemas.errors import DwcpError, LogError
+from schemas.errors import DwcpError, LogError, first_error
+from schemas.registry import Record
 from streams.mirror.mirror import Mirror
+from streams.mirror.protocol.messages import EVIDENCE, SourceNode
+from streams.mirror.rules.rules import Rules
+from streams.mirror.source.session import MirrorSource
+from streams.mirror.target.upstream import Upstream
+from streams.mirror.topics.mark_store import MarkStore
+from streams.settings_topic import SettingsView
+from transport.amst.traffic import Traffic
 
 log = structlog.get_logger(__name__)
 
@@ -67,7 +76,7 @@ async def copy_from_kafka(
                 await asyncio.sleep(RETRY_S)
                 continue
             async with asyncio.TaskGroup() as tasks:
-                copying = tasks.create_task(mirror.take_from_kafka(peer, peer_log))
+                copying = tasks.create_task(take_from_kafka(mirror, peer, peer_log))
                 # A link takes over by itself, so it does not matter how soon this ends.
                 while is_cut_off() and await _is_still_enabled(peer_log):
                     await asyncio.wait([copying], timeout=SWITCH_S)
@@ -75,6 +84,46 @@ async def copy_from_kafka(
         except* DwcpError as group:
             log.warning("mirror.fallback_failed", peer=peer, error=str(group.exceptions[0]))
             await asyncio.sleep(RETRY_S)
+
+
+async def take_from_kafka(
+    mirror: Mirror, source: str, log_: Log, direct: tuple[MarkStore, Collection[str]] | None = None
+) -> None:
+    """Offer another region's Kafka to its task: the source's end runs here, too.
+
+    A `DirectSource` gives the source's marks, rules and peers. A fallback does not know its rules;
+    the source's nodes refuse loops.
+    """
+    peers = sorted(mirror.regions - {source})
+    marks, regions = direct or (MarkStore(SettingsView(log_), Rules()), peers)
+    settings = replace(
+        mirror.source_settings(),
+        has_window=False,
+        regions=regions,
+        marks=marks,
+        groups=None,
+        registry=None,
+    )
+    node = SourceNode(
+        source, "", (), frozenset({EVIDENCE}), is_fallback=True, is_direct=bool(direct)
+    )
+    upstreams: list[Upstream] = []
+
+    def send(answer: Record) -> None:
+        upstreams[0].on_answer(answer)
+
+    def submit(traffic: Traffic, unit: bytes) -> None:
+        upstreams[0].on_unit(traffic, unit)
+
+    local_source = MirrorSource(
+        settings, log_, mirror.settings.region, {}, (send, submit), node.capabilities
+    )
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(mirror.take(node, local_source.on_request, upstreams.append))
+            tasks.create_task(local_source.run())
+    except* DwcpError as group:
+        raise first_error(group) from None
 
 
 async def _is_still_enabled(peer_log: Log) -> bool:

@@ -14,7 +14,6 @@ import structlog
 from connectors.log import Log, PartitionOffsets, TopicDescription
 from streams.kafka_access import group_of, sources_of_group
 from streams.mirror.model.timing import now_s
-from streams.mirror.rules.rules import Rules
 from streams.mirror.topics.mark_store import MarkStore
 
 log = structlog.get_logger(__name__)
@@ -23,14 +22,16 @@ STOPPED_S: Final = 60.0  # a flow that was seen running more recently may only b
 
 
 class LostTopics:
-    """For one source; `region` and `log_` are ours. Its coroutines raise LogError."""
+    """For one source; `region`, `log_` and `marks` are ours. Its coroutines raise LogError."""
 
-    def __init__(self, region: str, log_: Log, source: str, source_log: Log) -> None:
+    def __init__(
+        self, region: str, log_: Log, marks: MarkStore, source: str, source_log: Log
+    ) -> None:
         self._region = region
         self._log = log_
         self._source = source
         self._source_log = source_log
-        self._store = MarkStore(log_, Rules())
+        self._store = marks
         self._fed_at_s = -math.inf
         self._denied_groups: set[str] = set()
 

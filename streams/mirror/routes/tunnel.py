@@ -16,7 +16,7 @@ from schemas.errors import DwcpError, MalformedMessageError
 from schemas.registry import Record, decode_bare, encode_bare
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
-from streams.mirror.rules.rules import is_control
+from streams.mirror.rules.naming import is_control
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream
 from transport.amst.traffic import Traffic
@@ -82,7 +82,7 @@ async def take_from_distant(
             wanted = {
                 region
                 for region in distant_regions()
-                if any(is_control(rule.topic) for rule in mirror.rules_of(region))
+                if any(is_control(rule.topic) for rule in mirror.rules.of(region))
             }
             for region in running.keys() - wanted:
                 running.pop(region).cancel()

@@ -10,8 +10,10 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, STORED_WARNINGS
-from streams.mirror.rules.fields import AT_EARLIEST, AT_LATEST, start_time_ms
-from streams.mirror.rules.rules import Rule, match_rules, rule_for, target_name
+from streams.mirror.rules.fields import start_time_ms
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST, Rule
+from streams.mirror.rules.rules import match_rules, rule_for
 
 
 class Plan(NamedTuple):

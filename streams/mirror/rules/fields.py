@@ -1,19 +1,111 @@
-"""Checks the fields of a rule that select topics, name their mirror topics and start them. Pure."""
+"""Makes a rule of the fields that a file or a command gives, and checks them. Pure."""
 
+import math
 import re
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 from schemas.errors import InvalidChangeError
+from schemas.ids import check_region
+from streams.mirror.rules.naming import RESERVED, is_control, is_internal
 from streams.mirror.rules.patterns import EXCLUDES_MAX, TOPIC_GLOB, Pattern, regex_hint
-
-RESERVED: Final = ("__", "dwcp.")  # begin the names of Kafka's and DWCP's own topics
-AT_EARLIEST: Final = "earliest"
-AT_LATEST: Final = "latest"
+from streams.mirror.rules.rule import (
+    AT_EARLIEST,
+    AT_LATEST,
+    GIVEN_FIELDS,
+    PRIORITIES,
+    PUBLIC_NAMES,
+    OnOverrun,
+    Rule,
+)
 
 _TOPIC: Final = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
+_TYPES: Final[Mapping[str, Any]] = (
+    GIVEN_FIELDS
+    | {"limit_mib_s": (int, float), "at": (str, int)}
+    | dict.fromkeys(("exclude", "exclude_settings"), (list, tuple))
+)
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
+    """Check the fields of a rule.
+
+    Args:
+        region: Our own region.
+        fields: As `Rule`; `from` is accepted for `source`, and `as` for `rename`.
+
+    Raises:
+        InvalidChangeError: A field is wrong: names it, its value and the remedy.
+    """
+    given = _typed_fields(fields)
+    if not 0 <= given.get("limit_mib_s", 0) < math.inf:
+        raise InvalidChangeError("limit_mib_s", given["limit_mib_s"], "give MiB a second, or 0")
+    source, topic = given.get("source", ""), given.get("topic", "")
+    if check_region("from", source) == region:
+        raise InvalidChangeError("from", source, "that is this region itself: name another one")
+    pattern = Pattern(topic, given.get("regex", False), (*given.get("exclude", ()),))
+    check_topics(pattern)
+    given |= {"exclude": pattern.exclude, "at": checked_start(given.get("at", AT_EARLIEST))}
+    given |= _naming(given, pattern)
+    given["exclude_settings"] = (*given.get("exclude_settings", ()),)
+    check_settings_options(given.get("defaults_from", ""), given["exclude_settings"])
+    if given.get("mm2_offsets"):
+        check_topic_name("mm2_offsets", given["mm2_offsets"])
+    if not pattern.regex and is_internal(topic):
+        raise InvalidChangeError("topic", topic, "this topic is Kafka's or DWCP's own")
+    if given.get("same_name") and is_control(topic):
+        raise InvalidChangeError(
+            "same_name", given["same_name"], f"{topic} is written here, too: leave it out"
+        )
+    if given.get("priority", "bulk") not in PRIORITIES:
+        raise InvalidChangeError(
+            "priority", given["priority"], f"choose one of {', '.join(PRIORITIES)}"
+        )
+    rule = Rule(**given)
+    _check_on_overrun(rule)
+    if rule.is_extended and is_control(topic):
+        remedy = "DWCP needs all of it under its usual name: leave out regex, at and as"
+        raise InvalidChangeError("topic", topic, remedy)
+    return rule
+
+
+def _check_on_overrun(rule: Rule) -> None:
+    if rule.on_overrun not in [*OnOverrun]:
+        raise InvalidChangeError("on_overrun", rule.on_overrun, "choose stop or continue")
+    if rule.on_overrun == OnOverrun.CONTINUE and is_control(rule.topic):
+        remedy = f"DWCP needs all of {rule.topic}: leave it out"
+        raise InvalidChangeError("on_overrun", rule.on_overrun, remedy)
+
+
+def _typed_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
+    attributes = {PUBLIC_NAMES.get(name, name): name for name in _TYPES}
+    given = {}
+    for name, value in fields.items():
+        attribute = attributes.get(name, name)
+        if attribute not in _TYPES:
+            raise InvalidChangeError(name, value, f"known are {', '.join(attributes)}")
+        if not isinstance(value, _TYPES[attribute]):
+            advice = ": give a list" if name.startswith("exclude") else ""
+            raise InvalidChangeError(name, value, f"it has the wrong type{advice}")
+        given[attribute] = value
+    return given
+
+
+def _naming(given: Mapping[str, Any], pattern: Pattern) -> dict[str, Any]:
+    """Check `rename`, and drop it where it spells out the source's name or the usual one."""
+    rename = given.get("rename")
+    same_names = ("*", pattern.text) if pattern.is_name else ("*",)
+    if rename in same_names:
+        return {"rename": "", "same_name": True}
+    if rename and given.get("same_name"):
+        raise InvalidChangeError("as", rename, "it contradicts same_name: give one of the two")
+    if not rename or rename in (f"{given['source']}.{name}" for name in same_names):
+        return {"rename": ""}
+    check_rename(rename, pattern)
+    return {}
 
 
 def check_topics(pattern: Pattern) -> None:

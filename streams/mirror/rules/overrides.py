@@ -6,7 +6,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.rules.rules import Rule, is_control, rule_for
+from streams.mirror.rules.naming import is_control
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import rule_for
 
 
 class Override(NamedTuple):

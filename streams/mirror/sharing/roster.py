@@ -3,15 +3,22 @@
 import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
+
+import structlog
 
 from connectors.log import Log
 from schemas.errors import InvalidChangeError, LogUnavailableError
 from streams.audit import find_last_act
-from streams.mirror.rules.rules import Rule, Rules, make_rule, target_name
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules
 from streams.mirror.sharing.selection import Copiers, Label, Selection, Worker, find_copiers
 from streams.ownership.assignment import Colleague
-from streams.settings_topic import load_settings, save_setting
+from streams.settings_topic import SettingsView, save_setting
+
+log = structlog.get_logger(__name__)
 
 _SELECTIONS: Final = "selection/"  # of keys in dwcp.settings, followed by the digest
 
@@ -30,9 +37,16 @@ class Roster:
     """
 
     def __init__(
-        self, log_: Log, own: Selection, rules: Rules, colleagues: Sequence[Colleague] = ()
+        self,
+        log_: Log,
+        view: SettingsView,
+        own: Selection,
+        rules: Rules,
+        colleagues: Sequence[Colleague] = (),
     ) -> None:
         self._log = log_
+        self._view = view
+        self._stored = view.table(_SELECTIONS)
         self._own = own
         self._rules = rules
         self._labels = [(node, Label.among(roles)) for node, roles in colleagues]
@@ -88,16 +102,14 @@ class Roster:
     async def _read_selections(self) -> dict[str, Selection]:
         wanted = {label.digest: node for node, label in self._labels if label}
         selections = {self._own.digest: self._own}
-        stored = set()
-
-        def on_selection(digest: str, text: Any) -> None:
-            stored.add(digest)
-            if digest in wanted and digest not in selections:
-                selections[digest] = Selection.decode(text)
-
         if wanted.keys() - selections.keys():
-            await load_settings(self._log, _SELECTIONS, on_selection)
-            if self._own.digest not in stored:
+            await self._view.catch_up()
+            for digest in (wanted.keys() & self._stored.keys()) - selections.keys():
+                try:
+                    selections[digest] = Selection.decode(self._stored[digest])
+                except (TypeError, ValueError) as error:
+                    log.warning("settings.unreadable", key=_SELECTIONS + digest, error=str(error))
+            if self._own.digest not in self._stored:
                 await save_setting(self._log, _SELECTIONS + self._own.digest, self._own.encoded)
         if unknown := wanted.keys() - selections.keys():
             node = wanted[min(unknown)]

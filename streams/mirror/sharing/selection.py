@@ -18,7 +18,10 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from streams.mirror.rules.rules import Rule, RuleIndex, is_control, read_rule, target_name
+from streams.mirror.rules.naming import is_control, target_name
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import RuleIndex
+from streams.mirror.rules.stored import read_rule
 
 _LABEL: Final = "file:"
 _BYTES_MAX: Final = 64 << 20

@@ -17,7 +17,6 @@ from streams.mirror.model.problems import Problem
 from streams.mirror.model.retention import COMPACTION_DEFAULTS
 from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.rules.patterns import PatternIndex, parse
-from streams.mirror.rules.rules import Rules
 from streams.mirror.source.listing import left_out_topics, wanted_topics
 from streams.mirror.topics.mark_store import MarkStore
 
@@ -33,7 +32,7 @@ class Catalog:
 
     Args:
         log_: The source's log.
-        own_rules: What the source itself mirrors.
+        marks: Its marks, with the rules by which the source itself mirrors.
         regions: The source's peers.
         refusal: Returns why a topic must not go to the target; its text is empty if it may.
         on_change: Called with the fields of a `MirrorAnswer` when the list has changed.
@@ -47,7 +46,7 @@ class Catalog:
     def __init__(
         self,
         log_: Log,
-        own_rules: Rules,
+        marks: MarkStore,
         regions: Collection[str],
         refusal: Callable[[str], Problem],
         on_change: Callable[[Record], None],
@@ -56,11 +55,10 @@ class Catalog:
         self.topics: dict[str, TopicInfo] = {}
         self.error = ""
         self._log = log_
-        self._own_rules = own_rules
         self._regions = regions
         self._refusal = refusal
         self._on_change = on_change
-        self._marks = MarkStore(log_, own_rules)
+        self._marks = marks
         self._marks_denied_until_s = 0.0
         self._acl_patterns: list[str] = []
         self._failing: set[str] = set()
@@ -100,7 +98,7 @@ class Catalog:
         existing = await self._log.list_topics() if patterns else []
         # Kafka lists no topic whose rights were revoked, but says so when asked by name.
         names = wanted_topics(patterns, {*existing, *self.topics}, self._regions)
-        rules = self._own_rules
+        rules = self._marks.rules
         if own_topics.SETTINGS in existing:
             await self._read_marks(
                 has_new_topics=bool({*names} - self.topics.keys() - rules.renamed.keys())

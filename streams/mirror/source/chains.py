@@ -7,6 +7,7 @@ the regions that the records have passed: `b.a.orders` came from a through b.
 from collections.abc import Collection, Mapping
 
 from connectors.encryption import KEYS_TOPIC
+from streams.mirror.rules.naming import is_internal
 from streams.residency import Residency, is_merged
 
 Federation = Mapping[str, Residency | None]
@@ -47,3 +48,17 @@ def merged_refusal(topic: str, target: str, federation: Federation) -> str:
         if text := rules.state_refusal(target):
             return f"{text} (a rule of {region})"
     return ""
+
+
+def inspection_refusal(
+    topic: str, origin: str, peer: str, federation: Federation, own: Residency
+) -> str:
+    """Return why a peer may learn nothing about the records of a topic from region `origin`."""
+    if is_internal(topic):
+        return f"{topic} is Kafka's or DWCP's own topic"
+    if origin == peer:
+        return ""
+    text = own.refusal(topic, peer) or merged_refusal(topic, peer, federation)
+    if not text and federation.get(origin) is not None:
+        return chain_refusal(topic, peer, federation, own)
+    return text

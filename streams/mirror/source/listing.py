@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Iterable
 
-from streams.mirror.rules.fields import RESERVED
+from streams.mirror.rules.naming import CONTROL_COPIES, RESERVED
 from streams.mirror.rules.patterns import PatternIndex, is_pattern, parse
-from streams.mirror.rules.rules import CONTROL_COPIES, Rules, match_rules
+from streams.mirror.rules.rules import Rules, match_rules
 from streams.topics import is_own
 
 

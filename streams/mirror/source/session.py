@@ -25,19 +25,14 @@ from streams.mirror.protocol.messages import Start, answer
 from streams.mirror.protocol.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_translator import describe_schema
-from streams.mirror.rules.rules import (
-    CONTROL_COPIES,
-    PRIORITIES,
-    Rules,
-    is_control,
-    is_internal,
-    refusal,
-)
+from streams.mirror.rules.naming import CONTROL_COPIES, is_control, is_internal
+from streams.mirror.rules.rule import PRIORITIES
 from streams.mirror.source.catalog import Catalog
 from streams.mirror.source.chains import Federation, chain_refusal, merged_refusal
 from streams.mirror.source.lag import Lag
 from streams.mirror.source.lag_reporter import LagReporter
 from streams.mirror.source.shipper import Flight, Shipper, Shipping
+from streams.mirror.topics.mark_store import MarkStore
 from streams.residency import Residency
 from transport.amst.traffic import Traffic
 from transport.hde.controller import EncodingController
@@ -57,7 +52,7 @@ class SourceSettings:
         window_bytes: What may be under way of one class of traffic and not yet durable.
         flush_s: Least time between small reads, so that small batches travel together.
         regions: All peers of this region.
-        own_rules: What this region itself takes from others.
+        marks: Of this region's mirror topics, with the rules for what it takes from others.
         residency: What must not leave the region.
         groups: Knows what consumer groups have read; None: nobody does.
         registry: Its Schema Registry, if it has one.
@@ -70,7 +65,7 @@ class SourceSettings:
     window_bytes: int
     flush_s: float
     regions: Collection[str]
-    own_rules: Rules
+    marks: MarkStore
     residency: Residency
     groups: GroupSync | None = None
     registry: Registry | None = None
@@ -117,7 +112,7 @@ class MirrorSource:
         self._send, self._submit = link
         self._capabilities = capabilities
         self._catalog = Catalog(
-            log_, settings.own_rules, settings.regions, self._problem, self._on_listing
+            log_, settings.marks, settings.regions, self._problem, self._on_listing
         )
         self._reporter = self.lag_reporter(log_, lags)
         self._groups = (
@@ -178,9 +173,9 @@ class MirrorSource:
             text = settings.residency.refusal(topic, region)
             if text := text or merged_refusal(topic, region, settings.federation()):
                 return text if region == self._target else f"{text} (the route passes {region})"
-        if text := refusal(topic, settings.own_rules, ()):  # its name hides where it has been
+        if text := settings.marks.rules.refusal(topic, ()):  # its name hides where it has been
             return text
-        if not refusal(topic, settings.own_rules, settings.regions) and not topic.endswith(
+        if not settings.marks.rules.refusal(topic, settings.regions) and not topic.endswith(
             CONTROL_COPIES
         ):
             return ""
@@ -188,7 +183,7 @@ class MirrorSource:
         return chain_refusal(topic, self._target, federation, settings.residency)
 
     def _on_listing(self, listing: Record) -> None:
-        is_reversed = self._settings.own_rules.source_of  # the target lacks nothing of those
+        is_reversed = self._settings.marks.rules.source_of  # the target lacks nothing of those
         topics = self._catalog.topics
         self._reporter.keep_only({name: topics[name] for name in topics if not is_reversed(name)})
         self._send(answer(**listing, kafka_error=""))

@@ -19,7 +19,7 @@ from streams.mirror.protocol.units import (
     largest_batch,
     raw_unit,
 )
-from streams.mirror.rules.rules import BATCH_BYTES_MAX, PRIORITIES
+from streams.mirror.rules.rule import BATCH_BYTES_MAX, PRIORITIES
 from streams.mirror.source.lag import Lag
 from transport.amst.traffic import Traffic
 from transport.hde.controller import EncodingController

@@ -9,9 +9,10 @@ from streams.mirror.model.copy_status import CopyStatus, Row, rule_row, topic_ro
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
-from streams.mirror.rules.fields import RESERVED
-from streams.mirror.rules.patterns import PatternIndex
-from streams.mirror.rules.rules import Rule, is_internal, match_rules, regex_hint, target_name
+from streams.mirror.rules.naming import RESERVED, is_internal, target_name
+from streams.mirror.rules.patterns import PatternIndex, regex_hint
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import match_rules
 from streams.mirror.target.partition_status import OVERDUE_S, Verdict
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.topics.missing_topics import unlisted

@@ -1,14 +1,17 @@
 """What a node hands to each of its tasks."""
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from connectors.log import Log
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.positions.slots import Slots
 from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.store import RuleStore
 from streams.mirror.target.start_finder import FindTakeover
+from streams.mirror.topics.acl_store import AclStore
 from streams.mirror.topics.change_log import Audit
+from streams.mirror.topics.mark_store import MarkStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +24,6 @@ class TaskContext:
         commit_s: Least time between two transactions of a task.
         find_takeover: Finds where MirrorMaker stopped.
         audit: Records changes to the region's topics.
-        read_rules: Waits for the rules that any node has stored by now; raises LogError.
         own_topics: Those that we write ourselves, so that no pattern may mirror into them.
         group_id: Of the node's consumer group, unless that is the region's.
     """
@@ -35,6 +37,8 @@ class TaskContext:
     inspector: Inspector
     find_takeover: FindTakeover
     audit: Audit
-    read_rules: Callable[[], Awaitable[None]]
+    rule_store: RuleStore
+    marks: MarkStore
+    acls: AclStore
     own_topics: Collection[str] = ()
     group_id: str = ""

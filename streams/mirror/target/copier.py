@@ -54,8 +54,7 @@ class Copier:
         self._logged: set[tuple[str, str]] = set()
         self._ticking = Wakeup()
         self._finder = StartFinder(
-            context.log,
-            context.rules,
+            context.rule_store,
             context.inspector,
             context.find_takeover,
             self.start_soon,
@@ -69,7 +68,7 @@ class Copier:
             self._checks,
             self.router,
             context.commit_s,
-            context.read_rules,
+            context.rule_store.catch_up,
         )
 
     async def run(self) -> None:

@@ -8,7 +8,7 @@ from connectors.record_batch import read_header
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.units import Range
-from streams.mirror.rules.rules import BATCH_BYTES_MAX
+from streams.mirror.rules.rule import BATCH_BYTES_MAX
 from streams.mirror.topics.topic import MirroredTopic
 
 UNEXPLAINED_MAX: Final = 16  # the latest ranges are kept

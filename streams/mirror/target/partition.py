@@ -34,7 +34,7 @@ from streams.mirror.positions.overruns import read_loss, with_gap
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.messages import SourceReport, Start
 from streams.mirror.protocol.units import EARLIEST, LATEST, Range
-from streams.mirror.rules.rules import OnOverrun
+from streams.mirror.rules.rule import OnOverrun
 from streams.mirror.target import evidence
 from streams.mirror.target.evidence import Evidence, Finding, Totals
 from streams.mirror.topics.topic import MirroredTopic

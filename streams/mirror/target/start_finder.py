@@ -11,23 +11,22 @@ from weakref import WeakKeyDictionary
 
 import structlog
 
-from connectors.log import Log, PartitionOffsets
+from connectors.log import PartitionOffsets
 from schemas.errors import LogError
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, ReversedPartition, Seam
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import due_reversal
-from streams.mirror.rules.fields import AT_EARLIEST, AT_LATEST, start_time_ms
-from streams.mirror.rules.rules import Rule, Rules
+from streams.mirror.rules.fields import start_time_ms
+from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST
+from streams.mirror.rules.store import RuleStore
 from streams.mirror.target.partition import Partition
-from streams.settings_topic import load_settings, save_setting
 
 log = structlog.get_logger(__name__)
 
 WORKERS: Final = 4
 CLOCK_SKEW_MS: Final = 5_000
-FIRST_USED: Final = "rule-first-used/"  # of keys in dwcp.settings
 
 Outcome = Seam | Problem | None
 """None: the partition is an ordinary one after all."""
@@ -44,21 +43,18 @@ class StartFinder:
 
     def __init__(
         self,
-        log_: Log,
-        rules: Rules,
+        rule_store: RuleStore,
         inspector: Inspector,
         find_takeover: FindTakeover,
         on_done: Callable[[Partition], None],
         is_old_source: Callable[[], bool],
     ) -> None:
         self._is_old_source = is_old_source
-        self._log = log_
-        self._rules = rules
+        self._rule_store = rule_store
         self._inspector = inspector
         self._on_done = on_done
         self._find_takeover = find_takeover
         self._created_ms = wall_ms()
-        self._first_used_ms: dict[str, int] = {}
         self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
         self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # for a request
         self._likely_offsets: WeakKeyDictionary[Partition, int | None] = WeakKeyDictionary()
@@ -133,7 +129,7 @@ class StartFinder:
 
     def _due_reversal(self, partition: Partition) -> ReversedPartition | None:
         topic = partition.topic
-        reversal = self._rules.reversals.get(f"{topic.rule.source}/{topic.name}")
+        reversal = self._rule_store.rules.reversals.get(f"{topic.rule.source}/{topic.name}")
         ids = (topic.source.info.topic_id, topic.target_id)
         return due_reversal(reversal, ids, partition.number, partition.valid_position)
 
@@ -166,7 +162,8 @@ class StartFinder:
         rule, tp = partition.topic.rule, partition.tp
         if rule.at == AT_LATEST:
             end = (await self._inspector.bounds(rule.source, *tp)).last_stable_offset
-            times_ms = [rule.added_ms or await self._first_use(rule), wall_ms() + CLOCK_SKEW_MS]
+            added_ms = rule.added_ms or await self._rule_store.first_use(rule, self._created_ms)
+            times_ms = [added_ms, wall_ms() + CLOCK_SKEW_MS]
             offset, future = await self._inspector.offsets_at(rule.source, *tp, times_ms)
             if offset == future:  # no record is that new, or its timestamp cannot be true
                 offset = end
@@ -175,14 +172,6 @@ class StartFinder:
         else:
             (offset,) = await self._inspector.offsets_at(rule.source, *tp, [start_time_ms(rule.at)])
         return Seam(Before.LEFT_OUT, offset, bounds.last_stable_offset)
-
-    async def _first_use(self, rule: Rule) -> int:
-        """Return when a node first ran with a rule from a file; a restart must not move that."""
-        if rule.key not in self._first_used_ms:
-            await load_settings(self._log, FIRST_USED, self._first_used_ms.__setitem__)
-        if rule.key not in self._first_used_ms:
-            await save_setting(self._log, FIRST_USED + rule.key, self._created_ms)
-        return self._first_used_ms.setdefault(rule.key, self._created_ms)
 
     async def _has_records(self, partition: Partition, start: int) -> bool:
         range_ = LogRange(*partition.target, start)

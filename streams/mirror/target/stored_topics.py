@@ -17,7 +17,8 @@ from schemas.errors import LogError
 from streams import topics
 from streams.mirror.positions.records import Position, read_positions
 from streams.mirror.protocol.messages import Listing
-from streams.mirror.rules.rules import Rule, Rules, target_name
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rule import Rule
 from streams.mirror.topics.mark_store import MarkStore
 
 log = structlog.get_logger(__name__)
@@ -51,15 +52,15 @@ class StoredTopics:
     """
 
     def __init__(
-        self, log_: Log, rules: Rules, source: str, listing: Callable[[], Listing | None]
+        self, log_: Log, marks: MarkStore, source: str, listing: Callable[[], Listing | None]
     ) -> None:
         self.topics: dict[str, StoredTopic] = {}
         self.is_loaded = False
         self._log = log_
-        self._rules = rules
+        self._rules = marks.rules
         self._source = source
         self._listing = listing
-        self._marks = MarkStore(log_, rules)
+        self._marks = marks
         self._positions: dict[TopicPartition, StoredPartition] = {}
         self._read_to: dict[int, int] = {}
 

@@ -16,7 +16,9 @@ from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.positions.records import Position
 from streams.mirror.positions.stored_slots import stored_positions
 from streams.mirror.protocol.messages import Listing
-from streams.mirror.rules.rules import Rule, match_rules, target_name
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import match_rules
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.target.context import TaskContext
 from streams.mirror.target.copier import GATHER_S, TICK_S, Copier
@@ -61,7 +63,7 @@ class MirrorTask:
         self._provisioning = Wakeup()
         self.copier = Copier(source, context, self._on_listing, self._provisioning.set)
         self.partitions, self.router = self.copier.partitions, self.copier.router
-        self.stored = StoredTopics(context.log, context.rules, source, lambda: self.listing)
+        self.stored = StoredTopics(context.log, context.marks, source, lambda: self.listing)
         self.owns = partial(context.slots.owns, source)
         self._context = context
         self._rules: list[Rule] = []
@@ -71,7 +73,7 @@ class MirrorTask:
         self._returned: dict[str, MirroredTopic] = {}  # their records came from this cluster
         self._old_rules: list[Rule] = []
         self._ownership = TopicOwnership(
-            context.log, context.rules, source, self._source_ids, self._old_positions
+            context.log, context.marks, source, self._source_ids, self._old_positions
         )
         self._conflicts = Conflicts(
             context.log, context.rules, context.region, source, context.group_id
@@ -79,6 +81,7 @@ class MirrorTask:
         self._provisioner = Provisioner(
             context.log,
             self._ownership,
+            context.acls,
             ChangeLog(context.audit),
             context.replication_factor,
             self._on_checked,

@@ -25,7 +25,7 @@ from streams.mirror.protocol.messages import (
 )
 from streams.mirror.protocol.units import Range, UnitReader
 from streams.mirror.registry.schema_translator import SchemaTranslator
-from streams.mirror.rules.rules import PRIORITIES, Rule
+from streams.mirror.rules.rule import PRIORITIES, Rule
 from streams.mirror.target.partition import Partition, Phase
 from transport.amst.traffic import Traffic
 

@@ -5,9 +5,11 @@ from typing import Any, Final
 
 import structlog
 
+from connectors.log import Log
 from schemas.changes import dump_text
 from schemas.errors import LogError
-from streams.audit import CONTENT_MAX
+from streams.audit import CONTENT_MAX, write_act
+from streams.mirror.model.timing import wall_ms
 from streams.mirror.topics.plan import Change
 
 log = structlog.get_logger(__name__)
@@ -58,3 +60,9 @@ class ChangeLog:
             size += entry_size
         if entries:
             await self._audit(act, entries)
+
+
+async def audit(log_: Log, region: str, node: str, act: str, content: Any) -> None:
+    """Record in the region's audit log what a node's mirror does; raises LogError."""
+    fields = {"node": node, "who": "mirror", "right": "Kafka", "act": act}
+    await write_act(log_, region, wall_ms() / 1_000, fields, content)

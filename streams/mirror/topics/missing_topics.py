@@ -7,7 +7,9 @@ topic falls behind, so it must not vanish from the status. Its stored position i
 from connectors.log import Log, TopicDescription, TopicInfo
 from streams.mirror.positions.slots import Slots
 from streams.mirror.protocol.messages import Listing
-from streams.mirror.rules.rules import Rule, Rules, match_rules, target_name
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules, match_rules
 
 
 def unlisted(names: list[str], rules: list[Rule], listing: Listing | None) -> dict[str, Rule]:

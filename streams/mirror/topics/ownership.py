@@ -19,7 +19,7 @@ from streams.mirror.model.marks import (
 )
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
-from streams.mirror.rules.rules import Rules, target_name
+from streams.mirror.rules.naming import target_name
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.topics.topic import MirroredTopic
@@ -39,17 +39,17 @@ class TopicOwnership:
     def __init__(
         self,
         log_: Log,
-        rules: Rules,
+        store: MarkStore,
         source: str,
         source_ids: Callable[[MirroredTopic], Collection[str]],
         old_positions: Callable[[], Awaitable[Mapping[TopicPartition, Position]]],
     ) -> None:
         self._log = log_
-        self._rules = rules
+        self._rules = store.rules
         self._source = source
         self._source_ids = source_ids
         self._old_positions = old_positions
-        self._store = MarkStore(log_, rules)
+        self._store = store
         self._cluster_id = ""
         self._rings: dict[MirroredTopic, float] = {}  # when each was first seen
 

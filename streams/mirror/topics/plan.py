@@ -33,8 +33,9 @@ from streams.mirror.model.retention import (
     limits_in_force,
 )
 from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
+from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.patterns import Pattern
-from streams.mirror.rules.rules import BATCH_BYTES_MAX, SAFEGUARDS, Rule, target_name
+from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS, Rule
 
 # They change timestamps, refuse records, or speak of one cluster's brokers.
 _NEVER_COPIED: Final = (

@@ -21,7 +21,7 @@ from streams.mirror.model.retention import (
     expiring_settings,
 )
 from streams.mirror.model.timing import now_s
-from streams.mirror.topics.acl_store import change_acls, read_acls
+from streams.mirror.topics.acl_store import AclStore
 from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.ownership import TopicOwnership
 from streams.mirror.topics.plan import (
@@ -56,12 +56,14 @@ class Provisioner:
         self,
         log_: Log,
         ownership: TopicOwnership,
+        acls: AclStore,
         change_log: ChangeLog,
         replication_factor: Callable[[], int],
         on_checked: OnChecked,
     ) -> None:
         self._log = log_
         self._ownership = ownership
+        self._acls = acls
         self._change_log = change_log
         self._replication_factor = replication_factor
         self._on_checked = on_checked
@@ -169,7 +171,7 @@ class Provisioner:
             elif wanted != topic.followed_acls or target.description is None:
                 changed.append(topic)
         try:
-            present, copied = await read_acls(self._log) if changed else ({}, {})
+            present, copied = await self._acls.read() if changed else ({}, {})
         except LogError as error:
             failed = self._acls_failed(changed, error)
             return {topic: targets[topic] for topic in targets if topic not in failed}
@@ -211,7 +213,7 @@ class Provisioner:
         with_acls = {topic: p for topic, p in plans.items() if p.added_acls or p.removed_acls}
         try:
             if with_acls:
-                await change_acls(self._log, [*with_acls.values()])
+                await self._acls.change([*with_acls.values()])
             made.update((plan.name, "acl") for plan in with_acls.values())
         except LogError as error:
             failed = self._acls_failed(with_acls, error)

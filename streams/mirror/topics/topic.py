@@ -14,7 +14,8 @@ from streams.mirror.model.retention import (
     policies,
 )
 from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
-from streams.mirror.rules.rules import SAFEGUARDS, Rule, target_name
+from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rule import SAFEGUARDS, Rule
 
 
 @dataclass(slots=True, eq=False)

@@ -14,7 +14,7 @@ from connectors.log import Log
 from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Json, Queries
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import LOGS_MAX, LogCatalog, topic_of
 from streams.settings_topic import follow_settings, load_settings, save_setting
 from streams.topics import SERVICE_LOGS
@@ -82,7 +82,7 @@ class Replicator:
             if region not in others:
                 remedy = f"the other regions are: {', '.join(others) or 'none'}"
                 raise InvalidChangeError("regions", region, remedy)
-            if refusal := self._mirror.residency.refusal(topic_of(name), region):
+            if refusal := self._mirror.settings.residency.refusal(topic_of(name), region):
                 raise InvalidChangeError("regions", region, refusal)
         return sorted(set(regions))
 
@@ -175,7 +175,7 @@ class Replicator:
 
     async def _ensure_rule(self, origin: str, topic: str, *, may_add: bool) -> str:
         """Return why the topic is not mirrored here; empty if it is."""
-        mirrored = [rule.topic for rule in self._mirror.rules_of(origin)]
+        mirrored = [rule.topic for rule in self._mirror.rules.of(origin)]
         if topic in mirrored:
             return ""
         remedy = f"run `dwcp mirror add {topic} --from {origin} --to {self._region}`"
@@ -183,5 +183,5 @@ class Replicator:
             return f"consensus.accept_logs is false there: {remedy}"
         if not may_add or sum(name.startswith(SERVICE_LOGS) for name in mirrored) >= LOGS_MAX:
             return f"it does not mirror the log: {remedy}"
-        await self._mirror.change(origin, topic, Rule(origin, topic, priority="control"))
+        await self._mirror.rule_store.save([Rule(origin, topic, priority="control")])
         return ""

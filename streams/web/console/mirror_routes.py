@@ -82,7 +82,9 @@ class ReadinessRoute:
             rows, groups = await asyncio.gather(
                 self._survey.topics.get(), self._survey.groups.get()
             )
-            return region_view(self._region, rows, *groups, left_out=self._survey.mirror.left_out())
+            return region_view(
+                self._region, rows, *groups, left_out=self._survey.mirror.status.left_out()
+            )
         path = "/mirror/readiness?scope=region"
         views, silent = await self._forwarder.ask_mirrors(path, within_s=REGIONS_S)
         if silent and not views:
@@ -120,7 +122,7 @@ class DetailRoutes:
         ends = await asyncio.gather(
             self._describe(row["from"], row["topic"]), self._describe(row["to"], row["target"])
         )
-        rules = self._survey.mirror.rules_of(row["from"]) if row["to"] == self._region else []
+        rules = self._survey.mirror.rules.of(row["from"]) if row["to"] == self._region else []
         own = next((rule for rule in rules if rule.topic == row["topic"]), None)
         rule = own or rule_for(rules, row["topic"])
         return web.json_response(topic_detail(row, *ends) | {"rule": rule and rule.to_fields()})

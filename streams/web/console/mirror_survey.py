@@ -85,7 +85,7 @@ class MirrorSurvey:
         others, _ = await self._forwarder.ask_mirrors("/mirror?rows=2", within_s=KNOWN_S)
         # An older sample would show partitions that this node has just taken over as unreported.
         answers = [self.sample(SHARED_S), *(answer["topics"] for answer in others)]
-        return joined_rows(answers, self.mirror.expected_rows())
+        return joined_rows(answers, self.mirror.status.expected_rows())
 
     async def _groups(self) -> Groups:
         region, path = self.mirror.inspector.region, "/mirror/readiness?scope=node"

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, Cause
-from streams.mirror.rules.rules import BATCH_BYTES_MAX, SAFEGUARDS
+from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.status.readiness import brief_topic
 
 Json = dict[str, Any]

@@ -32,10 +32,11 @@ from schemas.errors import DwcpError, InvalidChangeError, LogError, SchemaRegist
 from schemas.registry import Record, decode_bare, encode_bare
 from streams import topics
 from streams.mirror.cutover import commands as cutover
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.registry.client import Registry
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.settings import MirrorSettings
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream
 from tests.harness.simulated.broker import FakeBroker
@@ -217,8 +218,8 @@ class World:
             for row in node.to_json():
                 if row["state"] == "stopped" and row["reason"].startswith("RetentionOverrun"):
                     self.overruns += 1
-                    rule = replace(node.rule("east", row["topic"]), resume_at="earliest")
-                    await node.change("east", rule.topic, replace(rule, resumed_ms=decision))
+                    rule = replace(node.rules.get("east", row["topic"]), resume_at="earliest")
+                    await node.rule_store.save([replace(rule, resumed_ms=decision)])
 
     async def compact(self) -> None:
         """Compact `dwcp.mirror` again and again; for ever."""
@@ -243,7 +244,7 @@ class World:
             with contextlib.suppress(LogError, InvalidChangeError):
                 if self.west.has(PROMOTED, 0):
                     order = cutover.Order("east", PROMOTED, force=True)
-                    await cutover.promote(node, order, status, settle)
+                    await cutover.promote(node.rule_store, node.reverser, order, status, settle)
                     for partition in range(self.schedule.partitions):
                         await node.log.append(PROMOTED, partition, [NewRecord(None, NEW)])
                     return
@@ -358,7 +359,7 @@ async def session(
         ends["source" if isinstance(end, MirrorSource) else "target"] = end
 
     async with asyncio.TaskGroup() as tasks:
-        regions = (source._settings.region, target._settings.region)
+        regions = (source.settings.region, target.settings.region)
         tasks.create_task(source.ship(regions[1], (answer, submit), begun, capabilities))
         tasks.create_task(
             target.take(

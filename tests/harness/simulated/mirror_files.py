@@ -52,7 +52,7 @@ class Processes:
         """Assign shares as the group's leader does; those in `old` announce no label."""
         members = {
             f"id-{id(mirror)}": assignment.Member(
-                mirror._settings.node,
+                mirror.settings.node,
                 "",
                 frozenset(),
                 assignment.CAPABILITIES,
@@ -87,5 +87,7 @@ class Processes:
 
 def shown(mirror, *others):
     """Return what `GET /mirror` of one process shows."""
-    rows = joined_rows([each.to_json() for each in (mirror, *others)], mirror.expected_rows())
+    rows = joined_rows(
+        [each.to_json() for each in (mirror, *others)], mirror.status.expected_rows()
+    )
     return {row["topic"]: row for row in json.loads(json.dumps(rows))}

@@ -39,7 +39,7 @@ class Group:
         self._generation += 1
         self.members = dice.sample(self.nodes, len(self.nodes) - (dice.random() < 0.8))
         has_shares = dice.random() < (0.5 if self._is_unruly else 0.9)
-        slots = deal(dice, self.nodes[0].slot_count, len(self.members))
+        slots = deal(dice, self.nodes[0].settings.partition_count, len(self.members))
         for node in self.nodes:
             held, share = frozenset(), None
             if node in self.members:
@@ -56,7 +56,7 @@ class Group:
         self._generation += 1
         self.members = self.nodes[:1]
         for node in self.nodes:
-            held = range(node.slot_count) if node in self.members else ()
+            held = range(node.settings.partition_count) if node in self.members else ()
             self._tell(node, self._generation, frozenset(held), None)
 
     def reachable(self):

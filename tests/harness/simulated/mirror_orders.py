@@ -2,7 +2,7 @@
 
 from connectors.log import TopicSpec
 from streams.mirror.registry.client import Registry
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_regions import SlowLog
 
 TOPICS = ("orders", "payments")

@@ -22,12 +22,12 @@ from dwcp.config.mirror import MirrorConfig
 from streams import topics
 from streams.audit import read_acts
 from streams.mirror.groups.homes import Home
+from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.offset_sync.group_sync import HOMES
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.commands import plan_resume
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.settings_topic import load_settings
 from streams.web.mirror import add_routes
@@ -223,12 +223,12 @@ class Regions:
     async def mirror(self, words, pattern="t", **options):
         """Write to `t`, set a rule, and return the row of `t`."""
         self.write(words)
-        await self.target.change("east", pattern, Rule("east", pattern, **options))
+        await self.target.rule_store.save([Rule("east", pattern, **options)])
         return await self.settled()
 
     async def change_rule(self, **fields):
-        rule = replace(self.target.rule("east", self.topic), **fields)
-        await self.target.change("east", self.topic, rule)
+        rule = replace(self.target.rules.get("east", self.topic), **fields)
+        await self.target.rule_store.save([rule])
 
     async def decide(self, at=""):
         """Store a decision to resume, even one that `dwcp mirror resume` would refuse."""
@@ -237,10 +237,10 @@ class Regions:
     async def resume(self, at):
         node = self.target
         plan = plan_resume(
-            node.rule("east", self.topic), node.rules_of("east"), node.to_json(), at, wall_ms()
+            node.rules.get("east", self.topic), node.rules.of("east"), node.to_json(), at, wall_ms()
         )
         for rule in plan.rules:
-            await node.change("east", rule.topic, rule)
+            await node.rule_store.save([rule])
         await pause_s(3)
 
     def slot(self, number=0):

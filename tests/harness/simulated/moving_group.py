@@ -14,7 +14,7 @@ from schemas.errors import LogUnavailableError
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.positions import offset_map as offsets
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from tests.harness.waiting import pause_s
 
 OTHER = {"east": "west", "west": "east"}
@@ -74,7 +74,7 @@ async def move(node, source):
 
     async def may_move():
         try:
-            rows = await node.groups()
+            rows = await node.group_sync.rows()
         except LogUnavailableError:  # the node has just been started
             return False
         if node.homes.require(GROUP).region == target:
@@ -83,7 +83,7 @@ async def move(node, source):
 
     while not await may_move():
         await pause_s(1)
-    await node.move(node.homes.moved(GROUP, target, source))
+    await node.group_sync.move(node.homes.moved(GROUP, target, source))
 
 
 async def assert_each_record_is_read_once(mirrors, monkeypatch, seed, *, has_gaps):

@@ -39,8 +39,9 @@ from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
+from streams.mirror.settings import MirrorSettings
 from streams.node import Gossip
 from streams.replication import read_origin
 from streams.state.io.replica import Replica

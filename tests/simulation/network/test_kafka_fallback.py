@@ -8,9 +8,10 @@ from dwcp.config.region import parse_config
 from dwcp.node.fallbacks import Fallbacks
 from streams.federation.peers import Peer
 from streams.gossip.io.kafka_fallback import FallbackSettings
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import copy_from_kafka
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.settings import MirrorSettings
 from tests.harness.links import (
     PARTITION_COUNT,
     Region,

@@ -11,8 +11,9 @@ from typing import Final
 from connectors.kafka.log import KafkaLog
 from schemas.errors import DwcpError
 from streams import topics
-from streams.mirror.mirror import Mirror, MirrorSettings
-from streams.mirror.rules.rules import Rule
+from streams.mirror.mirror import Mirror
+from streams.mirror.rules.rule import Rule
+from streams.mirror.settings import MirrorSettings
 from tests.harness.simulated.mirror import session
 from tests.harness.waiting import pause_s
 from tests.soak.kills.strangers import PATTERN

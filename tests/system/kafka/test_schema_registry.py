@@ -15,7 +15,7 @@ from schemas.errors import SchemaRegistryError
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_translator import SchemaTranslator, describe_schema
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 
 RULES = {"domainRules": [{"name": "encrypt", "kind": "TRANSFORM", "type": "ENCRYPT"}]}
 LOOKS_FRAMED = b"\0\0\0\0\x01 but is plain Avro"

@@ -79,14 +79,14 @@ async def test_readers_ignore_a_record_that_lost_a_race(world):
 async def test_a_region_with_an_overwritten_tail_does_not_confirm(world):
     append = world.east.client.append_log
     await append("tail", entries(1, "1111"), wait="all", wait_s=50)
-    rule = world.south.mirror.rule("east", "dwcp.wal.tail")
-    await world.south.mirror.change("east", rule.topic, replace(rule, paused=True))
+    rule = world.south.mirror.rules.get("east", "dwcp.wal.tail")
+    await world.south.mirror.rule_store.save([replace(rule, paused=True)])
 
     assert (await append("tail", entries(3, "2"), wait="one", wait_s=50))["held_by"] == ["west"]
     error = await refusal(append("tail", entries(3, "2"), wait="majority", wait_s=1))
     assert (error.reason, "south" in error.details["pending"]) == ("NotYet", True)
 
-    await world.south.mirror.change("east", rule.topic, rule)
+    await world.south.mirror.rule_store.save([rule])
     await append("tail", entries(3, "2"), wait="all", wait_s=50)
     assert await read(world.south, "tail") == entries(1, "112")
 

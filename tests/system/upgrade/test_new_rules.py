@@ -5,7 +5,9 @@ import subprocess
 import sys
 
 from streams.mirror.rules.patterns import Pattern
-from streams.mirror.rules.rules import RULES, Rule, Rules, stored_rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 from tests.harness.releases import SECOND, unpack_release
 
 EXTENDED = [
@@ -47,7 +49,7 @@ def test_it_ignores_new_rules_and_keeps_a_promoted_topic_paused(tmp_path):
 
 
 def test_they_return_with_the_next_upgrade_and_can_be_removed():
-    rules = Rules()
+    loader = RuleLoader(rules := Rules())
     for key, value in (*settings_after_plain_rules(), *stored_rule("east/a.*", None).items()):
-        rules.load(key.removeprefix(RULES), json.loads(json.dumps(value)))
+        loader.load(key.removeprefix(RULES), json.loads(json.dumps(value)))
     assert rules.all() == [*EXTENDED[1:], PROMOTED]

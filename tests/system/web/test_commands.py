@@ -14,8 +14,9 @@ from click.testing import CliRunner
 from dwcp.cli import main
 from dwcp.client import http
 from schemas.errors import NodeError
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CopyStatus, topic_row
+from streams.mirror.settings import MirrorSettings
 from streams.web.mirror import add_routes
 from streams.web.server.forwarding import FORWARDED
 from tests.harness.memory_region import (
@@ -87,7 +88,7 @@ async def test_a_node_of_another_region_changes_nothing(us_east: tuple[str, Mirr
     ] == 0  # settings are read in their order
     await until(lambda: len(mirror.to_json()) > 1, 60, "the second rule")
     assert {row["topic"] for row in mirror.to_json()} == {"orders", "payments"}
-    assert not mirror.rule("eu-west", "orders").paused
+    assert not mirror.rules.get("eu-west", "orders").paused
 
 
 async def test_what_was_added_is_listed_with_its_options(us_east: tuple[str, Mirror]) -> None:
@@ -96,17 +97,17 @@ async def test_what_was_added_is_listed_with_its_options(us_east: tuple[str, Mir
     assert "dwcp mirror add" in (await run("mirror", "list", "--url", url))[1]
     assert "dwcp mirror list" in (await run("mirror", "status", "--url", url))[1]
     await run("mirror", "add", "pay.*", *place, "--priority", "state", "--limit-mib-s", "2.5")
-    await until(lambda: len(mirror.all_rules()) == 1, 60, "the rule")
+    await until(lambda: len(mirror.rules.all()) == 1, 60, "the rule")
     await run("mirror", "pause", "pay.*", *place)
-    await until(lambda: mirror.rule("eu-west", "pay.*").paused, 60, "the pause")
+    await until(lambda: mirror.rules.get("eu-west", "pay.*").paused, 60, "the pause")
 
     row = (await run("mirror", "list", "--url", url))[1].splitlines()[1].split()
     assert row == ["pay.*", "eu-west", "us-east", "state", "paused,", "limit-mib-s", "2.5"]
     assert "pay.*: eu-west does not answer" in (await run("mirror", "status", "--url", url))[1]
 
     assert (await run("mirror", "resume", "pay.eu", *place))[0] == 0
-    await until(lambda: len(mirror.all_rules()) == 2, 60, "a rule of its own")
-    assert not mirror.rule("eu-west", "pay.eu").paused
+    await until(lambda: len(mirror.rules.all()) == 2, 60, "a rule of its own")
+    assert not mirror.rules.get("eu-west", "pay.eu").paused
 
 
 async def test_a_group_stays_while_part_of_its_offsets_is_unknown(

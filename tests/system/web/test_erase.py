@@ -13,8 +13,9 @@ from connectors.producer import StateProducer
 from dwcp.cli.erase import erase
 from streams import topics
 from streams.clear_text.io.search import RemainsSearch
-from streams.mirror.mirror import Mirror, MirrorSettings
+from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
+from streams.mirror.settings import MirrorSettings
 from streams.web import remains
 from streams.web.keys import add_routes
 from tests.harness.memory_region import (

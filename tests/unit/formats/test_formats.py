@@ -13,8 +13,9 @@ from schemas.errors import PeerRefusedError
 from schemas.registry import decode_bare, encode_bare, event_header, fingerprint_of, wire_schema
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.records import Position, map_record, position_record, read_positions
-from streams.mirror.rules import rules
-from streams.mirror.rules.rules import RULES, Rule, Rules, stored_rule
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 from streams.ownership import assignment
 from streams.state.snapshot import SnapshotReader
 from tests.harness.sessions import AMS, IAD, frames, inbound, outbound, tell
@@ -108,9 +109,9 @@ def test_a_peer_of_the_first_release_is_refused_by_name():
 
 
 def load_rules(settings):
-    loaded = Rules()
+    loader = RuleLoader(loaded := Rules())
     for key, value in settings.items():
-        loaded.load(key.removeprefix(RULES), value)
+        loader.load(key.removeprefix(RULES), value)
     return loaded.all()
 
 
@@ -124,7 +125,7 @@ def test_a_new_option_is_stored_beside_the_released_rule(monkeypatch):
 
     assert json.dumps(settings["mirror/east/orders"]) == GOLDEN["rule"]
     assert load_rules(settings) == [Rule("east", "orders", paused=True)]
-    monkeypatch.setattr(rules, "Rule", LaterRule)
+    monkeypatch.setattr("streams.mirror.rules.stored.Rule", LaterRule)
     assert load_rules(settings) == [rule]
 
 

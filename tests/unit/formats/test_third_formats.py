@@ -8,7 +8,8 @@ import pytest
 from connectors.log import LogRecord
 from schemas.registry import event_header, fingerprint_of, wire_schema
 from streams.mirror.positions.records import position_record, read_positions
-from streams.mirror.rules.rules import RULES, Rules, stored_rule
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 from streams.ownership import assignment
 from transport.messages import supported_capabilities
 
@@ -30,9 +31,9 @@ def test_its_events_keep_their_headers():
 
 
 def test_its_rules_are_stored_again_with_every_field():
-    rules = Rules()
+    loader = RuleLoader(rules := Rules())
     for key, value in GOLDEN["rules"]:
-        rules.load(key.removeprefix(RULES), json.loads(value))
+        loader.load(key.removeprefix(RULES), json.loads(value))
     stored = {k: v for rule in rules.all() for k, v in stored_rule(rule.key, rule).items()}
 
     assert [*stored] == [key for key, _ in GOLDEN["rules"]]

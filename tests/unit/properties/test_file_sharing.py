@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.sharing.selection import Label, Selection, Worker, find_copiers
 
 TOPICS = ("x", "y", "dwcp.keys")

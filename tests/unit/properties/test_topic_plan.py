@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from connectors.log import SettingSource, TopicAcl, TopicDescription, TopicInfo
 from streams.mirror.model.source_topic import SourceTopic
 from streams.mirror.rules.patterns import Pattern, PatternIndex
-from streams.mirror.rules.rules import Rule
+from streams.mirror.rules.rule import Rule
 from streams.mirror.topics.plan import TargetCluster, TargetTopic, plan_topic
 
 VALUES = {  # the first is Kafka's default

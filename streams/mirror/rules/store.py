@@ -1,0 +1,125 @@
+"""Changes a region's rules for all its nodes, through `dwcp.settings`."""
+
+import contextlib
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from types import MappingProxyType
+from typing import Final
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import InvalidChangeError, LogError
+from streams.mirror.model.seams import Reversal
+from streams.mirror.rules.overrides import Override, file_rule, find_overrides
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.stored import REVERSED, stored_rule
+from streams.settings_topic import SettingsView, save_setting, save_settings
+
+log = structlog.get_logger(__name__)
+
+CATCH_UP_S: Final = 10.0
+_FIRST_USED: Final = "rule-first-used/"  # of keys in dwcp.settings
+
+
+class RuleStore:
+    """Its coroutines raise LogError if Kafka is unavailable.
+
+    Attributes:
+        has_old_nodes: Whether a node of the region runs release 0.1.0.
+    """
+
+    def __init__(
+        self, region: str, log_: Log, view: SettingsView, rules: Rules, *, has_registry: bool
+    ) -> None:
+        self.rules = rules
+        self.has_old_nodes = False
+        self._region = region
+        self._log = log_
+        self._view = view
+        self._has_registry = has_registry
+        self._first_used_ms: dict[str, int] = {}
+        self._logged_overrides: list[Override] = []
+        view.subscribe(_FIRST_USED, self._first_used_ms.__setitem__)
+
+    async def catch_up(self) -> None:
+        """Read the rules that any node has stored by now."""
+        await self._view.catch_up(CATCH_UP_S)
+
+    def require_current_nodes(self, field: str, value: str) -> None:
+        """Raise InvalidChangeError while a node of this region would ignore a change."""
+        if self.has_old_nodes:
+            remedy = "a node of this region runs release 0.1.0, which lacks this: upgrade it first"
+            raise InvalidChangeError(field, value, remedy)
+
+    async def save(
+        self, rules: Iterable[Rule], reversals: Mapping[str, Reversal] = MappingProxyType({})
+    ) -> None:
+        """Add or replace rules, each together with the reversal that has its key.
+
+        Raises:
+            InvalidChangeError: The region lacks a Schema Registry or a release that one needs.
+        """
+        for rule in rules:
+            if rule.schema_ids and not self._has_registry:
+                remedy = "name this region's registry first: mirror.schema_registry.url"
+                raise InvalidChangeError("schema_ids", True, remedy)  # noqa: FBT003 - the value
+            if rule.is_extended or rule.promoted:
+                self.require_current_nodes("topic", rule.topic)
+            from_file = rule.from_file and self.rules.has_options_of_file(rule)
+            stored = replace(rule, from_file=from_file)
+            await self._write(rule.source, rule.topic, stored, reversals.get(rule.key))
+        await self._read_back()
+
+    async def remove(self, source: str, topic: str) -> None:
+        """Remove a rule; raises InvalidChangeError if the topic is mirrored without one."""
+        if topic in self.rules.always and not self.rules.find(source, topic):
+            remedy = "it has no rule to remove: this region's configuration needs it"
+            raise InvalidChangeError("topic", topic, remedy)
+        await self._write(source, topic, None)
+        await self._read_back()
+
+    async def follow_file(self, source: str, topic: str) -> Rule:
+        """Undo what commands have stored for a topic or pattern, and return the rule concerned.
+
+        Raises:
+            InvalidChangeError: Nothing is stored for it, or it was promoted.
+        """
+        rule = file_rule(self.rules.configured, self.rules.stored, source, topic)
+        await (self.save([rule]) if rule.from_file else self.remove(source, topic))
+        return rule
+
+    def overrides(self) -> list[Override]:
+        """Return what commands have stored against the file."""
+        return [*find_overrides(self._region, self.rules.configured, self.rules.stored)]
+
+    def log_new_overrides(self) -> None:
+        """Warn of those that have appeared since the last call."""
+        overrides = self.overrides()
+        for override in overrides:
+            if override not in self._logged_overrides:
+                log.warning("mirror.file_overridden", source=override.source, text=override.text)
+        self._logged_overrides = overrides
+
+    async def first_use(self, rule: Rule, now_ms: int) -> int:
+        """Return when a node first ran with a rule from a file; a restart must not move that."""
+        if rule.key not in self._first_used_ms:
+            await self._view.catch_up()
+        if rule.key not in self._first_used_ms:
+            await save_setting(self._log, _FIRST_USED + rule.key, now_ms)
+        return self._first_used_ms.setdefault(rule.key, now_ms)
+
+    async def _write(
+        self, source: str, topic: str, rule: Rule | None, reversal: Reversal | None = None
+    ) -> None:
+        key = f"{source}/{topic}"
+        settings = {} if reversal is None else {REVERSED + key: reversal.to_json()}
+        await save_settings(self._log, settings | stored_rule(key, rule))
+        log.info("mirror.changed", source=source, topic=topic, rule=rule and rule.to_json())
+
+    async def _read_back(self) -> None:
+        """So that the operator's next command sees a change."""
+        if self._view.is_loaded:
+            with contextlib.suppress(LogError):  # it is stored all the same
+                await self.catch_up()

@@ -1,0 +1,103 @@
+"""A rule's form in `dwcp.settings`, which older releases read and write too. Pure."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Any, Final
+
+from schemas.errors import InvalidChangeError
+from streams.mirror.model.seams import Reversal
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules
+
+RULES: Final = "mirror"  # begins the keys that `RuleLoader` reads
+_OPTIONS: Final = "-options"
+_EXTENDED: Final = "-extended"
+REVERSED: Final = f"{RULES}-reversed/"  # `Rules.reversals`
+# Release 0.1.0 ignores a stored rule that has any other field.
+_BASE_FIELDS: Final = (
+    "source",
+    "topic",
+    "same_name",
+    "priority",
+    "limit_mib_s",
+    "follow_settings",
+    "follow_acls",
+    "schema_ids",
+    "paused",
+    "resume_at",
+    "resumed_ms",
+)
+
+
+def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
+    """Return the settings that store or remove a rule, in the order in which to write them.
+
+    Fields added after release 0.1.0 have keys of their own, which that release does not read. To
+    it an extended rule looks removed. The last key, the one it knows, applies the others.
+    """
+    if rule is None or rule.is_extended:
+        return {
+            f"{RULES}{_OPTIONS}/{key}": None,
+            f"{RULES}{_EXTENDED}/{key}": rule and rule.to_json(),
+            f"{RULES}/{key}": None,
+        }
+    options = rule.to_json()
+    base = {name: options.pop(name) for name in _BASE_FIELDS}
+    return {
+        f"{RULES}{_EXTENDED}/{key}": None,
+        f"{RULES}{_OPTIONS}/{key}": options,
+        f"{RULES}/{key}": base,
+    }
+
+
+def read_rule(stored: Mapping[str, Any]) -> Rule:
+    """Read `Rule.to_json` of any release; raises TypeError or ValueError."""
+    rule = Rule(**{name: stored[name] for name in stored.keys() & Rule.__dataclass_fields__.keys()})
+    try:
+        rule.pattern.check("topic")
+    except InvalidChangeError as error:
+        raise ValueError(str(error)) from None
+    # Release 0.1.0 resumes a rule without touching its newer fields.
+    return replace(
+        rule,
+        exclude=(*rule.exclude,),
+        exclude_settings=(*rule.exclude_settings,),
+        promoted=rule.promoted and rule.paused,
+    )
+
+
+class RuleLoader:
+    """Puts the stored rules into `rules`: those for the source regions that `is_wanted` accepts."""
+
+    def __init__(self, rules: Rules, is_wanted: Callable[[str], bool] = lambda _: True) -> None:
+        self._rules = rules
+        self._is_wanted = is_wanted
+        self._options: dict[str, dict[str, Any]] = {}
+        self._extended: dict[str, dict[str, Any]] = {}
+
+    def load(self, name: str, value: Any) -> None:
+        """Apply a setting of `stored_rule`, named without `RULES`; unknown fields are skipped."""
+        kind, _, key = name.partition("/")
+        if not self._is_wanted(key.partition("/")[0]):
+            return
+        if kind == _OPTIONS:
+            self._options[key] = dict(value or {})
+        elif kind == _EXTENDED:
+            self._extended[key] = dict(value or {})
+        elif f"{RULES}{kind}/" == REVERSED:
+            self._rules.reversals[key] = Reversal.from_json(value)
+        elif not kind and value:
+            # Release 0.1.0 never raised a retention; its rules keep that meaning.
+            self._load_rule(key, (self._options.get(key) or {"keep_retention": True}) | value)
+        elif not kind:
+            self._load_rule(key, self._extended.get(key))
+
+    def _load_rule(self, key: str, stored: Mapping[str, Any] | None) -> None:
+        rule = read_rule(stored) if stored else None
+        # Release 0.2.0 stored a copy of the file's rule at each pause, without the newer options.
+        if rule and stored and "from_file" not in stored and (base := self._rules.in_file(rule)):
+            names = ("defaults_from", "exclude_settings", "literal_acls", "on_overrun")
+            copy = replace(rule, from_file=True, **{name: getattr(base, name) for name in names})
+            is_same = base.key != key or base.pattern == rule.pattern
+            rule = copy if is_same and self._rules.has_options_of_file(copy) else rule
+        self._rules.change(key, rule)

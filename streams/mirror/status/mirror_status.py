@@ -1,0 +1,66 @@
+"""Assembles the rows of one node: of the topics that it mirrors, and of those that it serves."""
+
+from collections.abc import Callable, Collection, Mapping
+
+from connectors.log import Log
+from streams.mirror.model.copy_status import Row
+from streams.mirror.rules.rules import Rules
+from streams.mirror.source.peer_lags import PeerLags
+from streams.mirror.status import rows
+from streams.mirror.status.outlook import MirrorOutlook
+from streams.mirror.target.task import MirrorTask
+
+
+class MirrorStatus:
+    """`tasks` is live, by source region; `peers` returns all regions that may mirror from ours."""
+
+    def __init__(
+        self,
+        region: str,
+        log_: Log,
+        rules: Rules,
+        tasks: Mapping[str, MirrorTask],
+        lags: PeerLags,
+        peers: Callable[[], Collection[str]],
+    ) -> None:
+        self.outlook = MirrorOutlook(region, log_, self._lagging_rows)
+        self._region = region
+        self._rules = rules
+        self._tasks = tasks
+        self._lags = lags
+        self._peers = peers
+
+    def own_rows(self) -> list[Row]:
+        """Return the status of this node's partitions, by topic."""
+        region, rules, result = self._region, self._rules.all(), []
+        for source, task in sorted(self._tasks.items()):
+            result += rows.topic_rows(source, region, task.copier.statuses(), "target")
+            result += rows.missing_rows(task, region, self._rules.of(source))
+            result += rows.rule_rows(task, region, [r for r in rules if r.source == source])
+        for peer in sorted(self._peers()):
+            result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
+        return [*map(self.outlook.annotated, result)]
+
+    def expected_rows(self) -> list[Row]:
+        """Return what to show for partitions that no node reports; see `joined_rows`."""
+        region, result = self._region, []
+        for source, task in self._tasks.items():
+            result += rows.topic_rows(source, region, rows.unreported(task), "target")
+        for peer in sorted(self._peers()):
+            result += rows.topic_rows(region, peer, self._lags.unreported(peer), "source")
+        return result
+
+    def left_out(self) -> list[Row]:
+        """Return the topics of other regions that patterns skip only because of their names."""
+        tasks = self._tasks.values()
+        return [row for task in tasks for row in rows.left_out_rows(task, self._region)]
+
+    def _lagging_rows(self) -> list[Row]:
+        region, result = self._region, []
+        for source, task in self._tasks.items():
+            if names := task.copier.lagging_topics:
+                result += rows.topic_rows(source, region, task.copier.statuses(names), "target")
+        for peer in sorted(self._peers()):
+            if names := self._lags.lagging_topics(peer):
+                result += rows.topic_rows(region, peer, self._lags.statuses(peer, names), "source")
+        return result
