@@ -13,7 +13,6 @@ from collections.abc import (
     Callable,
     Collection,
     Iterable,
-    Iterator,
     Mapping,
     Sequence,
 )
@@ -46,6 +45,7 @@ from connectors.log import (
 from connectors.memory_cluster import RECORD_BYTES_MAX, MemoryCluster
 from connectors.memory_reader import MemoryBatchReader
 from connectors.record_batch import read_header, read_records, split_at
+from connectors.records import group_ranges
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import (
     DwcpError,
@@ -62,8 +62,6 @@ __all__ = [
     "MemoryGroups",
     "MemoryLog",
     "MemoryWriter",
-    "cut_range",
-    "group_ranges",
 ]
 
 
@@ -574,36 +572,3 @@ class MemoryWriter:
 
 def _new(record: LogRecord) -> NewRecord:
     return NewRecord(record.key, record.value, record.headers, record.record_time_ms)
-
-
-def cut_range(full: RecordRange, bytes_max: int) -> RecordRange:
-    """Return the first part of a range: about `bytes_max` bytes, at least one record."""
-    size_bytes = 0
-    for index, record in enumerate(full.records):
-        size_bytes += record.size_bytes
-        if size_bytes > bytes_max and index > 0:
-            return RecordRange(
-                full.partition, full.from_offset, record.offset, full.records[:index]
-            )
-    return full
-
-
-def group_ranges(ranges: Iterable[RecordRange], bytes_max: int) -> Iterator[list[RecordRange]]:
-    """Group ranges into lists of about `bytes_max` bytes, cutting large ones, dropping empty ones.
-
-    At most one record of a list reaches over the edge.
-    """
-    group: list[RecordRange] = []
-    room = bytes_max
-    for rest in ranges:
-        while rest.from_offset < rest.to_offset:
-            part = cut_range(rest, room)
-            group.append(part)
-            room -= sum(record.size_bytes for record in part.records)
-            left = rest.records[len(part.records) :]
-            rest = RecordRange(rest.partition, part.to_offset, rest.to_offset, left)  # noqa: PLW2901 - what is left of it
-            if room <= 0 or left:
-                yield group
-                group, room = [], bytes_max
-    if group:
-        yield group

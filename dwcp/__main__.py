@@ -3,10 +3,11 @@
 import sys
 from pathlib import Path
 
-# `-m` puts the current folder first on the path, where a user's schemas.py would hide our package.
-if not sys.flags.safe_path and Path(sys.path[0]) != Path(__file__).parents[1]:
-    sys.path.append(sys.path.pop(0))
+if __name__ == "__main__":
+    # `-m` puts the current folder first on the path, where a user's schemas.py would hide ours.
+    if not sys.flags.safe_path and Path(sys.path[0]) != Path(__file__).parents[1]:
+        sys.path.append(sys.path.pop(0))
 
-from dwcp.cli import main
+    from dwcp.cli import main
 
-main()
+    main()

@@ -1,11 +1,7 @@
-"""Faust's Kafka driver: committed records only, and an assignor of ours.
+"""A node's Faust driver: an assignor of ours, prompt delivery, and proof of group membership.
 
-Faust reads uncommitted records unless it runs its own transactions. A record of a transaction that
-is aborted later would advance our vector: the origin would never be asked for it again.
-
-The private attributes below are those of aiokafka 0.14 and faust-streaming 0.15.3. Both are pinned,
-and `test_node.py`, `test_faust_driver.py` and `test_fences.py` in `tests/system` notice when they
-stop working.
+The private attributes below are those of aiokafka and faust-streaming. Both are pinned, and
+`tests/unit/test_private_names.py` fails when one moves.
 """
 
 import asyncio
@@ -15,9 +11,9 @@ from typing import Any, Final
 from aiokafka import ConsumerRecord, errors
 from aiokafka.consumer.fetcher import PartitionRecords
 from aiokafka.protocol.group import HeartbeatRequest
-from faust.transport.drivers import aiokafka as faust_driver
 
-from connectors.kafka.consumers import FETCH_WAIT_MS
+from connectors.kafka import faust_transport
+from connectors.kafka.clients import FETCH_WAIT_MS
 from connectors.kafka.error_codes import broker_error, explain
 from schemas.errors import LogUnavailableError
 from streams.state.io.owned_partition import FOLDED
@@ -41,14 +37,10 @@ def _unpack_or_mark(self: PartitionRecords) -> Iterator[ConsumerRecord]:
         yield ConsumerRecord(*self._tp, offset, 0, 0, b"", b"", None, 0, 0, UNREADABLE)
 
 
-PartitionRecords._unpack_records = _unpack_or_mark  # noqa: SLF001
-
-
-class _Thread(faust_driver.AIOKafkaConsumerThread):  # type: ignore[misc] # faust is untyped
+class _Thread(faust_transport.ConsumerThread):
     def _create_worker_consumer(self, transport: Any) -> Any:
         consumer = super()._create_worker_consumer(transport)
         consumer._fetch_max_wait_ms = FETCH_WAIT_MS  # noqa: SLF001 - see above
-        consumer._isolation_level = "read_committed"  # noqa: SLF001
         consumer._partition_assignment_strategy = [transport.assignor]  # noqa: SLF001
         return consumer
 
@@ -69,9 +61,8 @@ class _Thread(faust_driver.AIOKafkaConsumerThread):  # type: ignore[misc] # faus
         return f"the group coordinator answers {explain(broker_error(code))}" if code else ""
 
 
-class _Consumer(faust_driver.Consumer):  # type: ignore[misc] # faust is untyped
-    def _new_consumer_thread(self) -> Any:
-        return _Thread(self, loop=self.loop, beacon=self.beacon)
+class _Consumer(faust_transport.Consumer):
+    Thread = _Thread
 
     async def confirm_membership(self) -> None:
         """See `streams.ownership.assignment.Confirm`."""
@@ -109,8 +100,10 @@ class _Consumer(faust_driver.Consumer):  # type: ignore[misc] # faust is untyped
         )
 
 
-class PromptTransport(faust_driver.Transport):  # type: ignore[misc] # faust is untyped
+class PromptTransport(faust_transport.Transport):
     """Faust's transport whose consumer hears of new, committed records at once.
+
+    Building one patches aiokafka for the whole process, to pass damaged state records on.
 
     Attributes:
         assignor: Shares partitions out; set it before the app starts.
@@ -121,5 +114,6 @@ class PromptTransport(faust_driver.Transport):  # type: ignore[misc] # faust is 
 
     def __init__(self, url: Any, app: Any, **options: Any) -> None:
         super().__init__(url, app, **options)
+        PartitionRecords._unpack_records = _unpack_or_mark  # noqa: SLF001 - see above
         # Faust's folders are for tables, which we do not use; a container may be read-only.
         app._create_directories = lambda: None  # noqa: SLF001 - see above

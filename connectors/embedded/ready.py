@@ -18,13 +18,14 @@ async def answers(port: int, cluster_id: str, timeout_s: float = _ANSWER_TIMEOUT
         cluster_id: Cluster that has to answer: a stranger on our port is not our broker.
         timeout_s: How long to wait for the answer, seconds.
     """
-    from aiokafka.conn import create_conn  # noqa: PLC0415 - 0.1 s, not at every import of ours
-    from aiokafka.errors import KafkaError  # noqa: PLC0415
+    from aiokafka.errors import KafkaError  # noqa: PLC0415 - 0.1 s, not at every import of ours
     from aiokafka.protocol.metadata import MetadataRequest  # noqa: PLC0415
+
+    from connectors.kafka.clients import open_connection  # noqa: PLC0415
 
     try:
         async with asyncio.timeout(timeout_s):
-            connection = await create_conn(LOOPBACK, port, client_id="dwcp-ready")
+            connection = await open_connection(LOOPBACK, port, client_id="dwcp-ready")
             try:
                 answer = (await connection.send(MetadataRequest([]))).to_object()
             finally:

@@ -12,14 +12,15 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
-
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.class_archive import archive_path
 from connectors.embedded.host import free_port
 from connectors.embedded.jars import ensure_jars
 from connectors.embedded.java import find_java
 from connectors.embedded.settings import java_command
+from connectors.kafka.clients import Consumer, Producer
+from connectors.kafka.log import KafkaLog
+from connectors.log import TopicSpec
 
 _TIMEOUT_S: Final = 180
 
@@ -27,10 +28,12 @@ _TIMEOUT_S: Final = 180
 async def _exercise_broker(folder: Path) -> None:
     """Use what nodes use: topics, transactions and consumer groups."""
     async with asyncio.timeout(_TIMEOUT_S), KafkaBroker(folder, port=free_port()) as broker:
-        producer = AIOKafkaProducer(bootstrap_servers=broker.bootstrap, transactional_id="warm-up")
+        async with KafkaLog({"bootstrap_servers": broker.bootstrap}) as log:
+            await log.create_topics([TopicSpec("warm-up", 1)])
+        producer = Producer(bootstrap_servers=broker.bootstrap, transactional_id="warm-up")
         async with producer, producer.transaction():
             await producer.send("warm-up", b"record")
-        async with AIOKafkaConsumer(
+        async with Consumer(
             "warm-up",
             bootstrap_servers=broker.bootstrap,
             group_id="warm-up",

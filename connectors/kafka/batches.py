@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from typing import Final
 
-from aiokafka import AIOKafkaProducer, TopicPartition
+from aiokafka import TopicPartition
 from aiokafka.producer.message_accumulator import BatchBuilder
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
+from connectors.kafka.clients import Producer
 from connectors.log import NewRecord
 from connectors.record_batch import HEADER_BYTES
 from schemas.errors import OutcomeUnknownError, RecordTooLargeError
@@ -46,7 +47,7 @@ def grouped(records: Sequence[NewRecord], bytes_max: int) -> list[list[NewRecord
 
 
 def make_batches(
-    producer: AIOKafkaProducer, records: Sequence[NewRecord], bytes_max: int
+    producer: Producer, records: Sequence[NewRecord], bytes_max: int
 ) -> list[BatchBuilder]:
     """Put records into batches of aiokafka's producer."""
     batches: list[BatchBuilder] = []

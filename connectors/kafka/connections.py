@@ -13,9 +13,9 @@ from typing import Any, Final, TypeVar
 
 import aiokafka
 from aiokafka import errors
-from aiokafka.conn import AIOKafkaConnection, CloseReason, create_conn
+from aiokafka.conn import CloseReason
 
-import connectors.kafka.consumers  # noqa: F401 - for its corrections of aiokafka
+from connectors.kafka.clients import Connection, open_connection
 
 IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
 FAILURES: Final = (errors.KafkaError, OSError)  # all that sending raises
@@ -70,8 +70,8 @@ class Connections:
             **{name: value for name, value in settings.items() if name.startswith(_SETTINGS)},
         }
         self._on_broken = on_broken
-        self._open: dict[tuple[Address, Lane], AIOKafkaConnection] = {}
-        self._opening: dict[tuple[Address, Lane], asyncio.Future[AIOKafkaConnection]] = {}
+        self._open: dict[tuple[Address, Lane], Connection] = {}
+        self._opening: dict[tuple[Address, Lane], asyncio.Future[Connection]] = {}
         self._throttled_until_s: dict[tuple[Address, Lane], float] = {}
 
     @property
@@ -85,7 +85,7 @@ class Connections:
         # A program may use one log in several event loops, one after the other.
         return bool(connection and connection.connected() and not connection._loop.is_closed())  # noqa: SLF001
 
-    async def connect(self, address: Address, lane: Lane) -> AIOKafkaConnection:
+    async def connect(self, address: Address, lane: Lane) -> Connection:
         """Return the connection, and open it if necessary."""
         key = (address, lane)
         if self.is_connected(address, lane):
@@ -137,9 +137,9 @@ class Connections:
             with contextlib.suppress(RuntimeError):  # its event loop has ended
                 connection._loop.call_soon_threadsafe(connection.close)  # noqa: SLF001
 
-    async def _connect(self, address: Address, lane: Lane) -> AIOKafkaConnection:
+    async def _connect(self, address: Address, lane: Lane) -> Connection:
         try:
-            connection = await create_conn(*address, on_close=self._on_close, **self._settings)
+            connection = await open_connection(*address, on_close=self._on_close, **self._settings)
         except ssl.SSLError:
             raise
         except OSError as error:
@@ -150,6 +150,6 @@ class Connections:
         self._open[address, lane] = connection
         return connection
 
-    def _on_close(self, _connection: AIOKafkaConnection, reason: CloseReason | None) -> None:
+    def _on_close(self, _connection: Connection, reason: CloseReason | None) -> None:
         if reason in (CloseReason.CONNECTION_BROKEN, CloseReason.CONNECTION_TIMEOUT):
             self._on_broken()

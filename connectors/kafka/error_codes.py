@@ -1,11 +1,13 @@
-"""The error codes of Kafka 4.4 that aiokafka lacks or misnames, added to its table on import."""
+"""The error codes of Kafka 4.4 that aiokafka lacks or misnames."""
 
-from typing import Final
+from typing import Any, Final
 
 from aiokafka import errors
 
 _NAMES: Final = {
+    9: "REPLICA_NOT_AVAILABLE",
     13: "NETWORK_EXCEPTION",
+    72: "LISTENER_NOT_FOUND",
     73: "TOPIC_DELETION_DISABLED",
     74: "FENCED_LEADER_EPOCH",
     75: "UNKNOWN_LEADER_EPOCH",
@@ -70,10 +72,14 @@ _NAMES: Final = {
     135: "STREAMS_TOPOLOGY_DESCRIPTION_UPDATE_FAILED",
     136: "CONTROLLER_ID_NOT_REGISTERED",
 }
-_RETRIABLE: Final = frozenset({13, 74, 75, 78, 80, 83, 84, 88, 89, 100, 103, 106, 122, 123, 133})
+_RETRIABLE: Final = frozenset(
+    {9, 13, 72, 74, 75, 78, 80, 83, 84, 88, 89, 100, 103, 106, 122, 123, 133}
+)
+# These keep aiokafka's classes, which it raises itself and compares by identity.
+_RENAMED: Final = {-1: "UNKNOWN_SERVER_ERROR", 6: "NOT_LEADER_OR_FOLLOWER", 10: "MESSAGE_TOO_LARGE"}
 
 
-def _error_class(code: int, name: str) -> type:
+def _new_class(code: int, name: str) -> type:
     is_retriable = code in _RETRIABLE
     fields = {
         "errno": code,
@@ -84,9 +90,25 @@ def _error_class(code: int, name: str) -> type:
     return type(name.title().replace("_", ""), (errors.BrokerResponseError,), fields)
 
 
+CORRECTED: Final = {code: _new_class(code, name) for code, name in _NAMES.items()}
+
+
+def error_class(code: int) -> Any:
+    """Return the exception class of an error code; one of a later Kafka keeps its number."""
+    kind = CORRECTED.get(code) or errors.kafka_errors.get(code)
+    return kind or _new_class(code, f"ERROR_CODE_{code}")
+
+
+def error_name(error: BaseException) -> str | None:
+    """Return the name of a broker's error, as the protocol guide has it; None for other errors."""
+    if isinstance(error, errors.BrokerResponseError):
+        return _RENAMED.get(error.errno, error.message)
+    return None
+
+
 def broker_error(code: int, detail: str | None = None) -> errors.BrokerResponseError:
-    """Return the exception for an error code; one of a later Kafka keeps its number."""
-    kind = errors.kafka_errors.get(code) or _error_class(code, f"ERROR_CODE_{code}")
+    """Return the exception for an error code."""
+    kind = error_class(code)
     return kind(detail) if detail else kind()
 
 
@@ -97,17 +119,9 @@ def raise_for(code: int, detail: str | None = None) -> None:
 
 
 def explain(error: BaseException) -> str:
-    """Return an error's name, as the protocol guide has it, and its details."""
-    if isinstance(error, errors.BrokerResponseError):
-        return ": ".join([error.message, *map(str, error.args)])
+    """Return an error's name and its details."""
+    if name := error_name(error):
+        return ": ".join([name, *map(str, error.args)])
     if isinstance(error, errors.KafkaError):
         return str(error)  # begins with the name
     return f"{type(error).__name__} {error}".strip()
-
-
-errors.kafka_errors.update({code: _error_class(code, name) for code, name in _NAMES.items()})
-errors.ReplicaNotAvailableError.retriable = True
-errors.ListenerNotFound.retriable = True
-errors.UnknownError.message = "UNKNOWN_SERVER_ERROR"
-errors.NotLeaderForPartitionError.message = "NOT_LEADER_OR_FOLLOWER"
-errors.MessageSizeTooLargeError.message = "MESSAGE_TOO_LARGE"

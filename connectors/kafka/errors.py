@@ -9,7 +9,7 @@ from typing import Final
 from aiokafka import errors
 
 from connectors.errors import for_partition
-from connectors.kafka.error_codes import explain
+from connectors.kafka.error_codes import error_name, explain
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import (
     DwcpError,
@@ -65,12 +65,12 @@ def is_refusal(error: BaseException) -> bool:
 
 def is_record_refusal(error: BaseException) -> bool:
     """Tell whether a batch was refused for what its records are."""
-    return isinstance(error, errors.BrokerResponseError) and error.message in _RECORD_REFUSALS
+    return error_name(error) in _RECORD_REFUSALS
 
 
 def is_too_large(error: BaseException) -> bool:
     """Tell whether a batch was refused for its size."""
-    return isinstance(error, errors.BrokerResponseError) and error.message in _TOO_LARGE
+    return error_name(error) in _TOO_LARGE
 
 
 def is_transient(error: BaseException) -> bool:

@@ -24,7 +24,7 @@ from collections.abc import (
 )
 from typing import Any, ClassVar, Final, Self
 
-from aiokafka import AIOKafkaProducer, TopicPartition, errors
+from aiokafka import TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
 
 from connectors.decompression import OPEN_BYTES
@@ -34,8 +34,8 @@ from connectors.kafka.access import Access, missing_access, named
 from connectors.kafka.acls import change_topic_acls, topic_acls
 from connectors.kafka.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, make_batches, offsets_of
+from connectors.kafka.clients import FETCH_WAIT_MS, Producer
 from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
-from connectors.kafka.consumers import FETCH_WAIT_MS
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
 from connectors.kafka.lost_markers import producer_at, restore_commit
@@ -66,8 +66,8 @@ from connectors.log import (
     TransactionalProducer,
     plain_headers,
 )
-from connectors.memory import group_ranges
 from connectors.record_batch import read_header, read_records
+from connectors.records import group_ranges
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
 
@@ -104,7 +104,7 @@ class KafkaLog:
         self._client = {"request_timeout_ms": REQUEST_TIMEOUT_MS, **client}
         self._append_timeout_s = append_timeout_s
         self._transaction_timeout_ms = transaction_timeout_ms
-        self._producer: AIOKafkaProducer | None = None
+        self._producer: Producer | None = None
         self._limits: dict[str, int] = {}
         self._cluster = Cluster(self._client)
         weakref.finalize(self, self._cluster.connections.abandon)
@@ -389,7 +389,7 @@ class KafkaLog:
             await before_write(self)
 
     async def _send(
-        self, producer: AIOKafkaProducer, place: TopicPartition, batches: Sequence[BatchBuilder]
+        self, producer: Producer, place: TopicPartition, batches: Sequence[BatchBuilder]
     ) -> list[int]:
         written: list[Any] = []
         sent: asyncio.Future[Any] | None = None
@@ -447,7 +447,7 @@ class KafkaLog:
         check_size(topic, size, self._limits[topic])
         return self._limits[topic]
 
-    async def _started_producer(self) -> AIOKafkaProducer:
+    async def _started_producer(self) -> Producer:
         async with self._starting:
             if self._producer is None:
                 with mapped("connect"):
@@ -455,7 +455,7 @@ class KafkaLog:
                     self._producer = await start_producer(self._client)
             return self._producer
 
-    async def _retire(self, producer: AIOKafkaProducer) -> None:
+    async def _retire(self, producer: Producer) -> None:
         """Let a producer end that must not be used again; once."""
         if self._producer is producer:
             self._producer = None

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 import structlog
-from aiokafka import AIOKafkaProducer, TopicPartition
+from aiokafka import TopicPartition
 from aiokafka.client import CoordinationType
 from aiokafka.protocol.types import (
     Boolean,
@@ -23,6 +23,7 @@ from aiokafka.protocol.types import (
     TaggedFields,
 )
 
+from connectors.kafka.clients import Producer
 from connectors.kafka.error_codes import broker_error
 from connectors.kafka.errors import mapped
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS, KafkaLog
@@ -81,7 +82,7 @@ class OffsetWriter:
             "max_request_size": RECORD_BYTES_MAX,
         }
         self._log = KafkaLog(client)
-        self._producer: AIOKafkaProducer | None = None
+        self._producer: Producer | None = None
         self._next_offset = 0
 
     async def write(self, derived: Sequence[Derived]) -> None:
@@ -161,7 +162,7 @@ class OffsetWriter:
                 "start the worker again"
             )
 
-    async def _committed_offset(self, producer: AIOKafkaProducer) -> int:
+    async def _committed_offset(self, producer: Producer) -> int:
         """Return -1 if there is none. The coordinator may learn late of the last commit."""
         wanted: list[Any] = [(self._source.topic, [self._source.partition], {})]
         request = _PartitionOffsetFetch([(self._group, wanted, {})], True, {})  # noqa: FBT003

@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Mapping
 from typing import Any, Final
 
-from aiokafka import AIOKafkaProducer, errors
+from aiokafka import errors
 
 from connectors.kafka.batches import BATCH_BYTES
+from connectors.kafka.clients import Producer
 from connectors.kafka.errors import mapped
 
 STOP_S: Final = 2.0
@@ -19,9 +20,9 @@ def codec_id_of(client: Mapping[str, Any]) -> int:
     return _CODECS.index(client.get("compression_type", DEFAULT_COMPRESSION))
 
 
-async def start_producer(client: Mapping[str, Any]) -> AIOKafkaProducer:
+async def start_producer(client: Mapping[str, Any]) -> Producer:
     """Start an idempotent producer; raises aiokafka's errors and `TimeoutError`."""
-    producer = AIOKafkaProducer(
+    producer = Producer(
         **{"compression_type": DEFAULT_COMPRESSION, **client},
         acks="all",
         enable_idempotence=True,
@@ -37,7 +38,7 @@ async def start_producer(client: Mapping[str, Any]) -> AIOKafkaProducer:
     return producer
 
 
-async def stop_producer(producer: AIOKafkaProducer) -> None:
+async def stop_producer(producer: Producer) -> None:
     """Let a producer finish what it has, for `STOP_S`; what is left then fails and is not sent."""
     await asyncio.wait({asyncio.ensure_future(producer.flush())}, timeout=STOP_S)
     sending = producer._sender.sender_task  # noqa: SLF001 - its own stop() would flush for ever
@@ -51,7 +52,7 @@ async def stop_producer(producer: AIOKafkaProducer) -> None:
         _end_waiting(producer)
 
 
-def _give_up(producer: AIOKafkaProducer) -> None:
+def _give_up(producer: Producer) -> None:
     """Fail all that a producer still holds, after its sender has ended."""
     accumulator = producer._message_accumulator  # noqa: SLF001 - there is no public way
     queues = [*accumulator._batches.values(), accumulator._pending_batches]  # noqa: SLF001
@@ -64,7 +65,7 @@ def _give_up(producer: AIOKafkaProducer) -> None:
         batch._drain_waiter.exception()  # noqa: SLF001
 
 
-def _end_waiting(producer: AIOKafkaProducer) -> None:
+def _end_waiting(producer: Producer) -> None:
     """Fail those who wait for a topic that the broker does not name just now.
 
     The client asks on and on, and nobody answers any more: they would wait for ever.

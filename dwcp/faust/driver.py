@@ -1,8 +1,7 @@
-"""Faust's Kafka driver, reading committed records only.
+"""The Faust driver of a user's app: it drops no record in a rebalance, and ends after a crash.
 
-Faust reads aborted records too, unless it runs transactions of its own. Nodes write merged state
-and mirror topics in transactions, and abort some. The private names are those of the pinned
-aiokafka and faust-streaming; tests/system/state/test_faust_app.py notices when they stop working.
+The private names are those of the pinned faust-streaming; `tests/unit/test_private_names.py` fails
+when one moves.
 """
 
 import asyncio
@@ -11,18 +10,13 @@ from typing import Any, Final
 
 from faust.transport.drivers import aiokafka as faust_driver
 
+from connectors.kafka import faust_transport
+
 LISTED_S: Final = 60.0
 POLL_S: Final = 0.1
 
 
-class _Thread(faust_driver.AIOKafkaConsumerThread):  # type: ignore[misc] # faust is untyped
-    def _create_consumer(self, loop: Any) -> Any:
-        consumer = super()._create_consumer(loop)
-        consumer._isolation_level = "read_committed"  # noqa: SLF001 - see above
-        return consumer
-
-
-class _Consumer(faust_driver.Consumer):  # type: ignore[misc] # faust is untyped
+class _Consumer(faust_transport.Consumer):
     _deferred: frozenset[Any] = frozenset()
 
     def resume_partitions(self, tps: Iterable[Any]) -> None:
@@ -53,15 +47,12 @@ class _Consumer(faust_driver.Consumer):  # type: ignore[misc] # faust is untyped
         """
         return await super()._getmany(active_partitions and set(active_partitions), timeout)
 
-    def _new_consumer_thread(self) -> Any:
-        return _Thread(self, loop=self.loop, beacon=self.beacon)
-
     async def commit(self, *args: Any, **options: Any) -> bool:
         """After a crash the consumer's thread answers no more: the worker would never exit."""
         return not self.crashed and await super().commit(*args, **options)
 
 
-class CommittedTransport(faust_driver.Transport):  # type: ignore[misc] # faust is untyped
+class CommittedTransport(faust_transport.Transport):
     """The transport whose consumer is `read_committed`."""
 
     Consumer = _Consumer

@@ -5,10 +5,9 @@ import contextlib
 
 import pytest
 from aiokafka import errors
-from aiokafka.conn import AIOKafkaConnection
 from aiokafka.protocol.metadata import MetadataRequest
 
-import connectors.kafka.consumers  # noqa: F401 - it mends the connection's send
+from connectors.kafka.clients import Connection
 from connectors.kafka.errors import mapped
 from schemas.errors import LogUnavailableError
 
@@ -91,7 +90,7 @@ class ClosedWriter:
 
 
 async def test_a_transport_that_is_closed_is_a_broken_connection() -> None:
-    connection = AIOKafkaConnection("127.0.0.1", 9)
+    connection = Connection("127.0.0.1", 9)
     writer = ClosedWriter()
     connection._reader = connection._writer = writer
     connection._read_task = asyncio.ensure_future(asyncio.Event().wait())

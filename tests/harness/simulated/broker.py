@@ -26,6 +26,7 @@ from aiokafka import errors
 from aiokafka.protocol.produce import ProduceRequest_v7
 
 from connectors.kafka.cluster import Cluster
+from connectors.kafka.error_codes import CORRECTED, broker_error, explain
 from connectors.kafka.errors import mapped
 from connectors.kafka.fetch import FetchResponse, PartitionData
 from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
@@ -35,7 +36,7 @@ from connectors.kafka.writer import KafkaWriter, SizeLimit
 from connectors.log import LogRecord, NewRecord
 from connectors.record_batch import _HEADER, build_batch, read_header, read_records, sealed
 
-CODES = {kind.message: code for code, kind in errors.kafka_errors.items()}
+CODES = {explain(broker_error(code)): code for code in {*errors.kafka_errors, *CORRECTED}}
 ADDRESS = ("127.0.0.1", 1)
 MARKERS_S = 0.002
 RETRY_S = 0.1  # of a marker whose partition has no leader

@@ -1,0 +1,168 @@
+"""aiokafka's clients with our logins and corrections; aiokafka itself stays as it is.
+
+These are subclasses, so a service that imports DWCP keeps its own clients unchanged. aiokafka has
+no hooks for them: its methods name the classes that they instantiate. `using` gives a subclass the
+same method, but with our class behind such a name.
+
+aiokafka is pinned, and `tests/unit/test_private_names.py` fails when one of its names moves.
+"""
+
+import asyncio
+import contextlib
+import copy
+import math
+import time
+from functools import partial
+from types import FunctionType, SimpleNamespace
+from typing import Any, Final
+
+from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, errors
+from aiokafka.client import AIOKafkaClient
+from aiokafka.cluster import ClusterMetadata
+from aiokafka.conn import AIOKafkaConnection, CloseReason, create_conn
+from aiokafka.consumer.fetcher import Fetcher
+from aiokafka.producer.sender import Sender, SendProduceReqHandler
+from aiokafka.protocol.metadata import MetadataRequest
+
+from connectors.kafka.credentials import RotatingContext, RotatingPassword
+from connectors.kafka.error_codes import error_class
+from connectors.kafka.kerberos import KerberosExchange, KerberosLogin
+from connectors.kafka.tokens import OAuthExchange, Tokens
+
+FETCH_WAIT_MS: Final = 1_000
+TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
+SESSION_SHARE: Final = 0.85  # of a SASL session's lifetime; then its connection is replaced
+
+
+def using(function: Any, **replacements: Any) -> Any:
+    """Return a copy of a library's function that sees other values for some of its global names."""
+    code = function.__code__
+    assert replacements.keys() <= {*code.co_names}, f"{code.co_qualname} has changed"
+    names = function.__globals__ | replacements
+    copied = FunctionType(code, names, None, function.__defaults__, function.__closure__)
+    copied.__kwdefaults__ = function.__kwdefaults__
+    return copied
+
+
+class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untyped
+    """Logs in with current credentials, closes before its session ends, and creates no topic."""
+
+    _sasl_plain_password: str | None
+    _ssl_context: Any
+    _replace_at_s = math.inf
+
+    async def connect(self) -> Any:
+        """Connect and log in."""
+        if isinstance(self._sasl_plain_password, RotatingPassword):
+            self._sasl_plain_password = self._sasl_plain_password.current()
+        if isinstance(self._ssl_context, RotatingContext):
+            self._ssl_context = self._ssl_context.current()
+        return await super().connect()
+
+    def authenticator_oauth(self) -> Any:
+        """Return our exchange for our tokens; a service may have given a provider of its own."""
+        tokens = self._sasl_oauth_token_provider
+        if isinstance(tokens, Tokens):
+            return OAuthExchange(tokens)
+        return super().authenticator_oauth()
+
+    def authenticator_gssapi(self) -> Any:
+        """Return our exchange for our login, and aiokafka's for a plain service name."""
+        if isinstance(login := self._sasl_kerberos_service_name, KerberosLogin):
+            return KerberosExchange(login, self.host)
+        return super().authenticator_gssapi()
+
+    async def _do_sasl_handshake(self) -> None:
+        """A broker drops a request that comes after the session's end, which it tells (KIP-368)."""
+
+        async def send(request: Any) -> Any:
+            response = await Connection.send(self, request)
+            if lifetime_ms := getattr(response, "session_lifetime_ms", 0):
+                self._replace_at_s = time.monotonic() + SESSION_SHARE * lifetime_ms / 1_000
+            return response
+
+        vars(self)["send"] = send
+        try:
+            await super()._do_sasl_handshake()
+        finally:
+            del vars(self)["send"]
+
+    def connected(self) -> bool:
+        """Clients ask this before each request, and open another connection if it is false."""
+        is_due = time.monotonic() >= self._replace_at_s
+        if is_due and not self._requests and not self._loop.is_closed():
+            self.close(reason=CloseReason.IDLE_DROP)
+        return bool(super().connected())
+
+    def send(self, request: Any, expect_response: bool = True) -> Any:  # noqa: FBT001, FBT002 - aiokafka's signature
+        """Send a request, and return what awaits its response."""
+        if isinstance(request, MetadataRequest):
+            # Kafka's default is to create a topic that is asked about: one that an operator has
+            # deleted would come back, and ours would be there with one partition.
+            request._allow_auto_topic_creation = False  # aiokafka has no setting
+        try:
+            return super().send(request, expect_response=expect_response)
+        except NotImplementedError:  # a `RuntimeError`, too: the broker is too old for a request
+            raise
+        except RuntimeError as error:
+            # uvloop's answer to a write on a transport that has just been closed. aiokafka expects
+            # an OSError, and its fetcher or sender would end.
+            self.close(reason=CloseReason.CONNECTION_BROKEN)
+            raise errors.KafkaConnectionError(
+                f"Connection at {self.host}:{self.port} broken: {error}"
+            ) from error
+
+
+open_connection: Final = using(create_conn, AIOKafkaConnection=Connection)
+
+
+class _Client(AIOKafkaClient):  # type: ignore[misc] # aiokafka is untyped
+    bootstrap = using(AIOKafkaClient.bootstrap, create_conn=open_connection)
+    _get_conn = using(AIOKafkaClient._get_conn, create_conn=open_connection)
+
+    async def _metadata_update(self, metadata: Any, topics: Any) -> bool:
+        """Go back to the bootstrap servers if all known brokers have moved (KIP-899)."""
+        if await super()._metadata_update(metadata, topics):
+            return True
+        # A copy looks for the brokers: bootstrapping would make this client forget its topics.
+        scout = copy.copy(self)
+        scout.cluster, scout._conns = ClusterMetadata(), {}
+        scout._sync_task = asyncio.current_task()  # so that it starts none
+        with contextlib.suppress(errors.KafkaError):
+            await scout.bootstrap()
+        for connection in scout._conns.values():
+            connection.close()
+        if not scout.cluster.brokers() - self.cluster.brokers():
+            return False
+        self.cluster._brokers = scout.cluster._brokers
+        return bool(await super()._metadata_update(metadata, topics))
+
+
+class _ProduceHandler(SendProduceReqHandler):  # type: ignore[misc] # aiokafka is untyped
+    handle_response = using(
+        SendProduceReqHandler.handle_response,
+        Errors=SimpleNamespace(**vars(errors) | {"for_code": error_class}),
+    )
+
+
+class _Sender(Sender):  # type: ignore[misc] # aiokafka is untyped
+    _send_produce_req = using(Sender._send_produce_req, SendProduceReqHandler=_ProduceHandler)
+
+
+class Producer(AIOKafkaProducer):  # type: ignore[misc] # aiokafka is untyped
+    """Has our connections, and retries or names a refused batch by today's error codes."""
+
+    __init__ = using(AIOKafkaProducer.__init__, AIOKafkaClient=_Client, Sender=_Sender)
+
+
+class Consumer(AIOKafkaConsumer):  # type: ignore[misc] # aiokafka is untyped
+    """Has our connections, and waits `TAKE_S` for fetched records to be taken.
+
+    A consumer asks a broker for all of its partitions at once, and again when what came has been
+    taken. So the broker may hold a request for long, and answers it when any partition has a
+    record. aiokafka asks for the idle partitions alone after 100 ms, and then a record of another
+    one is not seen until the broker answers.
+    """
+
+    __init__ = using(AIOKafkaConsumer.__init__, AIOKafkaClient=_Client)
+    start = using(AIOKafkaConsumer.start, Fetcher=partial(Fetcher, prefetch_backoff=TAKE_S))
