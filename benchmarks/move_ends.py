@@ -12,8 +12,8 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.link.node_ends import node_region, run_end
-from benchmarks.link.worker import BLOCK_BYTES, answer_marks, serve_marks
+from benchmarks.link.node_ends import node_region
+from benchmarks.link.worker import BLOCK_BYTES, answer_marks, run_end, serve_marks
 from dwcp.config.region import LinkConfig
 from dwcp.node.link_settings import stream_limits, stream_settings
 from streams.links.io.stream_count import LinkSteering, Steered

@@ -10,22 +10,30 @@ streams the link finds their number itself.
 import asyncio
 import os
 import time
-from collections.abc import Callable
 from typing import Any, Final
 
-from benchmarks.link.node_ends import node_region, run_end, taking_region
+from benchmarks.link.encryption import CLUSTER, link_tls
 from benchmarks.link.raw import counters
-from benchmarks.link.worker import answer_marks
+from benchmarks.link.worker import answer_marks, run_end
+from connectors.embedded.host import free_port
+from connectors.log import TopicSpec
+from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.config.region import LinkConfig
-from streams.links.io.outbound_settings import LinkSession
+from streams import topics
+from streams.links.channel import Channel, OutboundPort
+from streams.links.io.dialler import run_sender
+from streams.links.io.inbound_settings import InboundSettings
+from streams.links.io.listener import LinkListener
+from streams.links.io.outbound_settings import LinkSession, OutboundSettings
 from streams.links.io.stream_count import LinkSteering, Steered
-from tests.harness.links import shipping
+from streams.links.status import SenderStatus
 from transport.aio.options import SocketOptions
 from transport.aio.stream_pool import StreamSettings
 from transport.amst.stream_count import StreamLimits
 from transport.amst.traffic import Traffic
 from transport.frame import UNIT_FRAME_BYTES_MAX
-from transport.session.events import LinkSettings
+from transport.session.control import MOVE_FLOW
+from transport.session.events import Identity, LinkSettings
 
 LINK: Final = LinkConfig()
 SETTINGS: Final = LinkSettings(heartbeat_ms=LINK.heartbeat_ms, silence_ms=20_000)
@@ -33,58 +41,57 @@ AHEAD_BYTES: Final = 16 << 20  # so that no data stream ever starves
 LOOK_S: Final = 0.002
 
 
-class Load:
+class Load(Channel):
     """Stands where a node moves images: fills a session, and counts what comes.
 
     Attributes:
         received_bytes: Of all sessions.
     """
 
-    def __init__(self) -> None:
-        self.received_bytes = 0
-        self._submit: Callable[[memoryview], None]
+    flows = (MOVE_FLOW,)
+    received_bytes = 0
+    _port: OutboundPort
 
-    def open_link(self, _peer: str, _node: str, submit: Callable[[memoryview], None]) -> "Load":
-        """Learn how units are queued."""
-        self._submit = submit
+    def sending(self, port: OutboundPort) -> Channel:
+        """Return the channel of a new session."""
+        self._port = port
         return self
 
-    def close_link(self, _peer: str, _link: "Load") -> None:
-        """The session has ended."""
-
-    def receive(self, _answer: Callable[[Any], None]) -> "Load":
-        """Return who takes in what a session brings."""
-        return self
-
-    def on_unit(self, unit: bytes) -> None:
-        """Count what came."""
-        self.received_bytes += len(unit)
-
-    def close(self) -> None:
-        """The session has ended."""
+    def on_unit(self, _flow: int, payload: bytes) -> None:
+        """See `Channel`."""
+        self.received_bytes += len(payload)
 
     async def fill(self, session: LinkSession) -> None:
         """Keep enough waiting; a unit is one frame."""
-        scheduler, content = session.keeper.streams.scheduler, os.urandom(UNIT_FRAME_BYTES_MAX)
+        scheduler = session.keeper.streams.scheduler
+        content: Any = memoryview(os.urandom(UNIT_FRAME_BYTES_MAX))  # its slices copy nothing
         while True:
             while scheduler.queue_bytes[Traffic.BULK] < AHEAD_BYTES:
-                self._submit(memoryview(content)[: scheduler.frame_size.payload_bytes])
+                unit = content[: scheduler.frame_size.payload_bytes]
+                self._port.submit(MOVE_FLOW, Traffic.BULK, unit)
             await asyncio.sleep(LOOK_S)
+
+
+def _identity(region: str) -> Identity:
+    return Identity(CLUSTER, region, f"{region}-1", "", partition_count=1, partitions=())
 
 
 async def receive(host: str, _streams: str) -> None:
     """Take units until the parent ends."""
-    region, port = taking_region(host)
-    region.mover = load = Load()  # type: ignore[assignment] # it has the methods that links call
-    async with region.listening(SETTINGS):
-        answer_marks({"port": port}, lambda: {"bytes": load.received_bytes})
-        await asyncio.Event().wait()
+    load, port = Load(), free_port()
+    inbound = InboundSettings(lambda: _identity("b"), SETTINGS, [lambda _: load], link_tls("b"))
+    listener = LinkListener(inbound)
+    await listener.start(f"{host}:{port}")
+    answer_marks({"port": port}, lambda: {"bytes": load.received_bytes})
+    await asyncio.Event().wait()
 
 
 async def send(host: str, port: str, streams: str, control: str = "") -> None:
     """Send until the parent ends."""
-    region, load, began_s = node_region("a"), Load(), time.monotonic()
-    steering = LinkSteering(Steered("a", "a-1", "b", region.log, StreamLimits(most=16)))
+    load, began_s = Load(), time.monotonic()
+    samples = MemoryLog(MemoryCluster(lambda: 0))
+    await samples.create_topics([TopicSpec(topics.LINKS, 1)])
+    steering = LinkSteering(Steered("a", "a-1", "b", samples, StreamLimits(most=16)))
     options = SocketOptions(congestion_control=(control,) if control else ())
     sessions: list[LinkSession] = []
 
@@ -103,12 +110,17 @@ async def send(host: str, port: str, streams: str, control: str = "") -> None:
             own["decisions"] = [f"{one.before}-{one.after}" for one in changes]
         return own
 
-    wanted = StreamSettings(count=max(1, int(streams)), options=options)
-    async with shipping(
-        region, "b", f"{host}:{port}", settings=SETTINGS, streams=wanted, steer=steer, mover=load
-    ):
-        answer_marks({}, snapshot)
-        await asyncio.Event().wait()
+    outbound = OutboundSettings(
+        lambda: _identity("a"),
+        SETTINGS,
+        [load.sending],
+        SenderStatus("b", f"{host}:{port}"),
+        link_tls("a"),
+        StreamSettings(count=max(1, int(streams)), options=options),
+        steer=steer,
+    )
+    answer_marks({}, snapshot)
+    await run_sender(outbound)
 
 
 if __name__ == "__main__":

@@ -14,8 +14,8 @@ import os
 import time
 from typing import Any, Final
 
-from benchmarks.link.node_ends import node_region, run_end, taking_region
-from benchmarks.link.worker import answer_marks
+from benchmarks.link.node_ends import node_region, taking_region
+from benchmarks.link.worker import answer_marks, run_end
 from connectors.log import NewRecord
 from dwcp.config.region import LinkConfig
 from dwcp.node.link_settings import stream_limits, stream_settings

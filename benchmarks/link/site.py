@@ -82,8 +82,8 @@ class Site:
         return subprocess.Popen(argv, **options)
 
     def worker(self, side: Side, module: str, *words: object) -> Worker:
-        """Start a module as a worker."""
-        return Worker(self.command(side, [sys.executable, "-m", module, *map(str, words)]))
+        """Start a module as a worker; with -P, no file of the current folder hides ours."""
+        return Worker(self.command(side, [sys.executable, "-P", "-m", module, *map(str, words)]))
 
     @contextlib.contextmanager
     def reach(self, port: int) -> Iterator[tuple[str, int]]:

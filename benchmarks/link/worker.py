@@ -6,14 +6,19 @@ that ends, and so with its parent.
 """
 
 import json
+import logging
 import os
 import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from types import MappingProxyType
 from typing import Any, Final
+
+import structlog
+
+from transport.aio.loop import run
 
 BLOCK_BYTES: Final = 1 << 18  # 64 KiB to 1 MiB make no difference, less costs
 
@@ -49,6 +54,16 @@ def answer_marks(
     """Do the same on a thread of its own."""
     arguments = (first, snapshot, commands)
     threading.Thread(target=serve_marks, args=arguments, daemon=True).start()
+
+
+def run_end(*ends: Callable[..., Coroutine[None, None, None]]) -> None:
+    """Run the end that the command line names, with the words behind its name."""
+    structlog.configure(
+        wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING),
+        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+    )
+    name, *words = sys.argv[1:]
+    run({end.__name__: end for end in ends}[name](*words))
 
 
 def _write(value: dict[str, Any]) -> None:

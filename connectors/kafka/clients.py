@@ -12,6 +12,7 @@ import contextlib
 import copy
 import math
 import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from types import FunctionType, SimpleNamespace
 from typing import Any, Final
@@ -81,11 +82,11 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
                 self._replace_at_s = time.monotonic() + SESSION_SHARE * lifetime_ms / 1_000
             return response
 
-        vars(self)["send"] = send
+        self.send = send  # type: ignore[assignment,method-assign] # until the login ends
         try:
             await super()._do_sasl_handshake()
         finally:
-            del vars(self)["send"]
+            del self.send
 
     def connected(self) -> bool:
         """Clients ask this before each request, and open another connection if it is false."""
@@ -113,7 +114,9 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             ) from error
 
 
-open_connection: Final = using(create_conn, AIOKafkaConnection=Connection)
+open_connection: Callable[..., Awaitable[Connection]] = using(
+    create_conn, AIOKafkaConnection=Connection
+)
 
 
 class _Client(AIOKafkaClient):  # type: ignore[misc] # aiokafka is untyped

@@ -102,7 +102,7 @@ def error_class(code: int) -> Any:
 def error_name(error: BaseException) -> str | None:
     """Return the name of a broker's error, as the protocol guide has it; None for other errors."""
     if isinstance(error, errors.BrokerResponseError):
-        return _RENAMED.get(error.errno, error.message)
+        return _RENAMED.get(error.errno) or str(error.message)
     return None
 
 

@@ -22,7 +22,7 @@ def codec_id_of(client: Mapping[str, Any]) -> int:
 
 async def start_producer(client: Mapping[str, Any]) -> Producer:
     """Start an idempotent producer; raises aiokafka's errors and `TimeoutError`."""
-    producer = Producer(
+    producer: Producer = Producer(
         **{"compression_type": DEFAULT_COMPRESSION, **client},
         acks="all",
         enable_idempotence=True,

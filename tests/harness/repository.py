@@ -4,6 +4,7 @@ import ast
 import functools
 import re
 import subprocess
+import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -11,6 +12,10 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 PACKAGES: Final = ("dwcp", "streams", "connectors", "transport", "schemas")
 _NOT_OURS: Final = {".venv", "__pycache__", ".git", "dist", "out"}
+_IMPORT: Final = re.compile(
+    r"^ *(?:import ([\w.]+)|from ([\w.]+) import (\([^)]*\)|[\w*, ]+))(?: as \w+)?(?: +#.*)?$",
+    re.MULTILINE,
+)
 
 
 @functools.cache
@@ -33,6 +38,30 @@ def python_files(*folders: str) -> list[Path]:
         for path in committed_files()
         if path.suffix == ".py" and path.relative_to(ROOT).parts[0] in folders
     ]
+
+
+def shipped_files() -> list[Path]:
+    """Return the files that pyproject.toml puts into the wheel."""
+    hatch = tomllib.loads(text_of(ROOT / "pyproject.toml"))["tool"]["hatch"]
+    wheel = hatch["build"]["targets"]["wheel"]
+    included = tuple(f"{name}/" for name in wheel["only-include"])
+    return [
+        path
+        for path in committed_files()
+        if f"{name_of(path)}/".startswith(included) and name_of(path) not in wheel["exclude"]
+    ]
+
+
+def module_of(path: Path) -> str:
+    """Return the name by which a Python file is imported."""
+    return name_of(path).removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+
+
+def imports_of(path: Path) -> Iterable[str]:
+    """Yield the dotted names that a file imports anywhere; parsing all would be slow."""
+    for module, package, names in _IMPORT.findall(text_of(path)):
+        yield module or package
+        yield from (f"{package}.{name}" for name in re.findall(r"\w+", names))
 
 
 def name_of(path: Path) -> str:

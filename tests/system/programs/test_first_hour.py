@@ -13,6 +13,7 @@ import subprocess
 import sys
 import sysconfig
 import tomllib
+import zipfile
 from collections.abc import Iterator
 from importlib.metadata import distribution
 from pathlib import Path
@@ -22,7 +23,7 @@ from packaging.requirements import Requirement
 
 from dwcp.client.http import post_json
 from tests.harness.markdown import fenced, transcript
-from tests.harness.repository import PACKAGES, ROOT
+from tests.harness.repository import PACKAGES, ROOT, name_of, shipped_files
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until, wait_until
 
@@ -139,7 +140,6 @@ def regions(stranger):
 
 
 async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger, regions) -> None:
-    assert "loopback" in stranger.types("python -m dwcp link bench --list")
     here, there = regions
     source, target = StockKafka(here["bootstrap"]), StockKafka(there["bootstrap"])
 
@@ -159,6 +159,23 @@ async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger, regi
     await until(lambda: stranger.shows(seen, "stopped"), 120, "the write after the cut")
     source.until_same("orders", target, "eu-west.orders")
     assert "orders" in stranger.types("dwcp mirror status")
+
+
+def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
+    wheels = [*stranger.home.parent.glob("dwcp/dist/*.whl")]
+    if not wheels:
+        pytest.skip("this kind of installation keeps no wheel")
+    with zipfile.ZipFile(wheels[0]) as wheel:
+        names = {name for name in wheel.namelist() if ".dist-info/" not in name}
+
+    assert names == {*map(name_of, shipped_files())}
+
+
+def test_the_benchmarks_of_the_first_release_run(stranger):
+    assert "loopback" in stranger.types("python -m dwcp link bench --list")
+    link = "dwcp link bench --scenario loopback --rival dwcp --rival asyncio --seconds 0.5 --json"
+    assert len(json.loads(stranger.types(link))["rows"]) == 3
+    assert json.loads(stranger.types("dwcp hde bench --patches 1 --events 100 --json"))
 
 
 @pytest.mark.parametrize("guide", GUIDES, ids=lambda path: path.name)
