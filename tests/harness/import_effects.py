@@ -88,7 +88,8 @@ def main():
     for path in paths:
         importlib.import_module(module_of(path))
     library_now, process_now = dict(library_state(modules)), process_state()
-    changed = [n for n in library | library_now if library.get(n) is not library_now.get(n)]
+    changed = [*library.keys() ^ library_now.keys()]
+    changed += [n for n in library.keys() & library_now if library[n] is not library_now[n]]
     changed += [n for n in process | process_now if process.get(n) != process_now.get(n)]
     sys.stdout.write("\n".join(name for name in changed if not OUR_ENTRY.search(name)))
 

@@ -14,9 +14,11 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 import pytest
+from aiokafka import AIOKafkaProducer, errors
 from confluent_kafka import Producer
 
 from connectors.embedded.broker import KafkaBroker
+from connectors.kafka import clients
 from connectors.kafka.log import KafkaLog
 from connectors.log import LogRecord, NewRecord, TopicSpec
 from schemas.errors import (
@@ -137,6 +139,17 @@ async def test_librdkafka_partitions_as_we_do_once_it_is_told(cluster: OnKafka) 
 async def change_limit(cluster: OnKafka, topic: str, size: str) -> None:
     cluster.stock.alter(topic, {"max.message.bytes": size})
     await until(lambda: cluster.stock.settings(topic)["max.message.bytes"] == size, 60, "the limit")
+
+
+async def test_our_producer_creates_no_topic_and_a_service_s_own_still_does(cluster: OnKafka):
+    missing, wanted = unique_topic("missing"), unique_topic("wanted")
+    async with clients.Producer(**cluster.client, request_timeout_ms=1_000) as producer:
+        with pytest.raises(errors.UnknownTopicOrPartitionError):
+            await producer.partitions_for(missing)
+    async with AIOKafkaProducer(**cluster.client) as producer:
+        await producer.partitions_for(wanted)
+
+    assert {missing, wanted}.intersection(await cluster.log.list_topics()) == {wanted}
 
 
 async def test_a_limit_changed_behind_us_is_noticed(cluster: OnKafka) -> None:
