@@ -26,7 +26,7 @@ from streams.mirror.model.copy_status import Row
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.offset_sync.offset_lookup import OffsetLookup
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.store import PositionStores
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.queries import Queries
@@ -38,6 +38,7 @@ from streams.mirror.rules.store import RuleStore
 from streams.mirror.rules.stored import RULES, RuleLoader
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.sharing.selection import Label, Selection
+from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.chains import Federation, inspection_refusal
 from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.source.session import Link, MirrorSource, SourceSettings
@@ -94,16 +95,20 @@ class Mirror:
         self.rule_store = RuleStore(region, log_, view, self.rules, has_registry=has_registry)
         self.marks = MarkStore(view, self.rules)
         self._acls = AclStore(log_, view)
-        slots = self._slots = Slots(
-            log_, region, settings.partition_count, selection, self.rules, view
-        )
+        self._workload = Workload(log_, settings.partition_count, selection, self.rules, view)
+        stores = self._stores = PositionStores(log_, region, self._workload)
 
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         copies = Copies(self._tasks)
         self.inspector = Inspector(region, log_, Queries(), self._refusal)
         translator = Translator(
-            log_, slots, self.inspector, copies, self._origin_of, target_of=copies.target_of
+            self._workload,
+            stores.look_up,
+            self.inspector,
+            copies,
+            self._origin_of,
+            target_of=copies.target_of,
         )
         self.group_sync = GroupSync(
             region, log_, StoredHomes(log_, view, self.homes), translator, self.rules.is_mirrored
@@ -112,12 +117,12 @@ class Mirror:
             source for source, flow in settings.mirrormaker.items() if not flow.sync_group_offsets
         }
         self.reverser = Reverser(log_, self.rules, translator)
-        self.settler = Settler(log_, region, slots, self.rule_store.catch_up)
+        self.settler = Settler(log_, region, stores, self.rule_store.catch_up)
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
-        self.verification_plan = partial(verification_plan, log_, slots, self.rules, copies)
-        self._lags = PeerLags(log_, slots)
+        self.verification_plan = partial(verification_plan, log_, stores, self.rules, copies)
+        self._lags = PeerLags(log_, self._workload)
         self.status = MirrorStatus(region, log_, self.rules, self._tasks, self._lags, self._targets)
-        self._trim_check = TrimCheck(log_, slots, self.inspector, self._tasks)
+        self._trim_check = TrimCheck(log_, stores, self.inspector, self._tasks)
         self._schema_ids: KnownIds = {}
         self._mirrormaker_topics: dict[tuple[str, str], MirrorMakerTopic] = {}
 
@@ -130,7 +135,8 @@ class Mirror:
             tasks.create_task(self._lags.run())
             tasks.create_task(self.status.outlook.run())
             tasks.create_task(self.group_sync.run())
-            tasks.create_task(self._slots.run())
+            tasks.create_task(self._workload.run())
+            tasks.create_task(self._stores.run())
             tasks.create_task(self._trim_check.run())
             for task in self._tasks.values():
                 tasks.create_task(task.run())
@@ -208,7 +214,8 @@ class Mirror:
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
         self.rule_store.has_old_nodes = bool(assignment.partitions) and not assignment.capabilities
-        self._slots.assign(assignment)
+        self._workload.assign(assignment)
+        self._stores.revoke(assignment.confirm)
         for task in self._tasks.values():
             task.on_assignment()
 
@@ -224,7 +231,7 @@ class Mirror:
     @property
     def slots(self) -> frozenset[int]:
         """Partitions of `dwcp.state` whose copies this node knows."""
-        return self._slots.held
+        return self._workload.held
 
     def to_json(self) -> list[Row]:
         """Return the status of the partitions that this node mirrors or serves, by topic."""
@@ -248,7 +255,7 @@ class Mirror:
 
         for name, key in flow.heartbeat_keys.items():
             interval_s = flow.heartbeat_interval_s
-            tasks.create_task(write_heartbeats(topic(name), key, interval_s, task, self._slots))
+            tasks.create_task(write_heartbeats(topic(name), key, interval_s, task, self._workload))
         if flow.checkpoints:
             checkpoints, interval_s = topic(flow.checkpoint_topic), flow.checkpoint_interval_s
             writer = CheckpointWriter(self.log, checkpoints, interval_s, task, self.group_sync)
@@ -270,7 +277,8 @@ class Mirror:
             context = TaskContext(
                 settings.region,
                 self.log,
-                self._slots,
+                self._workload,
+                self._stores,
                 self.rules,
                 lambda: settings.replication_factors.get(source) or self.replication_factor,
                 settings.commit_s,

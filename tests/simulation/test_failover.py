@@ -256,7 +256,7 @@ async def test_many_groups_move_at_once_on_a_slow_kafka(mirrors, monkeypatch):
 async def test_a_compacted_batch_that_was_joined_with_the_next_translates_exactly(mirrors):
     await begin(mirrors, "a-bcd", 3)
     assert [r.offset for r in mirrors.west.read(COPY, 0, 0, 4).records] == [0, 1, 2, 3]
-    spans = mirrors.slot().map(("orders", 0)).spans
+    spans = mirrors.store().offset_map(("orders", 0)).spans
     spans[:] = [offsets.Span(0, 4, 0, 3), offsets.Span(4, 5, 3, 1)]  # as if `a-bc` were one batch
     assert (await move(mirrors.target))["exact"]
     assert unread(mirrors.west) == "cd"

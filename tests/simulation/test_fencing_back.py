@@ -5,15 +5,17 @@ import itertools
 
 import pytest
 
+from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
 from schemas.errors import LogUnavailableError, WriterFencedError
 from streams import topics
-from streams.mirror.positions.records import claim_key
-from streams.mirror.positions.slots import Slot, Slots
+from streams.mirror.positions.records import Position, claim_key
+from streams.mirror.positions.slot_contents import PendingWrite
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.ownership.io.membership import Membership
 from streams.state.io.ownership import PartitionOwnership
 from streams.state.io.replica import Replica, writer_name
+from tests.harness.position_stores import Writers, lone_store
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.simulated.mirror_regions import ALL_SLOTS
 from tests.harness.waiting import pause_s
@@ -70,7 +72,7 @@ async def test_a_member_resumes_within_two_seconds(regions, by):
     await regions.mirror("a")
     assert coordinator.heartbeats == 0
     if by == "claim":
-        await Slot(MemoryLog(regions.west), "promoter", "east", 0).open()
+        await lone_store(MemoryLog(regions.west), "promoter", "east").claim(0)
     else:
         regions.west.fence("dwcp-west-mirror-east-0")
 
@@ -82,27 +84,32 @@ async def test_a_member_resumes_within_two_seconds(regions, by):
 
 
 async def test_a_fence_holds_up_every_slot_and_other_failures_none(regions):
-    coordinator, slots = Coordinator(is_reachable=False), Slots(MemoryLog(regions.west), "x", SLOTS)
-    slots.assign(coordinator.assignment(None))
-    slot = slots.get("east", 0)
-    await slot.open()
+    coordinator, node = (
+        Coordinator(is_reachable=False),
+        Writers(MemoryLog(regions.west), "x", SLOTS),
+    )
+    node.assign(coordinator.assignment(None))
+    store = node.stores.of("east")
+    write = PendingWrite(("t", 0), "t", [], Position(0, "", ""))
+    regions.west.create(TopicSpec("t", 1))
+    await store.claim(0)
     regions.west.leaderless.add((topics.MIRROR, 0))
     with pytest.raises(LogUnavailableError):
-        await slot.commit(())
+        await store.commit([write])
     regions.west.leaderless.clear()
-    await slot.open()
+    await store.claim(0)
 
-    regions.west.fence(slot.shared.transactional_id)
+    regions.west.fence("dwcp-x-mirror-east-0")
     with pytest.raises(WriterFencedError):
-        await slot.commit(())
+        await store.commit([write])
     epochs = dict(regions.west._epochs)
     for source, number in itertools.product(("east", "south"), ALL_SLOTS):
         with pytest.raises(WriterFencedError, match="consumer group"):
-            await slots.get(source, number).open()
+            await node.stores.of(source).claim(number)
     assert regions.west._epochs == epochs
 
-    slots.assign(coordinator.assignment(None))
-    await slots.get("east", 0).open()
+    node.assign(coordinator.assignment(None))
+    await node.stores.of("east").claim(0)
 
 
 async def test_a_heartbeat_from_before_a_fence_does_not_count():

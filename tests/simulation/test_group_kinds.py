@@ -217,7 +217,7 @@ async def test_commands_for_one_source_leave_the_other_file_alone(regions, path,
 
 
 async def test_bytes_and_latency_are_measured_for_each_topic(regions, monkeypatch):
-    monkeypatch.setattr("streams.mirror.target.writer.wall_ms", lambda: 10_000)
+    monkeypatch.setattr("streams.mirror.target.committer.wall_ms", lambda: 10_000)
     regions.produce(regions.east, "a b", time_ms=7_000)
     row = await regions.mirror("")
     assert (row["timed_records"], row["latency_sum_s"]) == (2, 6.0)

@@ -254,8 +254,8 @@ async def test_records_between_mirrored_ones_need_force(regions, is_killed):
     regions.produce(regions.east, "d")
     await pause_s(2 if is_killed else 15)
     if is_killed:  # before the offset map is saved
-        for slot in regions.target._slots._slots.values():
-            slot.contents._maps_due.clear()
+        for contents in regions.store().contents:
+            contents._maps_due.clear()
         await back_online(regions)
     await promote(regions)
     regions.produce(regions.west, "x")

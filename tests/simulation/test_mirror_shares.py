@@ -10,7 +10,8 @@ from connectors.memory import MemoryCluster, MemoryLog
 from connectors.record_batch import build_batch
 from schemas.errors import LogUnavailableError, WriterFencedError
 from streams import topics
-from streams.mirror.positions.slots import Position, Slots, Stored
+from streams.mirror.positions.records import Position
+from streams.mirror.positions.slot_contents import PendingWrite
 from streams.ownership.assignment import (
     CAPABILITIES,
     MIRROR,
@@ -21,6 +22,7 @@ from streams.ownership.assignment import (
     assign,
     assign_state,
 )
+from tests.harness.position_stores import Writers
 
 SMALL_TOPICS = {f"small-{number}": 1 for number in range(40)}
 
@@ -33,7 +35,7 @@ def members(roles):
 
 
 def rebalance(nodes):
-    assignments = assign(members([ROLES] * len(nodes)), nodes[0].count)
+    assignments = assign(members([ROLES] * len(nodes)), nodes[0].duty.slot_count)
     for node, assignment in zip(nodes, assignments.values(), strict=True):
         node.assign(assignment)
 
@@ -42,7 +44,7 @@ async def region(node_count, slot_count=4):
     log = MemoryLog(MemoryCluster(lambda: 0))
     await log.create_topics(topics.topic_specs(topics.TopicSettings(slot_count)))
     await log.create_topics([TopicSpec("copy", 2)])
-    nodes = [Slots(log, "west", slot_count) for _ in range(node_count)]
+    nodes = [Writers(log, "west", slot_count) for _ in range(node_count)]
     rebalance(nodes)
     return log, nodes
 
@@ -104,22 +106,21 @@ async def test_after_the_settings_lost_records_new_topics_wait_for_a_rebalance()
 
 async def test_a_survivor_takes_over_positions_and_fences_the_expelled_node():
     _, nodes = await region(2, slot_count=1)
-    slots = [node.of("east", 0) for node in nodes]
-    writes = [Stored(("orders", p), "copy", [], Position(7 + p, "", "")) for p in (0, 1)]
-    for slot in slots:
-        await slot.open()
-    for slot, write in zip(slots, writes, strict=True):
-        await slot.commit([write])
+    stores = [node.stores.of("east") for node in nodes]
+    writes = [PendingWrite(("orders", p), "copy", [], Position(7 + p, "", "")) for p in (0, 1)]
+    for store in stores:
+        await store.claim(0)
+    for store, write in zip(stores, writes, strict=True):
+        await store.commit([write])
 
     rebalance(nodes[:1])
-    successor = nodes[0].of("east", 1)
-    await successor.open()
+    successor = await nodes[0].stores.of("east").claim(0)
 
     assert successor.positions == {write.tp: write.position for write in writes}
     with pytest.raises(WriterFencedError):
-        await slots[1].commit(writes[1:])
+        await stores[1].commit(writes[1:])
     with pytest.raises(LogUnavailableError, match="revoked"):
-        await slots[0].open()
+        await stores[0].claim(0)
 
 
 @pytest.mark.parametrize("held", [{0, 1, 2, 3}, {2, 3}])
@@ -130,7 +131,7 @@ async def test_a_node_fences_the_transactional_ids_of_its_slots_and_no_others(he
     old_writers = [await log.open_writer(f"dwcp-west-mirror-east-{n}") for n in range(4)]
 
     for number in held:
-        await node.get("east", number).open()
+        await node.stores.of("east").claim(number)
 
     for number, writer in enumerate(old_writers):
         with pytest.raises(WriterFencedError) if number in held else contextlib.nullcontext():
@@ -140,17 +141,19 @@ async def test_a_node_fences_the_transactional_ids_of_its_slots_and_no_others(he
 async def test_after_a_rebalance_all_slots_save_their_maps_before_the_new_writer_fences_them():
     _, nodes = await region(1)
     for partition in (0, 1):
-        slot = nodes[0].of("east", partition)
-        await slot.open()
+        store = nodes[0].stores.of("east")
+        await store.claim(partition)
         batch = build_batch([NewRecord(None, b"v")])
-        await slot.commit([Stored(("orders", partition), "copy", [batch], Position(1, "", ""))])
+        await store.commit(
+            [PendingWrite(("orders", partition), "copy", [batch], Position(1, "", ""))]
+        )
 
     rebalance(nodes)
 
     for partition in (0, 1):
-        slot = nodes[0].of("east", partition)
-        await slot.open()
-        assert slot.map(("orders", partition)).spans
+        store = nodes[0].stores.of("east")
+        await store.claim(partition)
+        assert store.offset_map(("orders", partition)).spans
 
 
 @pytest.mark.parametrize(

@@ -194,7 +194,7 @@ async def test_a_writer_that_reaches_no_broker_is_replaced(copying, monkeypatch)
         raise NoLeaderError("all brokers have other addresses now")
 
     await copying.link_for(2)
-    monkeypatch.setattr(copying.slot(0)._writer, "check_partition", refuse)
+    monkeypatch.setattr(copying.store()._writer, "check_partition", refuse)
     copying.write("a")
     await copying.link_for(5)
     assert copying.copied() == "a"

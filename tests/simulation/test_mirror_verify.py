@@ -10,6 +10,7 @@ import pytest
 from connectors.log import NewRecord
 from dwcp.cli import mirror_verify
 from schemas.errors import InvalidChangeError
+from streams.mirror.inspection.verification import equal_ranges
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.rules.rule import Rule
@@ -48,7 +49,7 @@ async def test_what_a_topic_held_before_it_was_made_anew_is_no_difference(copyin
     await copying.decide(at)
     await copying.link_for(2)
     assert (await verified(copying))["different"] == []
-    map_ = copying.slot(1).map(("orders", 1))
+    map_ = copying.store().offset_map(("orders", 1))
     assert map_.to_target(0) > 0  # a consumer group does not read the old records
     copying.write("d", to=("orders", 1))
     await copying.link_for(2)
@@ -63,7 +64,7 @@ async def test_after_a_kill_it_is_known_where_records_stand_though_none_came_sin
         await restart_target(copying)
         await copying.link_for(2)
         assert (await verified(copying))["records"] == len(copying.copied().split())
-    map_ = copying.slot(0).map(ORDERS)
+    map_ = copying.store().offset_map(ORDERS)
     end = copying.west.offsets("east.orders")[0][1]
     assert map_.to_target(3) == end - 1  # a consumer group that has read all stays there
 
@@ -113,7 +114,7 @@ async def test_a_kill_after_a_resume_does_not_revive_the_map_of_a_recreated_topi
 async def test_offsets_whose_map_an_older_release_lost_are_named(copying, later):
     copying.write("a b")
     await copying.link_for(2)
-    copying.slot(0).contents.maps[ORDERS] = OffsetMap()
+    copying.store().contents[0].maps[ORDERS] = OffsetMap()
     copying.write(later)
     await copying.link_for(2)
     result = await verified(copying)
@@ -128,11 +129,12 @@ async def test_a_position_of_an_older_release_is_compared_to_its_end_on_a_busy_n
         await copying.link_for(3)
     await restart_target(copying)
     await copying.link_for(2)
-    slot = copying.slot(0)
-    slot.positions[ORDERS] = slot.positions[ORDERS]._replace(target_end=None)
-    slot.transaction = asyncio.ensure_future(pause_s(1))
+    store = copying.store()
+    positions = store.contents[0].positions
+    positions[ORDERS] = positions[ORDERS]._replace(target_end=None)
+    store.transactions[0] = asyncio.ensure_future(pause_s(1))
 
-    ranges = await slot.ranges(ORDERS, "east.orders", 16)
+    ranges = await equal_ranges(copying.target.log, store, ORDERS, "east.orders")
 
     end = copying.west.offsets("east.orders")[0][1]
     assert ranges[-1][1::2] == (3, end)

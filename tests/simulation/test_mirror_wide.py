@@ -7,8 +7,8 @@ from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from schemas.errors import LogUnavailableError
 from streams import topics
+from streams.mirror.target.committer import SUSPECT_GROUPS
 from streams.mirror.target.copier import LOGGED_MAX
-from streams.mirror.target.writer import SUSPECT_GROUPS
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.waiting import pause_s, until
 

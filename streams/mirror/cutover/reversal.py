@@ -18,8 +18,9 @@ from schemas.errors import InvalidChangeError, ResidencyError
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.seams import Before, Reversal, ReversedPartition
+from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import Position, due_reversal
-from streams.mirror.positions.stored_slots import stored_positions
+from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.queries import Json
 from streams.mirror.protocol.units import NO_EPOCH
 from streams.mirror.rules.fields import make_rule
@@ -95,7 +96,7 @@ class Reverser:
 
     async def positions(self, source: str) -> dict[TopicPartition, Position]:
         """Return what this region has stored about the topics of another."""
-        return await stored_positions(self._log, source, self._translator.slots.count)
+        return SlotContents(source, await SlotReader(self._log).read()).positions
 
     async def doubts(self, source: str, at_source: Sequence[Json]) -> dict[TopicPartition, str]:
         """Check stored positions against both logs, given the source's `Inspector.partitions`."""

@@ -6,9 +6,8 @@ Producers that start meanwhile would see older records land behind theirs. So af
 rule, a command asks each node to *settle*: to read the rule, finish its transaction, and claim its
 slots anew, which fences the nodes that have left the group.
 
-If a node does not confirm that, the command fences all writers of the source region. A writer
-reads the rules after each claim, so the one that claims after the fence knows the new rule. The
-other topics of that source pause until their writers have claimed again.
+If a node does not confirm that, the command fences all writers of the source region. Its other
+topics pause until their writers have claimed again, and so have read the new rule.
 """
 
 import asyncio
@@ -20,9 +19,8 @@ import structlog
 from connectors.log import Log, TopicPartition
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
-from streams.kafka_access import group_of
-from streams.mirror.positions.shared_writer import SharedWriter
-from streams.mirror.positions.slots import Slot, Slots, writer_id
+from streams.mirror.positions.store import PositionStore, PositionStores
+from streams.mirror.sharing.workload import Duty, share_writer
 
 log = structlog.get_logger(__name__)
 
@@ -38,25 +36,27 @@ class Settler:
     """For the writers of one node; `read_rules` waits for the rules that are stored by now."""
 
     def __init__(
-        self, log_: Log, region: str, slots: Slots, read_rules: Callable[[], Awaitable[None]]
+        self,
+        log_: Log,
+        region: str,
+        stores: PositionStores,
+        read_rules: Callable[[], Awaitable[None]],
     ) -> None:
         self._log = log_
         self._region = region
-        self._slots = slots
+        self._stores = stores
         self._read_rules = read_rules
         self._fencing = asyncio.Lock()  # fences share a transactional id
 
     async def settle(self, source: str) -> None:
         """Return when this node can commit nothing that the rules forbid; raises LogError."""
         await self._read_rules()
-        slots = self._slots
-        numbers = [n for n in range(slots.count) if slots.share or slots.owns(source, "", n)]
-        own = [slots.get(source, number) for number in numbers]
+        store = self._stores.of(source)
         # A node that writes nothing has not noticed if a stale one has claimed after it.
-        await asyncio.gather(*map(Slot.close, own))
-        await _open_all(own)
+        await store.release_all()
+        await _claim_all(store)
         # An expelled node does not know all who write now.
-        await slots.get(source, 0).shared.membership.confirm()
+        await self._stores.membership.confirm()
 
     async def settle_region(self, source: str, ask_others: AskOthers) -> None:
         """As `settle`, for all nodes; the positions that anybody reads afterwards are final.
@@ -70,7 +70,7 @@ class Settler:
                     log.warning("mirror.fencing", source=source)
                     async with self._fencing:
                         await self._fence(source)
-                await self._await_markers()
+                await self._await_markers(self._stores.of(source).duty.slot_count)
         except TimeoutError:
             text = f"the transactions that mirror {source} have not ended in {FENCE_S:g} s"
             raise LogUnavailableError(text) from None
@@ -88,24 +88,21 @@ class Settler:
 
     async def _fence(self, source: str) -> None:
         """A claim keeps writers from committing; a new epoch also refuses their late Produce."""
-        writer = SharedWriter(self._log, f"{group_of(self._region)}-mirror-{source}-fence")
-        if (share := self._slots.share) is not None:
-            for number in range(1, share.total):
-                other = share._replace(number=number)
-                await writer.fence(writer_id(self._region, source, 0, other))
-        slots = [
-            Slot(self._log, self._region, source, number, shared=writer)
-            for number in range(self._slots.count)
-        ]
+        duty = self._stores.of(source).duty
+        # Whole slots, so that each claim also takes its slot's transactional id.
+        all_slots = Duty(duty.slot_count, frozenset(range(duty.slot_count)), "fence")
+        store = PositionStore(self._log, self._region, source, all_slots)
+        for number in range(1, duty.share.total) if duty.share else ():
+            await store.fence(share_writer(number))
         try:
-            await _open_all(slots)  # without a share, each also takes its slot's transactional id
+            await _claim_all(store)
         finally:
-            await asyncio.gather(*map(Slot.close, slots))
+            await store.release_all()
 
-    async def _await_markers(self) -> None:
+    async def _await_markers(self, slot_count: int) -> None:
         """Kafka confirms a commit before it writes the markers that make it readable."""
         ends: dict[TopicPartition, int] = {}
-        tps = [(topics.MIRROR, number) for number in range(self._slots.count)]
+        tps = [(topics.MIRROR, number) for number in range(slot_count)]
         while True:
             pending = []
             for tp, offsets in (await self._log.partition_offsets(tps)).items():
@@ -118,8 +115,9 @@ class Settler:
             await asyncio.sleep(POLL_S)
 
 
-async def _open_all(slots: list[Slot]) -> None:
-    """Opening waits for a slot's transaction, and aborts it if its writer has failed."""
-    for error in await asyncio.gather(*map(Slot.open, slots), return_exceptions=True):
-        if error is not None:
+async def _claim_all(store: PositionStore) -> None:
+    """Claiming waits for a slot's transaction, and aborts it if its writer has failed."""
+    claims = map(store.claim, sorted(store.duty.slots))
+    for error in await asyncio.gather(*claims, return_exceptions=True):
+        if isinstance(error, BaseException):
             raise error

@@ -113,7 +113,7 @@ class HomeGroups:
     async def _read(self, patterns: Sequence[str], *, whole_slots: bool, is_poll: bool) -> None:
         if not self._homes.is_complete:
             raise LogUnavailableError("this node has not read dwcp.settings yet: try again")
-        share = self._translator.slots.share if now_s() >= self._unshared_until_s else None
+        share = self._translator.workload.duty.share if now_s() >= self._unshared_until_s else None
         active: dict[str, ListedGroup] = {}
         changed: dict[str, _Inputs] = {}
         due = set[str]()
@@ -208,9 +208,9 @@ class HomeGroups:
             return HomeGroup(has_members, protocol=protocol, other_topics=origins)
         # Like a member, an open transaction means that the offsets are not final.
         is_final = not (has_members or result.is_pending)
-        slots, positions = self._translator.slots, self._untranslated(result.commits, topics)
+        workload, positions = self._translator.workload, self._untranslated(result.commits, topics)
         for origin, position in positions.items():
-            is_held = whole_slots and slots.number(origin.partition) in slots.held
+            is_held = whole_slots and workload.duty.slot_of(origin.partition) in workload.held
             if position.is_owner or is_held or origin.region == self._region:
                 positions[origin] = await self._translated(
                     origin, position, topics, is_final=is_final
@@ -246,7 +246,7 @@ class HomeGroups:
         for name, partition in sorted(partitions):
             origin = Origin(*origins[name], partition)
             offset, metadata = commits.get((name, partition), (None, ""))
-            is_owner = self._translator.slots.owns(*origin)
+            is_owner = self._translator.workload.owns(*origin)
             positions[origin] = HomePosition(None, name, offset, metadata, is_owner=is_owner)
         return positions
 

@@ -14,9 +14,9 @@ from streams.mirror.groups.home_positions import HomeGroup, HomePosition, merge_
 from streams.mirror.groups.homes import matches
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.timing import now_s
-from streams.mirror.positions.slots import Slots
 from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.protocol.queries import Json, Queries
+from streams.mirror.sharing.workload import Workload
 from streams.ownership.assignment import Share
 
 ANSWER_S: Final = 10.0
@@ -33,12 +33,12 @@ class RemoteGroups:
         pushing_nodes: Linked ones, by the function that asks each for its present offsets.
     """
 
-    def __init__(self, queries: Queries, slots: Slots) -> None:
+    def __init__(self, queries: Queries, workload: Workload) -> None:
         self.silent: set[str] = set()
         self.answered_s: dict[str, float] = {}
         self.pushing_nodes: dict[Callable[[], Awaitable[None]], SourceNode] = {}
         self._queries = queries
-        self._slots = slots
+        self._workload = workload
         self._pushed: defaultdict[str, dict[str, HomeGroup]] = defaultdict(dict)
         self._groups: defaultdict[str, dict[str, HomeGroup]] = defaultdict(dict)
         self._replies: defaultdict[str, dict[str, _Report]] = defaultdict(dict)  # by version
@@ -50,7 +50,7 @@ class RemoteGroups:
             positions = {
                 origin: position
                 for origin, position in before.positions.items()
-                if self._slots.number(origin.partition) not in slots
+                if self._workload.duty.slot_of(origin.partition) not in slots
             }
             for entry in record["offsets"]:
                 origin = Origin(entry["region"], entry["topic"], entry["partition"])
@@ -66,7 +66,7 @@ class RemoteGroups:
             self._query(region, patterns, is_fresh=is_fresh),
             self._ask_pushing_nodes(region, is_fresh=is_fresh),
         )
-        if queried is None and len(pushed_slots) < self._slots.count:
+        if queried is None and len(pushed_slots) < self._workload.duty.slot_count:
             self.silent.add(region)
         else:
             self.silent.discard(region)

@@ -120,7 +120,7 @@ class StateCheck:
     def by_rules(self, topic: InternalTopic) -> Arrival:
         """Return what is known without a request: whether it can arrive at all."""
         origin = Origin(topic.region, topic.topic, 0)
-        is_ours = self._translator.slots.owns(*origin)
+        is_ours = self._translator.workload.owns(*origin)
         return Arrival(topic.name, error=self._obstacle(topic.name, origin) if is_ours else "")
 
     async def check(self, topics: Iterable[tuple[str, InternalTopic, Arrival]]) -> None:
@@ -140,7 +140,7 @@ class StateCheck:
         arrival.partition_count = len(reply["ends"])
         for number, fields in enumerate(reply["ends"]):
             origin = Origin(topic.region, topic.topic, number)
-            if not self._translator.slots.owns(*origin):
+            if not self._translator.workload.owns(*origin):
                 continue
             if obstacle := self._obstacle(topic.name, origin):
                 arrival.error = obstacle

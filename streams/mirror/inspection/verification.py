@@ -8,7 +8,7 @@ from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Cause
 from streams.mirror.positions.overruns import read_loss
 from streams.mirror.positions.records import Position
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.store import PositionStore, PositionStores
 from streams.mirror.protocol.queries import Json
 from streams.mirror.rules.rules import Rules, rule_for, selection
 
@@ -20,7 +20,7 @@ _BOUNDS: Final = ("from_offset", "to_offset", "target_from", "target_to")
 
 async def verification_plan(
     log_: Log,
-    slots: Slots,
+    stores: PositionStores,
     rules: Rules,
     statuses: Mapping[tuple[str, TopicPartition], CopyStatus],
     source: str,
@@ -46,8 +46,9 @@ async def verification_plan(
     target_ids = {t.info.topic_id for t in described.values() if isinstance(t, TopicDescription)}
     plan: dict[str, list[Json]] = {"ranges": [], "partitions": []}
     # Once for each slot: it waits for the transaction in flight, and a backlog always has one.
-    for slot in dict.fromkeys(slots.of(source, tp[1]) for tp, _, _ in ours):
-        await slot.open()
+    store = stores.of(source)
+    for slot in dict.fromkeys(store.duty.slot_of(tp[1]) for tp, _, _ in ours):
+        await store.claim(slot)
     for tp, status, rule in ours:
         names = {"topic": tp[0], "partition": tp[1], "target": status.target}
         progress = {
@@ -55,20 +56,50 @@ async def verification_plan(
             "reason": status.reason,
             "lag_records": status.lag_records,
         }
-        slot = slots.of(source, tp[1])
-        if not slot.is_open:
-            await slot.open()
-        position = slot.positions.get(tp)
+        store, slot = stores.of(source), store.duty.slot_of(tp[1])
+        position = (store.claimed(slot) or await store.claim(slot)).positions.get(tp)
         if position is None or position.target_id not in target_ids:
             plan["partitions"].append(names | progress | {"copied_to": None, "topic_id": None})
             continue
-        ranges = await slot.ranges(tp, status.target, RANGES)
+        ranges = await equal_ranges(log_, store, tp, status.target)
         plan["partitions"].append(names | progress | _coverage(position, status, ranges))
         plan["ranges"] += [
             names | {"schema_ids": rule.schema_ids, **dict(zip(_BOUNDS, bounds, strict=True))}
             for bounds in ranges
         ]
     return plan
+
+
+async def equal_ranges(
+    log_: Log, store: PositionStore, tp: TopicPartition, target: str
+) -> list[tuple[int, int, int, int]]:
+    """Return about `RANGES` ranges that hold the same records, as the fields of a `Hole`.
+
+    The last range extends to the committed position, because a kill or a failed transaction loses
+    the end of the offset map. If no transaction is in flight, it extends to the end of the mirror
+    partition, so that other producers' records are compared too.
+
+    Raises:
+        LogError: Kafka is away, or the mirror topic is gone.
+    """
+    if not (ranges := store.offset_map(tp).ranges(RANGES)):
+        return ranges
+    slot = store.duty.slot_of(tp[1])
+    position, transaction = store.contents[slot].positions[tp], store.transactions[slot]
+    from_offset, to_offset, target_from, target_to = ranges[-1]
+    if position.target_end is not None and position.target_end.offset >= target_to:
+        ranges[-1] = (from_offset, position.offset, target_from, position.target_end.offset)
+    lacks_end = position.target_end is None and to_offset < position.offset  # 0.1.0 stored none
+    if not (transaction.done() or lacks_end):
+        return ranges
+    end = (await log_.end_offsets(target, [tp[1]]))[tp[1]]
+    if lacks_end:  # a transaction that wrote to this partition would store its end
+        await store.await_transaction(slot)
+        if store.contents[slot].positions[tp].target_end is not None:
+            return await equal_ranges(log_, store, tp, target)
+    if store.claimed(slot) and (lacks_end or store.transactions[slot] is transaction):
+        ranges[-1] = (from_offset, position.offset, target_from, end)
+    return ranges
 
 
 def _coverage(position: Position, status: CopyStatus, ranges: Sequence[Sequence[int]]) -> Json:

@@ -122,7 +122,7 @@ class GroupCarrier:
     async def survey(self, groups: Iterable[HomeGroup]) -> None:
         """Look up the present ids and bounds of the groups' topics here; raises LogError."""
         origins = {origin for group in groups for origin in group.positions}
-        self._targets = {o: self._target(o) for o in origins if self._translator.slots.owns(*o)}
+        self._targets = {o: self._target(o) for o in origins if self._translator.workload.owns(*o)}
         partitions = {(target, o.partition) for o, target in self._targets.items() if target}
         self._topics, self._bounds = {}, {}
         if partitions:
@@ -132,7 +132,7 @@ class GroupCarrier:
 
     def concerns(self, group: HomeGroup) -> bool:
         """Tell whether this node owns any partition of a group."""
-        return any(self._translator.slots.owns(*origin) for origin in group.positions)
+        return any(self._translator.workload.owns(*origin) for origin in group.positions)
 
     async def carry(
         self,
@@ -143,7 +143,7 @@ class GroupCarrier:
         may_commit: Callable[[], bool],
     ) -> list[Carried]:
         """Translate and commit this node's partitions of a group; raises LogError."""
-        ours = [origin for origin in group.positions if self._translator.slots.owns(*origin)]
+        ours = [origin for origin in group.positions if self._translator.workload.owns(*origin)]
         partitions = []
         await asyncio.sleep(0)  # translating seldom waits, and many groups would hold up records
         for origin in ours:

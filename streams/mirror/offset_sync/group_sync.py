@@ -71,7 +71,7 @@ class GroupSync:
         self.homes = homes = stored_homes.homes
         self.queries = translator.inspector.queries
         self.at_home = HomeGroups(region, log_, homes, translator)
-        self.remote = RemoteGroups(self.queries, translator.slots)
+        self.remote = RemoteGroups(self.queries, translator.workload)
         self.stored = StoredGroups(log_, homes, translator, is_mirrored)
         self.unsynced: Collection[str] = ()
         self._failing_over: list[str] = []  # patterns
@@ -220,7 +220,7 @@ class GroupSync:
         self._carrier.keep_only({name for name, _ in self._states})
 
     async def _sync_now(self, patterns: list[str]) -> list[GroupResult]:
-        await self._translator.slots.refresh()
+        await self._translator.workload.refresh()
         await self.at_home.look(patterns)
         return await self._sync(patterns, is_fresh=True)
 
@@ -293,11 +293,11 @@ class GroupSync:
         results: list[GroupResult] = []
         names = dict.fromkeys(name for name, _ in groups)
         due = {*names} if is_fresh else self._rotation.due(names)
-        slots = self._translator.slots
+        workload = self._translator.workload
 
         def inputs(name: str, home: str) -> tuple[object, ...]:
             is_silent, has_members = home in self.remote.silent, bool(active.get(name))
-            return home, is_silent, groups[name, home], has_members, slots.share, slots.held
+            return home, is_silent, groups[name, home], has_members, workload.duty, workload.held
 
         async def carry(key: tuple[str, str]) -> None:
             name, before = key[0], inputs(*key)

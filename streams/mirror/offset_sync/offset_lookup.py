@@ -59,7 +59,7 @@ class OffsetLookup:
             InvalidChangeError: The topic or a partition is not mirrored.
             LogError: This region's Kafka is unavailable.
         """
-        name, slots = self.target_of(source, topic), self._translator.slots
+        name, workload = self.target_of(source, topic), self._translator.workload
         descriptions = await self._log.inspect_topics([name])
         if not descriptions:
             remedy = f"its mirror topic {name} does not exist: see `dwcp mirror status`"
@@ -68,9 +68,9 @@ class OffsetLookup:
         if max(offsets) >= (count := target.info.partition_count):
             remedy = f"{name} has the partitions 0 to {count - 1}"
             raise InvalidChangeError("partition", max(offsets), remedy)
-        await slots.refresh()
+        await workload.refresh()
         late = TranslatedOffset(None, reason="it took too long: ask for fewer partitions")
-        results = {number: late for number in offsets if slots.owns(source, topic, number)}
+        results = {number: late for number in offsets if workload.owns(source, topic, number)}
 
         async def translate_one(number: int) -> None:
             try:

@@ -153,7 +153,7 @@ class StoredGroups:
             # Only its stored position tells a promoted topic from one that was always ours.
             may_be_promoted = origin.region == self._region and self._is_mirrored(home, tp[0])
             source = origin._replace(region=home) if may_be_promoted else origin
-            if not (is_counted or may_be_promoted) or not self._translator.slots.owns(*source):
+            if not (is_counted or may_be_promoted) or not self._translator.workload.owns(*source):
                 continue
             carried = Carried(source, HomePosition(None), tp[0], commits.get(tp))
             try:

@@ -78,6 +78,11 @@ def claim_key(source: str) -> bytes:
     return _encode([source])
 
 
+def is_position_key(key: bytes) -> bool:
+    """Tell it from the keys of maps without decoding it; no name contains a comma."""
+    return key.count(b",") == 2  # noqa: PLR2004 - between its three fields
+
+
 def position_record(source: str, tp: TopicPartition, position: Position) -> NewRecord:
     """Encode a position."""
     offset, topic_id, target_id, epoch, end, caught_up_ms, warnings, seam = position

@@ -18,8 +18,8 @@ from streams.mirror.positions.records import (
 MAP_S: Final = 10.0  # least time between two writes of a partition's offset map
 
 
-class Stored(NamedTuple):
-    """Batches for one partition, and the position that they reach."""
+class PendingWrite(NamedTuple):
+    """Batches for one partition's mirror topic, and the position that they reach."""
 
     tp: TopicPartition
     target: str
@@ -38,7 +38,7 @@ class Change:
         reached: The positions that it stores; known once the batches are written.
     """
 
-    stored: Sequence[Stored]
+    writes: Sequence[PendingWrite]
     saved_maps: Sequence[TopicPartition]
     new_maps: dict[TopicPartition, OffsetMap]
     reached: dict[TopicPartition, Position] = field(default_factory=dict)
@@ -53,21 +53,30 @@ class SlotContents:
         self._maps_due: dict[TopicPartition, float] = {}  # of those that changed
         self._saved: set[TopicPartition] = set()  # by this writer; the other maps may be outdated
 
+    def map(self, tp: TopicPartition) -> OffsetMap:
+        """Return a partition's offset map. A kill loses about the last `MAP_S` of it."""
+        return self.maps.get(tp) or OffsetMap()
+
+    def covers(self, tp: TopicPartition, target_offset: int) -> bool:
+        """Tell whether all that a mirror partition holds before an offset is known here."""
+        end = self.positions[tp].target_end if tp in self.positions else None
+        return target_offset <= (0 if end is None else end.offset + 1)  # with the commit marker
+
     def due_maps(self, now_s: float) -> list[TopicPartition]:
         """Return the partitions whose offset maps the next transaction saves."""
         return [tp for tp, due_s in self._maps_due.items() if due_s <= now_s]
 
-    def begin(self, stored: Sequence[Stored], now_s: float) -> Change:
+    def begin(self, writes: Sequence[PendingWrite], now_s: float) -> Change:
         """Return what writing these batches will change."""
-        new_maps = {item.tp: OffsetMap() for item in stored if self._needs_new_map(item)}
+        new_maps = {write.tp: OffsetMap() for write in writes if self._needs_new_map(write)}
         due = [tp for tp in self.due_maps(now_s) if tp not in new_maps]
-        return Change(stored, due, new_maps)
+        return Change(writes, due, new_maps)
 
     def checkpoint(
         self, change: Change, written: Mapping[TopicPartition, Written]
     ) -> list[NewRecord]:
         """Return the records that are committed with the written batches."""
-        change.reached = {item.tp: _reached(item, written[item.tp]) for item in change.stored}
+        change.reached = {write.tp: _reached(write, written[write.tp]) for write in change.writes}
         for tp, offset_map in change.new_maps.items():
             _add_batches(offset_map, written[tp])
         return [
@@ -91,7 +100,7 @@ class SlotContents:
             self._maps_due.pop(tp, None)
             self.maps[tp].note_saved()
             self._saved.add(tp)
-        for tp, _, batches, _ in change.stored:
+        for tp, _, batches, _ in change.writes:
             if batches and tp not in change.new_maps:
                 self._maps_due.setdefault(tp, now_s + MAP_S)
                 _add_batches(self.maps[tp], written[tp])
@@ -105,25 +114,25 @@ class SlotContents:
             for tp in sorted(in_parts | self._maps_due.keys())
         ]
 
-    def _needs_new_map(self, item: Stored) -> bool:
-        has_spans = item.tp in self.maps and self.maps[item.tp].spans
-        is_first = bool(item.batches) and not has_spans
-        return is_first or _is_anew(self.positions.get(item.tp), item.position)
+    def _needs_new_map(self, write: PendingWrite) -> bool:
+        has_spans = write.tp in self.maps and self.maps[write.tp].spans
+        is_first = bool(write.batches) and not has_spans
+        return is_first or _invalidates_map(self.positions.get(write.tp), write.position)
 
 
 def _add_batches(offset_map: OffsetMap, written: Written) -> None:
     offset_map.add_transaction(spans_of(map(read_header, written.batches), written.offsets))
 
 
-def _reached(item: Stored, written: Written) -> Position:
-    position = item.position._replace(target_end=written.end or item.position.target_end)
+def _reached(write: PendingWrite, written: Written) -> Position:
+    position = write.position._replace(target_end=written.end or write.position.target_end)
     if not written.rest:
         return position
     unwritten = read_header(written.rest[0])
     return position._replace(offset=unwritten.base_offset, leader_epoch=unwritten.leader_epoch)
 
 
-def _is_anew(before: Position | None, now: Position) -> bool:
+def _invalidates_map(before: Position | None, now: Position) -> bool:
     """Tell whether the offsets mean other records: of another topic, or of a log that was cut."""
     if before is None or now.seam not in (None, before.seam):
         return True

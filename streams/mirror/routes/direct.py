@@ -23,8 +23,10 @@ from streams.mirror.groups.homes import Home
 from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.origin import Origin
 from streams.mirror.offset_sync.group_sync import LOOK_S
-from streams.mirror.positions.stored_slots import StoredSlots
+from streams.mirror.positions.reader import SlotReader
+from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.queries import Json, Queries, QueryClient, QueryServer
 from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.routes.restore import LostTopics
@@ -32,6 +34,7 @@ from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, match_rules
 from streams.mirror.rules.stored import RULES, RuleLoader
+from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.catalog import DENIED_RETRY_S
 from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.translation.translator import Translator
@@ -88,10 +91,14 @@ class DirectSource:
         self._source_rules = _ReturningRules(self._target)
         self._hidden_regions: set[str] = set()
         self._source_peers: set[str] = set()
-        self._slots = StoredSlots(source_log, source)
+        self._slot_count = 1
+        self._slot_reader = SlotReader(source_log)
+        self._slots: dict[tuple[str, int], SlotContents] = {}  # read for this look at the groups
         self._queries = Queries()
         inspector = Inspector(source, source_log, self._queries, self._refusal)
-        translator = Translator(source_log, self._slots, inspector, {}, self._origin_of)
+        translator = Translator(
+            Workload(source_log), self._read_slot, inspector, {}, self._origin_of
+        )
         self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
         self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
         self._all_groups = self._queries.handlers["groups"]
@@ -139,7 +146,7 @@ class DirectSource:
                 break
             is_denied = isinstance(description, KafkaAccessError)
             await asyncio.sleep(DENIED_RETRY_S if is_denied else RETRY_S)
-        self._slots.count = description.info.partition_count
+        self._slot_count = description.info.partition_count
         # Its rules may be in a file, but it marks each same-named copy in Kafka.
         any_copy = Rule(self._target, "*", same_name=True)
         self._source_rules.change(any_copy.key, any_copy)
@@ -176,7 +183,7 @@ class DirectSource:
         last_error = ""
         while True:
             await asyncio.sleep(LOOK_S)
-            self._slots.expire()
+            self._slots.clear()
             try:
                 await self._mirror.group_sync.move(*self._moves.values())
                 if self._mirror.homes.is_complete:
@@ -188,8 +195,15 @@ class DirectSource:
                 last_error = str(error)
 
     async def _answer_groups(self, peer: str, query: Json) -> Json:
-        self._slots.expire()
+        self._slots.clear()
         return await self._all_groups(peer, query)
+
+    async def _read_slot(self, origin: Origin, _up_to: int | None) -> SlotContents:
+        """A claim would fence the nodes that mirror into that cluster."""
+        region, slot = key = origin.region, origin.partition % self._slot_count
+        if key not in self._slots:
+            self._slots[key] = SlotContents(region, await self._slot_reader.read(slot))
+        return self._slots[key]
 
     def _select(
         self, all_groups: dict[str, HomeGroup], patterns: Sequence[str]

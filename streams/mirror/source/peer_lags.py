@@ -14,14 +14,14 @@ from typing import Final, NamedTuple
 import structlog
 
 from connectors.log import Log, NewRecord, TopicPartition
-from connectors.records import records_until
 from schemas.errors import LogError
 from streams import topics
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.reader import SlotReader
+from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.lag import Lag
 
 log = structlog.get_logger(__name__)
@@ -63,16 +63,16 @@ class PeerLags:
 
     Args:
         log_: The region's log.
-        slots: Say for which partitions this node saves the lag.
+        workload: Says for which partitions this node saves the lag.
 
     Attributes:
         by_peer: Sessions add to it, and remove what is wanted no more.
     """
 
-    def __init__(self, log_: Log, slots: Slots) -> None:
+    def __init__(self, log_: Log, workload: Workload) -> None:
         self.by_peer: dict[str, dict[TopicPartition, Lag]] = defaultdict(dict)
         self._log = log_
-        self._slots = slots
+        self._workload = workload
         self._sessions = Counter[str]()
         self._began_ms = wall_ms()
         self._unlinked_ms: dict[str, int] = {}  # when the last session with each peer ended
@@ -134,21 +134,21 @@ class PeerLags:
             while True:
                 await asyncio.sleep(WATCH_S)
                 now_ms = wall_ms()
-                lags = self._of_slots(self._slots.held)
+                lags = self._of_slots(self._workload.held)
                 await refresh_watermarks(
                     self._log,
                     [(tp, lag) for _, tp, lag in lags if lag.live_state(now_ms) is None],
                 )
 
     def _holds(self, tp: TopicPartition) -> bool:
-        return self._slots.number(tp[1]) in self._slots.held
+        return self._workload.duty.slot_of(tp[1]) in self._workload.held
 
     async def _keep(self) -> None:
         while True:
             self._saved = {
-                slot: saved for slot, saved in self._saved.items() if slot in self._slots.held
+                slot: saved for slot, saved in self._saved.items() if slot in self._workload.held
             }
-            for slot in self._slots.held:
+            for slot in self._workload.held:
                 try:
                     await (self._save(slot) if slot in self._saved else self._load(slot))
                 except (LogError, TimeoutError) as error:
@@ -156,31 +156,25 @@ class PeerLags:
             count = sum(map(len, self.by_peer.values()))
             for _ in range(int(min(max(WATCH_S, count / SAVED_PER_S), SAVE_MAX_S) / WATCH_S)):
                 await asyncio.sleep(WATCH_S)
-                if self._saved.keys() != self._slots.held:
+                if self._saved.keys() != self._workload.held:
                     break
 
     def _of_slots(self, slots: Collection[int]) -> Iterator[tuple[str, TopicPartition, Lag]]:
         for peer, lags in self.by_peer.items():
             for tp, lag in lags.items():
-                if self._slots.number(tp[1]) in slots:
+                if self._workload.duty.slot_of(tp[1]) in slots:
                     yield peer, tp, lag
 
     async def _load(self, slot: int) -> None:
-        starts = await self._log.start_offsets(topics.MIRROR, [slot])
-        ends = await self._log.end_offsets(topics.MIRROR, [slot])
-        records = records_until(self._log, topics.MIRROR, starts, ends)
-        newest = {record.key: record.value async for _, record in records}
+        reader = SlotReader(self._log, lambda key: key.endswith(f', "{_LAG}"]'.encode()))
         saved = {}
-        for key, value in newest.items():
-            if key and value and key.endswith(f', "{_LAG}"]'.encode()):
-                peer, topic, partition, _ = json.loads(key)
-                fields = json.loads(value)  # a later release may have added some
-                one = saved[peer, (topic, partition)] = _Saved(
-                    *(fields[name] for name in _Saved._fields)
-                )
-                lag = self.by_peer[peer].setdefault((topic, partition), Lag(*one))
-                if lag.durable is None or lag.live_state(wall_ms()) is None:
-                    lag.note_durable(max(one.durable, lag.durable or 0))
+        for record in await reader.read(slot):
+            peer, topic, partition, _ = json.loads(record.key or b"")
+            fields = json.loads(record.value or b"")  # a later release may have added some
+            last = saved[peer, (topic, partition)] = _Saved(*(fields[f] for f in _Saved._fields))
+            lag = self.by_peer[peer].setdefault((topic, partition), Lag(*last))
+            if lag.durable is None or lag.live_state(wall_ms()) is None:
+                lag.note_durable(max(last.durable, lag.durable or 0))
         self._saved[slot] = saved
 
     async def _save(self, slot: int) -> None:

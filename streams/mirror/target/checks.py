@@ -16,7 +16,7 @@ from streams.kafka_access import group_of
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.store import PositionStores
 from streams.mirror.target.evidence import BeyondPosition, EndCheck, Scanned
 from streams.mirror.target.partition import Partition, Phase
 from streams.mirror.target.start_finder import StartFinder
@@ -41,7 +41,7 @@ class TargetChecks:
         self,
         log_: Log,
         region: str,
-        slots: Slots,
+        stores: PositionStores,
         finder: StartFinder,
         check_topics: Callable[[], None],
     ) -> None:
@@ -49,7 +49,7 @@ class TargetChecks:
         self._finder = finder
         self._log = log_
         self._id_prefix = f"{group_of(region)}-mirror-"
-        self._slots = slots
+        self._stores = stores
         self._scans = asyncio.Semaphore(SCANS_MAX)
 
     async def start(
@@ -118,7 +118,7 @@ class TargetChecks:
                     partition, UnknownPartitionError(f"{topic.target_name} was created again")
                 )
             else:
-                offset_map = self._slots.of(topic.rule.source, partition.number).map(partition.tp)
+                offset_map = self._stores.of(topic.rule.source).offset_map(partition.tp)
                 first_lost = offset_map.to_source(error.diverged_at) or None
                 partition.fail(Problem(Cause.TARGET_TRUNCATED, str(error), first_lost), now_s())
         for target, error in errors.items():
@@ -297,8 +297,8 @@ class TargetChecks:
         """Return where the offset map places the stored position in the mirror partition."""
         if (position := partition.valid_position) is None:
             return 0
-        slot = self._slots.of(partition.topic.rule.source, partition.number)
-        return slot.map(partition.tp).to_target(position.offset)
+        store = self._stores.of(partition.topic.rule.source)
+        return store.offset_map(partition.tp).to_target(position.offset)
 
     async def _read_beyond(self, partition: Partition, offsets: range) -> None:
         """Note the records beyond the stored position for `stop_repeats`, or fail the partition."""

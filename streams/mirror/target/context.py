@@ -5,9 +5,10 @@ from dataclasses import dataclass
 
 from connectors.log import Log
 from streams.mirror.inspection.inspector import Inspector
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.store import PositionStores
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.store import RuleStore
+from streams.mirror.sharing.workload import Workload
 from streams.mirror.target.start_finder import FindTakeover
 from streams.mirror.topics.acl_store import AclStore
 from streams.mirror.topics.change_log import Audit
@@ -30,7 +31,8 @@ class TaskContext:
 
     region: str
     log: Log
-    slots: Slots
+    workload: Workload
+    stores: PositionStores
     rules: Rules
     replication_factor: Callable[[], int]
     commit_s: float

@@ -16,12 +16,12 @@ from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.protocol.units import Range
 from streams.mirror.target.checks import TargetChecks
+from streams.mirror.target.committer import Committer
 from streams.mirror.target.context import TaskContext
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.partition_status import Surroundings, is_up, status_of
 from streams.mirror.target.router import Router
 from streams.mirror.target.start_finder import StartFinder
-from streams.mirror.target.writer import TaskWriter
 
 log = structlog.get_logger(__name__)
 
@@ -61,10 +61,10 @@ class Copier:
             lambda: {upstream.is_legacy for upstream in self.router.upstreams} == {True},
         )
         self._checks = TargetChecks(
-            context.log, context.region, context.slots, self._finder, check_topics
+            context.log, context.region, context.stores, self._finder, check_topics
         )
-        self._writer = TaskWriter(
-            [partial(context.slots.get, source, number) for number in range(context.slots.count)],
+        self._committer = Committer(
+            partial(context.stores.of, source),
             self._checks,
             self.router,
             context.commit_s,
@@ -74,7 +74,7 @@ class Copier:
     async def run(self) -> None:
         """Run until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._writer.run())
+            tasks.create_task(self._committer.run())
             tasks.create_task(self._finder.run())
             tasks.create_task(self._checks.keep_watching(self.partitions.values()))
             rest_s = 0.0
@@ -87,22 +87,21 @@ class Copier:
     def add(self, partition: Partition) -> None:
         """Copy a partition; `reroute` gives it an upstream."""
         self.partitions[partition.tp] = partition
-        self._writer.starter(partition).partitions[partition.tp] = partition
+        self._committer.add(partition)
 
     def remove(self, partition: Partition) -> None:
         """Copy no more of a partition."""
         del self.partitions[partition.tp]
-        self._writer.remove(partition)
+        self._committer.remove(partition)
 
     def start_soon(self, partition: Partition) -> None:
         """Take note that a partition may be due."""
-        self._writer.starter(partition).starting.set()
+        self._committer.start_soon(partition)
 
     def reroute(self) -> None:
         """Give each partition its best upstream."""
         if self.router.reroute():
-            for starter in self._writer.starters:
-                starter.starting.set()
+            self._committer.start_soon()
 
     def status_of(self, tp: TopicPartition) -> CopyStatus:
         """Return the status of one of our partitions."""
@@ -130,7 +129,7 @@ class Copier:
     def on_range(self, partition: Partition, part: Range) -> None:
         """See `Receiver`."""
         partition.enqueue(part)
-        self._writer.schedule(partition)
+        self._committer.schedule(partition)
 
     def on_problem(self, partition: Partition, problem: Problem) -> None:
         """See `Receiver`."""
@@ -138,11 +137,8 @@ class Copier:
         self._ticking.set()
 
     def _surroundings(self) -> Surroundings:
-        time_s = now_s()
-        return Surroundings(self._region, time_s, self.router.outage_at(time_s), self._committed_s)
-
-    def _committed_s(self, partition: Partition) -> float:
-        return self._writer.starter(partition).committed_s
+        time_s, committed_s = now_s(), self._committer.committed_s
+        return Surroundings(self._region, time_s, self.router.outage_at(time_s), committed_s)
 
     def _tick(self) -> None:
         self.on_listing()
@@ -150,7 +146,7 @@ class Copier:
         around, up, copies = self._surroundings(), set(), {}
         for tp, partition in self.partitions.items():
             if partition.has_writes:
-                self._writer.schedule(partition)
+                self._committer.schedule(partition)
             if is_up(partition, around):
                 up.add(partition)
             else:

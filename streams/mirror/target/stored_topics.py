@@ -11,11 +11,10 @@ from typing import Final, NamedTuple, NoReturn
 
 import structlog
 
-from connectors.log import Log, PartitionOffsets, TopicDescription, TopicPartition
-from connectors.records import records_until
+from connectors.log import Log, PartitionOffsets, TopicDescription
 from schemas.errors import LogError
-from streams import topics
-from streams.mirror.positions.records import Position, read_positions
+from streams.mirror.positions.reader import SlotReader
+from streams.mirror.positions.records import Position, is_position_key, read_positions
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
@@ -61,8 +60,7 @@ class StoredTopics:
         self._source = source
         self._listing = listing
         self._marks = marks
-        self._positions: dict[TopicPartition, StoredPartition] = {}
-        self._read_to: dict[int, int] = {}
+        self._reader = SlotReader(log_, is_position_key)
 
     def rule_of(self, topic: str) -> Rule | None:
         """Return a topic's rule, unless the source has said which topics that rule selects."""
@@ -77,7 +75,8 @@ class StoredTopics:
         while True:
             listing, rules = self._listing(), self._rules.of(self._source)
             if all(listing is not None and listing.covers(rule) for rule in rules):
-                self.topics, self.is_loaded, self._positions, self._read_to = {}, False, {}, {}
+                self.topics, self.is_loaded = {}, False
+                self._reader = SlotReader(self._log, is_position_key)  # frees the records
             else:
                 try:
                     self.topics, self.is_loaded, last_error = await self._look(), True, ""
@@ -88,14 +87,16 @@ class StoredTopics:
             await asyncio.sleep(LOOK_S)
 
     async def _look(self) -> dict[str, StoredTopic]:
-        await self._read_positions()
+        records = await self._reader.read()
         await self._marks.refresh()
         marks = self._marks.marks
         by_topic: dict[str, dict[int, StoredPartition]] = {
             name: {} for _, name in marks.of_source(self._source)
         }
-        for (name, number), stored in self._positions.items():
-            by_topic.setdefault(name, {})[number] = stored
+        for record in records:
+            for (name, number), position in read_positions(self._source, [record])[0].items():
+                stored = StoredPartition(position, record.record_time_ms)
+                by_topic.setdefault(name, {})[number] = stored
         targets = {
             name: target_name(rule, name) for name in by_topic if (rule := self.rule_of(name))
         }
@@ -116,22 +117,6 @@ class StoredTopics:
                 result[name] = StoredTopic(target, max(by_topic[name], default=0) + 1, {})
         await self._find_truncated([*result.values()])
         return result
-
-    async def _read_positions(self) -> None:
-        starts = await self._log.start_offsets(topics.MIRROR)
-        ends = await self._log.end_offsets(topics.MIRROR)
-        if any(offset > ends.get(number, 0) for number, offset in self._read_to.items()):
-            self._positions, self._read_to = {}, {}  # the topic has lost records
-        starts = {n: max(start, self._read_to.get(n, 0)) for n, start in starts.items()}
-        newest = {
-            record.key: record
-            async for _, record in records_until(self._log, topics.MIRROR, starts, ends)
-            if record.value
-        }
-        for record in newest.values():
-            for tp, position in read_positions(self._source, [record])[0].items():
-                self._positions[tp] = StoredPartition(position, record.record_time_ms)
-        self._read_to = ends
 
     async def _find_truncated(self, stored_topics: list[StoredTopic]) -> None:
         tps = [(topic.target, number) for topic in stored_topics for number in topic.partitions]

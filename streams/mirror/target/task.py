@@ -14,7 +14,6 @@ from streams.mirror.model.marks import Loop, loop_text, standby_text
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.positions.records import Position
-from streams.mirror.positions.stored_slots import stored_positions
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
@@ -64,7 +63,7 @@ class MirrorTask:
         self.copier = Copier(source, context, self._on_listing, self._provisioning.set)
         self.partitions, self.router = self.copier.partitions, self.copier.router
         self.stored = StoredTopics(context.log, context.marks, source, lambda: self.listing)
-        self.owns = partial(context.slots.owns, source)
+        self.owns = partial(context.workload.owns, source)
         self._context = context
         self._rules: list[Rule] = []
         self._has_rules = False  # until they are read; asking for nothing would erase saved lags
@@ -96,7 +95,7 @@ class MirrorTask:
     @property
     def roster(self) -> Roster:
         """What the files of the nodes that share the work select."""
-        return self._context.slots.roster
+        return self._context.workload.roster
 
     async def run(self) -> None:
         """Run until cancelled. Errors of Kafka and of links end up in the status."""
@@ -218,7 +217,7 @@ class MirrorTask:
         """A command's rule lets a node of release 0.2.0 copy a share that we have taken over."""
         if self.roster.old_nodes:
             for tp, partition in [*self.partitions.items()]:
-                if not self._context.slots.owns(self.source, *tp):
+                if not self._context.workload.owns(self.source, *tp):
                     self.copier.remove(partition)
 
     def _source_ids(self, topic: MirroredTopic) -> set[str]:
@@ -226,10 +225,9 @@ class MirrorTask:
         return {start.topic_id for start in starts if start is not None}
 
     async def _old_positions(self) -> Mapping[TopicPartition, Position]:
-        context = self._context
         if not self.roster.old_nodes:
             return {}
-        return await stored_positions(context.log, self.source, context.slots.count)
+        return (await self._context.stores.of(self.source).read()).positions
 
     async def _keep_provisioning(self) -> None:
         loop_free: set[MirroredTopic] = set()
@@ -283,7 +281,7 @@ class MirrorTask:
         return {topic for topic in topics if topic not in loops}
 
     async def _release_marks(self) -> None:
-        if self._has_rules and self._context.slots.is_leader:
+        if self._has_rules and self._context.workload.is_leader:
             looping = {name for name, topic in self.topics.items() if topic.loop}
             await self._ownership.release(looping, self.roster)
 
@@ -296,15 +294,15 @@ class MirrorTask:
 
     async def _take_partitions(self) -> None:
         """Begin to mirror the partitions that are ours; raises LogError."""
-        slots = self._context.slots
+        workload = self._context.workload
         counts = {name: topic.source.info.partition_count for name, topic in self.topics.items()}
-        await slots.register(self.source, counts)
+        await workload.register(self.source, counts)
         self._conflicts.note(self.topics.values(), self.roster)
         self._list_old_rules()
         for name, topic in self.topics.items():
             for number in range(min(counts.get(name, 0), topic.source.info.partition_count)):
                 tp = (name, number)
-                if tp not in self.partitions and slots.owns(self.source, *tp):
+                if tp not in self.partitions and workload.owns(self.source, *tp):
                     partition = self._revoked.get(tp)
                     if partition is None or partition.topic is not topic:
                         partition = Partition(topic, number, self.router.transitions, now_s())
@@ -338,7 +336,12 @@ class MirrorTask:
             await self._conflicts.look_for_rivals()
             try:
                 self.missing = await find_missing_topics(
-                    context.log, context.slots, context.rules, self.source, self.listing
+                    context.log,
+                    context.workload,
+                    context.stores,
+                    context.rules,
+                    self.source,
+                    self.listing,
                 )
             except LogError as error:
                 log.warning("mirror.topics_unknown", error=str(error))

@@ -18,7 +18,7 @@ from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.store import PositionStores
 from streams.mirror.protocol.queries import Json
 from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
@@ -35,10 +35,14 @@ class TrimCheck:
     """Asks and answers. A partition is asked about when its start moves, and while it lacks any."""
 
     def __init__(
-        self, log_: Log, slots: Slots, inspector: Inspector, tasks: Mapping[str, MirrorTask]
+        self,
+        log_: Log,
+        stores: PositionStores,
+        inspector: Inspector,
+        tasks: Mapping[str, MirrorTask],
     ) -> None:
         self._log = log_
-        self._slots = slots
+        self._stores = stores
         self._inspector = inspector
         self._tasks = tasks
         self._harmless: WeakKeyDictionary[Partition, tuple[str, int]] = WeakKeyDictionary()
@@ -66,7 +70,7 @@ class TrimCheck:
                     if partition.evidence.trimmed:
                         partition.note_check(Trimmed())
                 elif partition.request is not None:
-                    offset = self._slots.of(source, tp[1]).map(tp).to_source(start)
+                    offset = self._stores.of(source).offset_map(tp).to_source(start)
                     if self._harmless.get(partition) != (topic.target_id, offset):
                         moved[topic][partition] = offset
         return moved

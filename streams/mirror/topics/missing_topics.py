@@ -5,11 +5,12 @@ topic falls behind, so it must not vanish from the status. Its stored position i
 """
 
 from connectors.log import Log, TopicDescription, TopicInfo
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.store import PositionStores
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, match_rules
+from streams.mirror.sharing.workload import Workload
 
 
 def unlisted(names: list[str], rules: list[Rule], listing: Listing | None) -> dict[str, Rule]:
@@ -25,7 +26,12 @@ def unlisted(names: list[str], rules: list[Rule], listing: Listing | None) -> di
 
 
 async def find_missing_topics(
-    log_: Log, slots: Slots, rules: Rules, source: str, listing: Listing | None
+    log_: Log,
+    workload: Workload,
+    stores: PositionStores,
+    rules: Rules,
+    source: str,
+    listing: Listing | None,
 ) -> dict[str, TopicInfo]:
     """Return the mirror topics that this node answers for, by source topic; raises LogError."""
     source_rules = rules.of(source)
@@ -40,16 +46,15 @@ async def find_missing_topics(
     candidates = {
         target_name(rule, name): name
         for name, rule in unlisted(names, source_rules, listing).items()
-        if slots.owns(source, name, 0)
+        if workload.owns(source, name, 0)
     }
     if not candidates:
         return {}
-    slot = slots.of(source, 0)
-    await slot.open()
+    contents = await stores.of(source).claim(0)
     return {
         candidates[target]: description.info
         for target, description in (await log_.inspect_topics([*candidates])).items()
         if isinstance(description, TopicDescription)
-        and (position := slot.positions.get((candidates[target], 0)))
+        and (position := contents.positions.get((candidates[target], 0)))
         and position.target_id == description.info.topic_id
     }

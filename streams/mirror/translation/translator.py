@@ -4,11 +4,9 @@ import contextlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from typing import Final, NamedTuple
 
-from connectors.log import Log, TopicDescription, TopicPartition
+from connectors.log import TopicDescription, TopicPartition
 from connectors.record_batch import BatchHeader, read_header, read_records
-from connectors.records import records_until
 from schemas.errors import LogError
-from streams import topics
 from streams.mirror.inspection.alignment import align, first_unread
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.model.copy_status import CopyStatus
@@ -16,9 +14,10 @@ from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.seams import Before, Seam
 from streams.mirror.positions.offset_map import Hole, OffsetMap
-from streams.mirror.positions.records import Position, read_positions
-from streams.mirror.positions.slots import Slots
+from streams.mirror.positions.records import Position
+from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.queries import QueryError
+from streams.mirror.sharing.workload import Workload
 
 HOLE_MAX: Final = 5_000_000  # offsets that are looked through at most
 KNOWN_MAX: Final = 10_000
@@ -89,8 +88,8 @@ class Translator:
     """Translates so that no record is skipped. All coroutines raise `LogError`.
 
     Args:
-        log_: The region's log.
-        slots: Know where the records of copies stand.
+        workload: Says which partitions this node answers for.
+        look_up: Returns the slot of a partition, given the `up_to` of `copy`.
         inspector: Reads records where the offset map is not exact.
         statuses: Of this node's mirrored partitions, by source region and place.
         origin_of: Returns the region that a topic of ours is of, and its name there.
@@ -99,19 +98,19 @@ class Translator:
 
     def __init__(
         self,
-        log_: Log,
-        slots: Slots,
+        workload: Workload,
+        look_up: Callable[[Origin, int | None], Awaitable[SlotContents]],
         inspector: Inspector,
         statuses: Mapping[tuple[str, TopicPartition], CopyStatus],
         origin_of: Callable[[str], tuple[str, str]],
         *,
         target_of: Callable[[Origin], str] = lambda _: "",
     ) -> None:
-        self.slots = slots
+        self.workload = workload
         self.inspector = inspector
         self.origin_of = origin_of
         self.target_of = target_of
-        self._log = log_
+        self._look_up = look_up
         self._statuses = statuses
         self._known: dict[Hashable, int | None] = {}
 
@@ -130,13 +129,8 @@ class Translator:
                 awaited. During a backlog there always is one.
         """
         tp, name = origin[1:], topic.info.name
-        if self.slots.owns(*origin):
-            slot = self.slots.of(origin.region, origin.partition)
-            if up_to is None or not slot.is_open or _is_beyond(slot.positions.get(tp), up_to):
-                await slot.open()
-            position, offset_map = slot.positions.get(tp), slot.map(tp).snapshot()
-        else:
-            position, offset_map = await self._stored(origin)
+        contents = await self._look_up(origin, up_to)
+        position, offset_map = contents.positions.get(tp), contents.map(tp).snapshot()
         if position is None:
             raise NothingMirroredError(f"nothing has been mirrored to {name} yet")
         if position.target_id != topic.info.topic_id:
@@ -307,20 +301,6 @@ class Translator:
         range_ = range_._replace(end=min(range_.end or 0, range_.start + 2 * HOLE_MAX))
         async with contextlib.aclosing(self.inspector.batches(range_)) as batches:
             return [_header_until(batch, range_.end or 0) async for batch in batches]
-
-    async def _stored(self, origin: Origin) -> tuple[Position | None, OffsetMap]:
-        """Read what another node of this region has saved about a partition."""
-        numbers = [self.slots.number(origin.partition)]
-        starts = await self._log.start_offsets(topics.MIRROR, numbers)
-        ends = await self._log.end_offsets(topics.MIRROR, numbers)
-        newest = {r.key: r async for _, r in records_until(self._log, topics.MIRROR, starts, ends)}
-        positions, maps = read_positions(origin.region, newest.values())
-        return positions.get(origin[1:]), maps.get(origin[1:]) or OffsetMap()
-
-
-def _is_beyond(position: Position | None, offset: int) -> bool:
-    end = None if position is None else position.target_end
-    return offset > (0 if end is None else end.offset + 1)  # with the commit marker
 
 
 def _header_until(batch: bytes, end: int) -> BatchHeader:

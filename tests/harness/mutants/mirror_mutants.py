@@ -4,15 +4,15 @@ from typing import Final
 
 from tests.harness.mutants.planting import Mutant
 
-_SLOT: Final = "streams.mirror.positions.slots:Slot"
+_STORE: Final = "streams.mirror.positions.store:PositionStore"
 _PARTITION: Final = "streams.mirror.target.partition:Partition"
 
 MIRRORING: Final = (
     Mutant(  # found in the real code
         "mirror: positions are read up to the end that a broker tells",
-        f"{_SLOT}._read_positions",
-        "{self.number: offset + 1}",
-        "await self._log.end_offsets(topics.MIRROR, [self.number])",
+        f"{_STORE}.claim",
+        "self.read(slot, offset + 1)",
+        "self.read(slot)",
     ),
     Mutant(  # found in the real code
         "mirror: an operator's decision is carried out by each node",
@@ -22,7 +22,7 @@ MIRRORING: Final = (
     ),
     Mutant(
         "mirror: positions are stored behind the records, not with them",
-        "streams.mirror.positions.slots:_commit",
+        f"{_STORE}._transact",
         "slot_tps, checkpoint)",
         "slot_tps, lambda written: [[] for _ in checkpoint(written)]); "
         "await writer.append_all([Append(*tp, records) for tp, records in "
@@ -30,15 +30,15 @@ MIRRORING: Final = (
     ),
     Mutant(
         "mirror: writers of a slot with different transactional ids do not fence each other",
-        f"{_SLOT}._claim",
+        f"{_STORE}._claim",
         "claim_key(self.source)",
         "claim_key(writer._name)",
     ),
     Mutant(
         "mirror: writers of different group generations do not fence each other",
-        f"{_SLOT}._claim",
-        "self._generation",
-        "self._generation and b'any'",
+        f"{_STORE}._claim",
+        "self.duty.generation",
+        "self.duty.generation and b'any'",
     ),
     Mutant(
         "mirror: what another node stored meanwhile is not looked at",

@@ -284,7 +284,7 @@ class World:
         for topic, partition in self.written:
             if self._is_promoted(topic):
                 continue
-            map_ = node._slots.get("east", partition % SLOTS).map((topic, partition))
+            map_ = node._stores.of("east").offset_map((topic, partition))
             at = {record.value: record.offset for record in self._copy((topic, partition))}
             for record in _records(self.east, topic, partition):
                 here = at[record.value]

@@ -180,7 +180,7 @@ class Regions:
 
     async def kill(self, node):
         """Stop a node, and leave it no time to store anything."""
-        node._slots._slots.clear()
+        node._stores._current.clear()
         await self.stop(node)
 
     async def restart(self, **configs):
@@ -243,9 +243,9 @@ class Regions:
             await node.rule_store.save([rule])
         await pause_s(3)
 
-    def slot(self, number=0):
-        """Return where west keeps the positions and offset maps of some of east's partitions."""
-        return self.target._slots.get("east", number)
+    def store(self):
+        """Return where west keeps the positions and offset maps of east's partitions."""
+        return self.target._stores.of("east")
 
     def task(self):
         """Return what mirrors east's topics in west."""

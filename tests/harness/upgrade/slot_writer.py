@@ -20,16 +20,34 @@ from schemas.errors import LogError
 from streams.ownership import assignment
 
 try:
-    from streams.mirror.positions.slots import Position, Slot, Stored
-except ImportError:  # an earlier release
-    from streams.mirror.io.slots import Position, Slot, Stored
+    from streams.mirror.io.slots import Position, Slot
+    from streams.mirror.io.slots import Stored as PendingWrite
+
+    async def claim(log, source, *share):
+        """Return the positions of slot 0, and what commits there, as earlier releases do."""
+        slot = Slot(log, "west", source, 0, *share)
+        await slot.open()
+        return lambda: slot.positions, slot.commit
+
+except ImportError:
+    from streams.mirror.positions.records import Position
+    from streams.mirror.positions.slot_contents import PendingWrite
+    from streams.mirror.positions.store import PositionStore
+    from streams.mirror.sharing.workload import duty_of
+
+    async def claim(log, source, *share):
+        """Return the positions of slot 0, and what commits there."""
+        duty = duty_of(assignment.Assignment(frozenset({0}), *share), 1)
+        store = PositionStore(log, "west", source, duty)
+        contents = await store.claim(0)
+        return lambda: contents.positions, store.commit
 
 
-async def write_next(slot, topic, partition):
-    position = slot.positions.get((topic, partition), Position(0, "", ""))
+async def write_next(positions, commit, topic, partition):
+    position = positions().get((topic, partition), Position(0, "", ""))
     batch = build_batch([NewRecord(None, str(position.offset).encode())], ZSTD)
     reached = position._replace(offset=position.offset + 1)
-    await slot.commit([Stored((topic, partition), topic, [batch], reached)])
+    await commit([PendingWrite((topic, partition), topic, [batch], reached)])
 
 
 async def serve(bootstrap, topic):
@@ -41,10 +59,9 @@ async def serve(bootstrap, topic):
         try:
             if command == "open":
                 share = [assignment.Share(*map(int, words[:2]), words[2])] if words else []
-                slot = Slot(log, "west", topic, 0, *share)
-                await slot.open()
+                positions, commit = await claim(log, topic, *share)
             else:
-                await write_next(slot, topic, int(words[0]))
+                await write_next(positions, commit, topic, int(words[0]))
         except LogError as error:
             sys.stdout.write(f"{type(error).__name__}\n")
         else:

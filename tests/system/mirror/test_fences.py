@@ -13,10 +13,12 @@ from schemas.errors import WriterFencedError
 from streams import topics
 from streams.app import follow_assignment
 from streams.faust_driver import PromptTransport
-from streams.mirror.positions.slots import Position, Slot, Slots, Stored
+from streams.mirror.positions.records import Position
+from streams.mirror.positions.slot_contents import PendingWrite
 from streams.ownership.assignment import CAPABILITIES, Member
 from streams.ownership.io.assignor import SharingAssignor
 from tests.harness.kafka import unique_topic
+from tests.harness.position_stores import Writers, lone_store
 from tests.harness.waiting import until
 
 WAIT_S = 120
@@ -78,35 +80,35 @@ async def test_a_fenced_node_claims_again_only_as_a_member(log, kafka_broker, tm
         async for _ in stream:
             pass
 
-    async def commit(slot):
-        await slot.commit([Stored(("orders", 0), region, [], Position(7, "", ""))])
+    async def commit(store):
+        await store.commit([PendingWrite(("orders", 0), region, [], Position(7, "", ""))])
 
     async def resumes():
         with contextlib.suppress(WriterFencedError):
-            await slots.get(source, 0).open()
-        return slots.get(source, 0).is_open
+            await node.stores.of(source).claim(0)
+        return node.stores.of(source).claimed(0) is not None
 
     async def fence():
-        await rival.close()
-        await rival.open()
+        await rival.release(0)
+        await rival.claim(0)
         with pytest.raises(WriterFencedError):
-            await commit(slot)
+            await commit(store)
 
-    slots, rival = Slots(log, region), Slot(log, f"{region}-rival", source, 0)
-    follow_assignment(app, slots.assign)
+    node, rival = Writers(log, region), lone_store(log, f"{region}-rival", source)
+    follow_assignment(app, node.assign)
     async with contextlib.AsyncExitStack() as stack:
         await app.start()
         stack.push_async_callback(app.stop)
-        await until(lambda: slots.held, WAIT_S, "the assignment")
-        slot = slots.get(source, 0)
-        stack.push_async_callback(slot.close)
-        stack.push_async_callback(rival.close)
-        await slot.open()
+        await until(lambda: node.held, WAIT_S, "the assignment")
+        store = node.stores.of(source)
+        stack.push_async_callback(store.release_all)
+        stack.push_async_callback(rival.release_all)
+        await store.claim(0)
 
         await fence()
         await until(resumes, WAIT_S, "a member to claim again")
-        await commit(slot)
-        assert not slot.is_revoked
+        await commit(store)
+        assert not store.is_revoked
 
         thread = app.consumer._thread
         coordinator = thread._consumer._coordinator
@@ -116,9 +118,9 @@ async def test_a_fenced_node_claims_again_only_as_a_member(log, kafka_broker, tm
             await thread.call_thread(coordinator._send_req, leave)
             await fence()
             with pytest.raises(WriterFencedError, match=r"consumer group.*UNKNOWN_MEMBER_ID"):
-                await slot.open()
+                await store.claim(0)
             await commit(rival)
 
-        await until(lambda: slot.is_revoked, WAIT_S, "the node to join again")
-        stack.push_async_callback(slots.get(source, 0).close)
-        await slots.get(source, 0).open()
+        await until(lambda: store.is_revoked, WAIT_S, "the node to join again")
+        stack.push_async_callback(node.stores.of(source).release_all)
+        await node.stores.of(source).claim(0)

@@ -8,9 +8,11 @@ import pytest
 from connectors.embedded.broker import KafkaBroker
 from connectors.log import TopicSpec
 from streams import topics
-from streams.mirror.positions.slots import Position, Slot, Stored
+from streams.mirror.positions.records import Position
+from streams.mirror.positions.slot_contents import PendingWrite
 from tests.harness.clusters import OnKafka
 from tests.harness.kafka import unique_topic
+from tests.harness.position_stores import lone_store
 
 
 @pytest.fixture
@@ -25,20 +27,20 @@ async def test_positions_behind_an_open_transaction_of_another_region_are_found(
 ) -> None:
     log, region = cluster.log, unique_topic("west")
     await log.create_topics([*topics.topic_specs(topics.TopicSettings(1)), TopicSpec(region, 1)])
-    slot = Slot(log, region, "east", 0)
-    await slot.open()
+    store = lone_store(log, region, "east")
+    await store.claim(0)
     async with cluster.transactional() as south:
         await south.begin_transaction()
         await south.send_and_wait(topics.MIRROR, None, b'["south"]', partition=0)
         reached = Position(7, "source", "target")
-        await slot.commit([Stored(("orders", 0), region, [], reached)])
-        await slot.close()
+        await store.commit([PendingWrite(("orders", 0), region, [], reached)])
+        await store.release(0)
 
-        successor = Slot(log, region, "east", 0)
-        opening = asyncio.ensure_future(successor.open())
+        successor = lone_store(log, region, "east")
+        opening = asyncio.ensure_future(successor.claim(0))
         await asyncio.wait([opening], timeout=1)
         assert not opening.done()  # it cannot know them yet
         await south.commit_transaction()
-    await asyncio.wait_for(opening, 60)
-    assert successor.positions == {("orders", 0): reached}
-    await successor.close()
+    contents = await asyncio.wait_for(opening, 60)
+    assert contents.positions == {("orders", 0): reached}
+    await successor.release(0)

@@ -8,7 +8,10 @@ from connectors.log import LogRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.record_batch import rebuilt
 from streams import topics
-from streams.mirror.positions import slot_contents, slots
+from streams.mirror.positions import slot_contents
+from streams.mirror.positions.records import Position
+from streams.mirror.positions.slot_contents import PendingWrite
+from tests.harness.position_stores import lone_store
 from tests.harness.releases import SECOND, unpack_release
 
 PLACE = ("orders", 0)
@@ -46,17 +49,15 @@ async def test_a_rollback_finds_the_whole_map_or_after_a_kill_its_beginning(tmp_
     release, cluster = unpack_release(SECOND, tmp_path), MemoryCluster(lambda: 0)
     log = MemoryLog(cluster)
     await log.create_topics([TopicSpec(topics.MIRROR, 1), TopicSpec("copy", 1)])
-    slot = slots.Slot(log, "west", "east", 0)
-    await slot.open()
+    store = lone_store(log, "west", "east")
+    await store.claim(0)
     for offset in range(30):
         batch = rebuilt([LogRecord(offset, 0, None, b"v", ())], offset + 1)
-        await slot.commit(
-            [slots.Stored(PLACE, "copy", [batch], slots.Position(offset + 1, "", ""))]
-        )
-    await slot.commit(())
-    spans, increments = slot.map(PLACE).spans, slot.map(PLACE).increment_count
+        await store.commit([PendingWrite(PLACE, "copy", [batch], Position(offset + 1, "", ""))])
+    await store.commit(())
+    spans, increments = store.offset_map(PLACE).spans, store.offset_map(PLACE).increment_count
 
     assert increments > 0
     assert read_by(release, cluster) == (30, spans[:-increments])
-    await slot.close()
+    await store.release(0)
     assert read_by(release, cluster) == (30, spans)
