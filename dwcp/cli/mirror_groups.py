@@ -254,7 +254,7 @@ def _show(found: dict[str, Any]) -> None:
 
 
 def _name(rule: str) -> str:
-    from streams.mirror.groups.names import plain_name  # noqa: PLC0415 - `dwcp --help` stays fast
+    from streams.mirror.groups.homes import plain_name  # noqa: PLC0415 - `dwcp --help` stays fast
 
     return visible(plain_name(rule))
 

@@ -110,8 +110,9 @@ class Mirror:
             self._origin_of,
             target_of=copies.target_of,
         )
+        self.stored_homes = StoredHomes(log_, view, self.homes)
         self.group_sync = GroupSync(
-            region, log_, StoredHomes(log_, view, self.homes), translator, self.rules.is_mirrored
+            region, log_, self.stored_homes, translator, self.rules.is_mirrored
         )
         self.group_sync.unsynced = {
             source for source, flow in settings.mirrormaker.items() if not flow.sync_group_offsets

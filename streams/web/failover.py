@@ -12,8 +12,7 @@ import structlog
 
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.promotion import acl_warnings
-from streams.mirror.groups.homes import Home
-from streams.mirror.groups.names import own_line, plain_name, spelled_group
+from streams.mirror.groups.homes import Home, own_line, plain_name, spelled_group
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import wall_ms
@@ -85,9 +84,9 @@ class Failover:
         report["moved"] = self._passes(report) and not self._order.is_dry_run
         if report["moved"]:
             *others, last = (homes.moved(line, self._region, source) for line in meant)
-            await self._mirror.group_sync.move(*others)
-            await self._mirror.group_sync.move(last)
-            await self._mirror.group_sync.stored_homes.note_move(last, stored_report(report))
+            await self._mirror.stored_homes.save(*others)
+            await self._mirror.stored_homes.save(last)
+            await self._mirror.stored_homes.note_move(last, stored_report(report))
             log.info("mirror.group_moved", group=group, source=source)
         return report
 
@@ -119,7 +118,7 @@ class Failover:
             if not (report["waits_for"] or report["problem"] or self._order.is_dry_run)
         ]
         moved = (homes.moved(home.group, self._region, home.region) for home in free)
-        await self._mirror.group_sync.move(*moved)
+        await self._mirror.stored_homes.save(*moved)
         listed = [report | {"moved": home in free} for home, report in reports.items()]
         return selection | {"is_single": False, "to": self._region, "rules": listed}
 
@@ -157,8 +156,8 @@ class Failover:
             (self._homes.moved(own_line(report["name"]), self._region, report["from"]), report)
             for report in reports
         ]
-        await self._mirror.group_sync.move(*(home for home, _ in moves))
-        stored_homes = self._mirror.group_sync.stored_homes
+        await self._mirror.stored_homes.save(*(home for home, _ in moves))
+        stored_homes = self._mirror.stored_homes
         await for_each(moves, lambda move: stored_homes.note_move(*move), BATCH_GROUPS)
         for report in reports:
             log.info("mirror.group_moved", group=report["name"], source=report["from"])

@@ -25,8 +25,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.groups.homes import Home, Homes, matches
-from streams.mirror.groups.names import plain_name
+from streams.mirror.groups.homes import Home, Homes, matches, plain_name
 from streams.mirror.mirror import Mirror
 from streams.mirror.offset_sync.reports import joined_groups, sync_state, unmatched_rules
 from streams.mirror.offset_sync.selection import UNCHECKED_GROUPS, Choice
@@ -130,9 +129,9 @@ class GroupRoutes:
         if pattern.regex or pattern.exclude:
             self._mirror.rule_store.require_current_nodes("group", pattern.text)
         added = homes.moved(str(pattern), fields["home"])
-        await self._mirror.group_sync.move(added)
+        await self._mirror.stored_homes.save(added)
         if home is not None and home.group == group != added.group:  # its options have changed
-            await self._mirror.group_sync.move(homes.removed(group, self._region))
+            await self._mirror.stored_homes.save(homes.removed(group, self._region))
         hints = pattern.hints()
         return web.json_response(added.to_json() | ({"warnings": hints} if hints else {}))
 
@@ -140,7 +139,7 @@ class GroupRoutes:
         group = (await self._fields(request, "group"))["group"]
         homes = await self._current_homes()
         removed = homes.meant(homes.rule_named(group))
-        await self._mirror.group_sync.move(*(homes.removed(n, self._region) for n in removed))
+        await self._mirror.stored_homes.save(*(homes.removed(n, self._region) for n in removed))
         return web.json_response(
             {"group": group, "removed": removed, "names": [*map(plain_name, removed)]}
         )
@@ -183,14 +182,14 @@ class GroupRoutes:
         is_foreign = self._mirror.homes.is_foreign
         moves = [
             report
-            for report in await self._mirror.group_sync.stored_homes.moves()
+            for report in await self._mirror.stored_homes.moves()
             if not is_foreign(Home(report["group"], self._region, 1, report["from"]))
         ]
         return web.json_response({"moves": moves})
 
     async def _current_homes(self) -> Homes:
         """A command must count on from the last move, which this node may not have read yet."""
-        await self._mirror.group_sync.stored_homes.read()
+        await self._mirror.stored_homes.read()
         return self._mirror.homes
 
     async def _fields(self, request: web.Request, *names: str, **others: object) -> dict[str, Any]:

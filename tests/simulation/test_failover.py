@@ -87,7 +87,7 @@ async def move(node):
     home, region = node.homes.region_of("g"), node.inspector.region
     report = move_report(await node.group_sync.rows("g", check=True), "g", home, region)
     if not report["problems"]:
-        await node.group_sync.move(node.homes.moved("g", region, home))
+        await node.stored_homes.save(node.homes.moved("g", region, home))
         await pause_s(5)
     return report
 
@@ -279,7 +279,7 @@ async def test_a_move_from_an_older_release_works_but_promises_nothing(mirrors):
 
 async def test_a_silent_home_is_unknown_and_an_idle_rule_has_a_row(mirrors):
     await begin(mirrors, "abc", 2)
-    await mirrors.target.group_sync.move(Home("bill.*", "east", 1))
+    await mirrors.target.stored_homes.save(Home("bill.*", "east", 1))
 
     async def rows():
         answer = await mirrors.ask(mirrors.target, "/mirror/groups")

@@ -154,12 +154,12 @@ async def test_an_older_home_never_replaces_a_stored_one(regions):
     await regions.stop()
     await save_setting(MemoryLog(regions.west), HOMES + "g", removed.to_json())
     starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))
-    await starting.group_sync.move(Home("g", "east", 1, "west"))
+    await starting.stored_homes.save(Home("g", "east", 1, "west"))
     assert await regions.west.stored_homes() == [removed]
 
     unheard = Home("g", "west", 4, "east")  # another process has just stored it
     await save_setting(MemoryLog(regions.west), HOMES + "g", unheard.to_json())
-    await starting.group_sync.move(Home("g", "east", 3))
+    await starting.stored_homes.save(Home("g", "east", 3))
     assert await regions.west.stored_homes() == [unheard]
 
     starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))

@@ -184,7 +184,7 @@ async def test_records_that_never_left_are_listed_until_they_are_accepted(region
 @pytest.mark.parametrize(("reset_to", "unread"), [(None, "s0 s1 x y"), (6, "y")])
 async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, reset_to, unread):
     regions.east.group_offsets["g"] = {SOURCE: 4}
-    await regions.source.group_sync.move(Home("g", "east", 1))
+    await regions.source.stored_homes.save(Home("g", "east", 1))
     await mirrored(regions)
     await outage(regions, "s0 s1")
     await regions.ask(regions.target, "/mirror/failover", {"group": "g", "force": True})

@@ -276,7 +276,7 @@ async def test_a_topic_that_was_purged_before_it_was_mirrored(regions):
 @pytest.mark.parametrize("unread", ["", "d"])
 async def test_an_application_moves_there_and_back_while_it_purges(regions, unread):
     east, west = regions.east, regions.west
-    await regions.source.group_sync.move(Home("my-app", "east", 1))
+    await regions.source.stored_homes.save(Home("my-app", "east", 1))
     await mirrored(regions, PURGED)
     east.group_offsets["my-app"] = {PURGED: 3}
     await overrun(regions, f"b c {unread}", 3, PURGED)
@@ -343,7 +343,7 @@ async def test_only_an_offset_past_the_gap_translates_exactly(regions, is_linked
 
 @pytest.mark.parametrize(("offset", "is_exact"), [(1, False), (2, False), (3, True)])
 async def test_only_a_group_past_the_gap_moves_exactly(regions, offset, is_exact):
-    await regions.source.group_sync.move(Home("g", "east", 1))
+    await regions.source.stored_homes.save(Home("g", "east", 1))
     await mirrored(regions, on_overrun="continue")
     regions.east.group_offsets["g"] = {SOURCE: offset}
     await overrun(regions, "b c d", 3)

@@ -114,7 +114,7 @@ async def test_at_moves_no_partition_that_has_a_position_and_refuses_the_future(
 async def test_a_group_before_the_first_mirrored_record_needs_force(regions, offset, is_moved):
     regions.produce(regions.east, "a b - ", time_ms=1)
     regions.east.group_offsets["g"] = {SOURCE: offset}
-    await regions.source.group_sync.move(Home("g", "east", 1))
+    await regions.source.stored_homes.save(Home("g", "east", 1))
     await add(regions, at="latest")
     report = await regions.ask(regions.target, "/mirror/failover", {"group": "g"})
     assert (report["moved"], report["skipped"]) == (is_moved, 2 - offset)
@@ -216,7 +216,7 @@ async def test_counting_does_not_translate_what_another_replicator_wrote(regions
     await add(regions)
     await resume(regions, at="latest")
     regions.east.group_offsets["g"] = {SOURCE: 2}
-    await regions.source.group_sync.move(Home("g", "east", 1))
+    await regions.source.stored_homes.save(Home("g", "east", 1))
     await pause_s(15)
     assert regions.west.group_offsets["g"] == {COPY: 1}
 

@@ -9,28 +9,19 @@ import math
 import uuid
 import zlib
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from functools import partial
 from typing import Final
 
-from connectors.log import (
-    ConsumerGroups,
-    GroupCommit,
-    GroupCommits,
-    ListedGroup,
-    Log,
-    TopicDescription,
-    TopicPartition,
-)
+from connectors.log import ConsumerGroups, GroupCommits, ListedGroup, Log, TopicDescription
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, LogUnavailableError
 from streams.kafka_access import group_of
 from streams.mirror.groups.home_positions import OWN, HomeGroup, HomePosition
 from streams.mirror.groups.homes import Homes, matches
-from streams.mirror.groups.internal_topics import InternalTopic, InternalTopics
-from streams.mirror.groups.names import spelled_group
+from streams.mirror.groups.internal_topics import Commits, InternalTopic, InternalTopics
 from streams.mirror.groups.rotation import Rotation
 from streams.mirror.groups.rounds import Rounds
-from streams.mirror.groups.state_check import InternalEnds
+from streams.mirror.groups.state_check import INTERNAL_ENDS, answer_internal_ends
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.queries import Json
@@ -42,7 +33,6 @@ UNSHARED_S: Final = 30.0  # polling is not shared for so long after a look at wh
 HIDDEN_S: Final = 60.0  # between questions about an unlisted group: Kafka logs each denial
 TOPICS_S: Final = 30.0  # between lists of all topics, unless a peer wants a fresh answer
 
-Commits = Mapping[TopicPartition, GroupCommit]
 Progress = GroupCommits | tuple[str, ...] | LogError
 """What Kafka says of a group: its commits or, of a share group, its topics."""
 Select = Callable[[dict[str, HomeGroup], Sequence[str]], dict[str, HomeGroup]]
@@ -77,31 +67,28 @@ class HomeGroups:
         self._inputs: dict[str, _Inputs] = {}  # of `groups`
         self._internal = InternalTopics()
         self._listed_s = -math.inf
-        self._internal_ends = InternalEnds(log_, translator)  # answers queries
         self._unlisted: dict[str, tuple[float, bool]] = {}  # when we asked, and if it is hidden
         self._only_local: set[str] = set()  # groups that read no mirror topic
         self._share: Share | None = None  # of the last poll
         self._unshared_until_s = 0.0
         self._reports: dict[str, dict[str, HomeGroup]] = {}  # by version, oldest first
-        translator.inspector.queries.handlers["groups"] = self._answer
+        handlers = translator.inspector.queries.handlers
+        handlers["groups"] = self._answer
+        handlers[INTERNAL_ENDS] = partial(answer_internal_ends, log_, translator)
 
-    async def look(self, patterns: Sequence[str] = ("*",), *, whole_slots: bool = False) -> None:
+    async def look(
+        self, patterns: Sequence[str] = ("*",), *, whole_slots: bool = False, is_poll: bool = False
+    ) -> None:
         """Read what groups have committed by now; raises LogError.
 
         Args:
             patterns: Which groups.
             whole_slots: Also translate other nodes' partitions of the slots that we hold, for a
                 peer that takes a slot's offsets only from the node that holds it.
+            is_poll: Only this node's share of the groups, where they have changed or are due.
         """
         if whole_slots:
             self._unshared_until_s = now_s() + UNSHARED_S
-        await self._update(patterns, whole_slots=whole_slots, is_poll=False)
-
-    async def poll(self) -> None:
-        """As `look`, for this node's share of the groups, where they have changed or are due."""
-        await self._update(("*",), whole_slots=False, is_poll=True)
-
-    async def _update(self, patterns: Sequence[str], *, whole_slots: bool, is_poll: bool) -> None:
         async with self._looking:
             try:
                 await self._read(patterns, whole_slots=whole_slots, is_poll=is_poll)
@@ -141,14 +128,11 @@ class HomeGroups:
         results = (result for _, result, _ in changed.values() if isinstance(result, GroupCommits))
         names = sorted({topic for result in results for topic, _ in result.commits})
         topics = await self._log.inspect_topics(names) if names else {}
-        fresh = {
-            name: replace(
-                await self._group(group, result, topics, whole_slots=whole_slots),
-                has_joined=group.has_members,
-                internal_topics=(*(InternalTopic(t, *self._translator.origin_of(t)) for t in own),),
-            )
-            for name, (group, result, own) in changed.items()
-        }
+        fresh = {}
+        for name, (listed_group, result, own_topics) in changed.items():
+            group = await self._group(listed_group, result, topics, whole_slots=whole_slots)
+            own = (*(InternalTopic(t, *self._translator.origin_of(t)) for t in own_topics),)
+            fresh[name] = group._replace(has_joined=listed_group.has_members, internal_topics=own)
         kept = {
             n: group for n, group in self.groups.items() if n in active or not matches(n, *patterns)
         }
@@ -188,7 +172,7 @@ class HomeGroups:
         is_poll: bool,
     ) -> dict[str, ListedGroup]:
         """Find the named groups that Kafka may be leaving out because we may not describe them."""
-        named = self._homes.spelled().union(filter(None, map(spelled_group, patterns)))
+        named = self._homes.spelled(patterns)
         missing = {name for name in named - listed.keys() if self._is_selected(name, patterns)}
         since_s = now_s() - HIDDEN_S
         self._unlisted = {name: last for name, last in self._unlisted.items() if last[0] > since_s}
@@ -309,7 +293,7 @@ class HomeGroups:
             for origin, position in group.positions.items()
             if position.metadata and refusal(position.name, peer)
         }
-        return replace(group, positions={**group.positions, **withheld}) if withheld else group
+        return group._replace(positions={**group.positions, **withheld}) if withheld else group
 
 
 async def _progress(

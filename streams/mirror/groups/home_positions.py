@@ -1,7 +1,6 @@
 """Where a consumer group stands at its home, as other regions learn it. Pure."""
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -9,6 +8,8 @@ from streams.mirror.groups.internal_topics import InternalTopic
 from streams.mirror.model.origin import Origin
 
 OWN: Final = "dwcp"  # stands for the protocol type of the groups in which DWCP's nodes share work
+
+IsMirrored = Callable[[str, str], bool]  # whether a rule selects a topic, by its region and name
 
 
 class HomePosition(NamedTuple):
@@ -42,8 +43,7 @@ class HomePosition(NamedTuple):
 _FIELDS: Final = itemgetter(*HomePosition._fields)
 
 
-@dataclass(frozen=True, slots=True)
-class HomeGroup:
+class HomeGroup(NamedTuple):
     """A group at its home; with members, it may have committed more since.
 
     Attributes:
@@ -54,7 +54,7 @@ class HomeGroup:
     """
 
     has_members: bool
-    positions: Mapping[Origin, HomePosition] = field(default_factory=dict)
+    positions: Mapping[Origin, HomePosition] = {}
     error: str = ""
     protocol: str | None = ""
     other_topics: tuple[tuple[str, str], ...] = ()
@@ -65,9 +65,7 @@ class HomeGroup:
         """Tell whether all its offsets were left out for being on mirror topics of a region."""
         return self.protocol != "share" and {at for at, _ in self.other_topics} == {region}
 
-    def why_not_synced(
-        self, home: str, region: str, is_mirrored: Callable[[str, str], bool]
-    ) -> dict[str, str]:
+    def why_not_synced(self, home: str, region: str, is_mirrored: IsMirrored) -> dict[str, Any]:
         """Explain a group without positions to `region`, by one of three keys of its row.
 
         With `error`, progress would be lost; with `left_out`, none; with `doubt`, nobody knows.
@@ -107,15 +105,7 @@ class HomeGroup:
     def to_json(self) -> dict[str, Any]:
         """Return it for a query reply."""
         positions = [[origin, position._asdict()] for origin, position in self.positions.items()]
-        return {
-            "has_members": self.has_members,
-            "positions": positions,
-            "error": self.error,
-            "protocol": self.protocol,
-            "other_topics": self.other_topics,
-            "has_joined": self.has_joined,
-            "internal_topics": self.internal_topics,
-        }
+        return self._asdict() | {"positions": positions}
 
     @classmethod
     def from_json(cls, report: Mapping[str, Any]) -> "HomeGroup":
@@ -148,13 +138,12 @@ def merge_replies(replies: Iterable[Mapping[str, HomeGroup]]) -> dict[str, HomeG
         for origin, position in group.positions.items():
             if position.is_owner or origin not in positions:
                 positions[origin] = position
-        told = [g.internal_topics for g in (before, group) if g.internal_topics is not None]
-        merged[name] = replace(
-            before if group.protocol is None else group,
+        lists = [g.internal_topics for g in (before, group) if g.internal_topics is not None]
+        merged[name] = (before if group.protocol is None else group)._replace(
             has_members=before.has_members or group.has_members,
             positions=positions,
             error=before.error or group.error,
             has_joined=before.has_joined or group.has_joined,
-            internal_topics=(*sorted(set().union(*told)),) if told else None,
+            internal_topics=(*sorted(set().union(*lists)),) if lists else None,
         )
     return merged

@@ -3,14 +3,20 @@
 Each group is at home in one region: positions flow only from there. A failover moves the home.
 """
 
+import re
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import asdict, dataclass
 from functools import lru_cache
 from typing import Any, Final
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.groups.names import own_line, plain_name, spelled_group
-from streams.mirror.rules.patterns import PatternIndex, is_pattern, most_specific, parse
+from streams.mirror.rules.patterns import (
+    PatternIndex,
+    is_pattern,
+    most_specific,
+    parse,
+    spelled_name,
+)
 
 KNOWN_SHOWN: Final = 20  # rules in an error
 
@@ -45,6 +51,33 @@ class Home:
 def matches(group: str, *patterns: str) -> bool:
     """Tell whether any name or pattern means a group; a name may contain brackets."""
     return group in patterns or any(parse(pattern).matches(group) for pattern in patterns)
+
+
+def plain_name(line: str) -> str:
+    """Return a rule's name or pattern without its options.
+
+    A leading `^` means nothing: it only keeps the equal patterns of two sources apart.
+    """
+    pattern = parse(line)
+    if not pattern.regex:
+        return _escaped_name(line) or pattern.text
+    return re.sub(r"^\^+(?=.)", "^" if pattern.text.endswith("$") else "", pattern.text)
+
+
+def spelled_group(line: str) -> str | None:
+    """Return the group that a rule spells out, also if its dots stand for any character."""
+    spelled = spelled_name(parse(line))
+    return _escaped_name(line) if spelled is None else spelled[0]
+
+
+def own_line(group: str) -> str:
+    """Return the rule for this group alone: a `*` or `?` in its name must match no other."""
+    return re.sub(r"[*?[]", r"[\g<0>]", group) if "*" in group or "?" in group else group
+
+
+def _escaped_name(line: str) -> str | None:
+    name = re.sub(r"\[([*?[])]", r"\1", line)
+    return name if name != line and own_line(name) == line else None
 
 
 def _text(line: str) -> str:
@@ -106,11 +139,6 @@ class Homes:
             return own if own.region else None
         return next(iter(self._rules_of(group)), None)
 
-    def _rule(self, line: str) -> Home | None:
-        """Return as `of`, but prefer a rule to a group of the same name."""
-        home = self._homes.get(line)
-        return home if home is not None and home.region else self.of(line)
-
     def _match(self, group: str) -> list[Home]:
         """Return the rules that select a group, the most specific first."""
         if self._index is None:
@@ -125,9 +153,9 @@ class Homes:
             key=lambda home: (home.group not in equals, bool(home.before), home.group != best),
         )
 
-    def spelled(self) -> set[str]:
-        """Return the groups that rules name one by one."""
-        return {*filter(None, map(spelled_group, self._homes))}
+    def spelled(self, patterns: Iterable[str]) -> set[str]:
+        """Return the groups that rules, or these patterns, name one by one."""
+        return {*filter(None, map(spelled_group, (*self._homes, *patterns)))}
 
     def region_of(self, group: str) -> str:
         """Return the home region of a group; empty if it is not carried."""
@@ -168,17 +196,18 @@ class Homes:
         return {region for region in regions for name in patterns if self.is_from(name, region)}
 
     def require(self, group: str) -> Home:
-        """Return as `of`.
+        """Return as `of`, but prefer a rule to a group of the same name.
 
         Raises:
             InvalidChangeError: Nobody said of it where it is at work.
         """
-        found = self._rule(group)
-        if found is None or (is_pattern(group) and group not in self._homes):
-            names = [*dict.fromkeys(plain_name(home.group) for home in self.all() if home.region)]
-            known = ", ".join(names[:KNOWN_SHOWN]) + " ..." * (len(names) > KNOWN_SHOWN) or "none"
-            raise InvalidChangeError("group", group, f"it is not carried; known: {known}")
-        return found
+        rule = self._homes.get(group)
+        home = rule if rule is not None and rule.region else self.of(group)
+        if home is None or (is_pattern(group) and rule is None):
+            names = [*dict.fromkeys(plain_name(h.group) for h in self.all() if h.region)]
+            shown = ", ".join(names[:KNOWN_SHOWN]) + " ..." * (len(names) > KNOWN_SHOWN) or "none"
+            raise InvalidChangeError("group", group, f"it is not carried; known: {shown}")
+        return home
 
     def meant(self, name: str) -> list[str]:
         """Return what moves with a name or pattern: others that it matches and that are with it.

@@ -6,7 +6,6 @@ Current nodes are queried. Nodes of release 0.1.0 push bare offsets, each for th
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Final
 
 from schemas.registry import Record
@@ -134,4 +133,4 @@ def _filled(group: HomeGroup, pushed: HomeGroup | None) -> HomeGroup:
         else pushed.positions.get(origin, position)
         for origin, position in group.positions.items()
     }
-    return replace(group, positions=positions)
+    return group._replace(positions=positions)

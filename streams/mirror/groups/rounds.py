@@ -1,12 +1,12 @@
 """Keeps the time of an offset sync from growing with the number of groups and of callers."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-GROUPS_AT_ONCE: Final = 16
-CONCURRENCY: Final = 4
+CHECKS_AT_ONCE: Final = 4
 BUDGET_S: Final = 15.0  # for all partitions: the node that asks us waits 30 s
 
 _T = TypeVar("_T")
@@ -39,7 +39,7 @@ class Rounds(Generic[_T]):
 
 
 async def for_each(
-    items: Iterable[_T], work: Callable[[_T], Awaitable[None]], at_once: int = GROUPS_AT_ONCE
+    items: Iterable[_T], work: Callable[[_T], Awaitable[None]], at_once: int
 ) -> None:
     """Work on several items at a time; `work` handles its own errors."""
     waiting = [*items][::-1]
@@ -51,3 +51,12 @@ async def for_each(
     async with asyncio.TaskGroup() as tasks:
         for _ in range(min(at_once, len(waiting))):
             tasks.create_task(worker())
+
+
+async def check_each(
+    items: Iterable[_T], check: Callable[[_T], Awaitable[None]], budget_s: float = BUDGET_S
+) -> None:
+    """As `for_each`, but leave undone what there is no time for."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(budget_s):
+            await for_each(items, check, CHECKS_AT_ONCE)

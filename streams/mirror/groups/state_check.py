@@ -4,23 +4,22 @@ Its offsets say what it has processed, and its changelogs what came of that. Wit
 the other, it would go on from an older state, and never process the difference again.
 """
 
-import asyncio
-import contextlib
-from collections.abc import Callable, Iterable
-from dataclasses import asdict, dataclass, field
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicDescription
 from schemas.errors import LogError
+from streams.mirror.groups.home_positions import IsMirrored
 from streams.mirror.groups.internal_topics import InternalTopic, is_changelog
-from streams.mirror.groups.rounds import BUDGET_S, CONCURRENCY, for_each
-from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.groups.rounds import check_each
+from streams.mirror.inspection.inspector import LogRange, or_raise
 from streams.mirror.model.copy_status import PAUSED, STOPPED
 from streams.mirror.model.origin import Origin
 from streams.mirror.protocol.queries import Json
 from streams.mirror.translation.translator import Translator, described
 
-_KIND: Final = "internal_ends"
+INTERNAL_ENDS: Final = "internal_ends"  # a kind of query
 
 
 class _NotArrivedError(LogError):
@@ -53,65 +52,50 @@ class Arrival:
     error: str = ""
     warning: str = ""
 
-    def to_json(self) -> dict[str, Any]:
-        """Return its entry in `GET /mirror/groups`."""
-        return asdict(self)
+
+async def answer_internal_ends(log_: Log, translator: Translator, peer: str, query: Json) -> Json:
+    """At the home: report where the partitions of an internal topic end now."""
+    name = str(query["topic"])
+    if refusal := translator.inspector.refusal(name, peer):
+        return {"ends": [_End(error=refusal)]}
+    topic = described(await log_.inspect_topics([name]), name)
+    partitions = [(name, number) for number in range(topic.info.partition_count)]
+    bounds, ends = await log_.partition_offsets(partitions), []
+    for tp in partitions:
+        try:
+            ends.append(await _end(translator, topic, tp[1], or_raise(bounds[tp])))
+        except LogError as error:
+            ends.append(_End(error=str(error)))
+    return {"ends": ends}
 
 
-class InternalEnds:
-    """The home's end: reports where internal topics end now."""
-
-    def __init__(self, log_: Log, translator: Translator) -> None:
-        self._log = log_
-        self._translator = translator
-        self._inspector = translator.inspector
-        self._inspector.queries.handlers[_KIND] = self._answer
-
-    async def _answer(self, peer: str, query: Json) -> Json:
-        name = str(query["topic"])
-        if refusal := self._inspector.refusal(name, peer):
-            return {"ends": [_End(error=refusal)]}
-        topic = described(await self._log.inspect_topics([name]), name)
-        partitions = [(name, number) for number in range(topic.info.partition_count)]
-        bounds, ends = await self._log.partition_offsets(partitions), []
-        for tp in partitions:
-            try:
-                ends.append(await self._end(topic, tp[1], bounds[tp]))
-            except LogError as error:
-                ends.append(_End(error=str(error)))
-        return {"ends": ends}
-
-    async def _end(
-        self, topic: TopicDescription, partition: int, bounds: PartitionOffsets | LogError
-    ) -> _End:
-        if isinstance(bounds, LogError):
-            raise bounds
-        name, region = topic.info.name, self._inspector.region
-        start, stable, end, _ = bounds
-        if stable < end:
-            raise _NotArrivedError(f"a transaction is open in {region} from offset {stable:,} on")
-        origin = Origin(*self._translator.origin_of(name), partition)
-        if origin.region == region:
-            return _End(topic.info.topic_id, start, end)
-        if not end:
-            return _End()
-        copy = await self._translator.copy(origin, topic)
-        rest = LogRange(name, partition, end if copy.end is None else copy.end, end)
-        is_written = await self._translator.first_foreign(copy, start, end) is not None
-        if is_written or (await self._inspector.window(region, rest, 1)).records:
-            raise _NotArrivedError(
-                f"in {region} it is a mirror topic with records of its own, which nothing copies: "
-                "see `dwcp mirror promote` and `dwcp mirror reverse`"
-            )
-        return _End(copy.position.topic_id, copy.position.offset, copy.position.offset)
+async def _end(
+    translator: Translator, topic: TopicDescription, partition: int, bounds: PartitionOffsets
+) -> _End:
+    name, region = topic.info.name, translator.inspector.region
+    start, stable, end, _ = bounds
+    if stable < end:
+        raise _NotArrivedError(f"a transaction is open in {region} from offset {stable:,} on")
+    origin = Origin(*translator.origin_of(name), partition)
+    if origin.region == region:
+        return _End(topic.info.topic_id, start, end)
+    if not end:
+        return _End()
+    copy = await translator.copy(origin, topic)
+    rest = LogRange(name, partition, end if copy.end is None else copy.end, end)
+    is_written = await translator.first_foreign(copy, start, end) is not None
+    if is_written or (await translator.inspector.window(region, rest, 1)).records:
+        raise _NotArrivedError(
+            f"in {region} it is a mirror topic with records of its own, which nothing copies: "
+            "see `dwcp mirror promote` and `dwcp mirror reverse`"
+        )
+    return _End(copy.position.topic_id, copy.position.offset, copy.position.offset)
 
 
 class StateCheck:
     """The end that a group moves to. Each node answers for its own partitions."""
 
-    def __init__(
-        self, log_: Log, translator: Translator, is_mirrored: Callable[[str, str], bool]
-    ) -> None:
+    def __init__(self, log_: Log, translator: Translator, is_mirrored: IsMirrored) -> None:
         self._log = log_
         self._translator = translator
         self._inspector = translator.inspector
@@ -125,15 +109,13 @@ class StateCheck:
 
     async def check(self, topics: Iterable[tuple[str, InternalTopic, Arrival]]) -> None:
         """Compare topics with their present ends at their homes, as far as there is time."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(BUDGET_S):
-                await for_each(topics, lambda item: self._check(*item), CONCURRENCY)
+        await check_each(topics, lambda item: self._check(*item))
 
     async def _check(self, home: str, topic: InternalTopic, arrival: Arrival) -> None:
         if arrival.error:
             return
         try:
-            reply = await self._inspector.queries.ask(home, _KIND, {"topic": topic.name})
+            reply = await self._inspector.queries.ask(home, INTERNAL_ENDS, {"topic": topic.name})
         except LogError as error:
             arrival.error = f"could not be checked: {error}"
             return
@@ -176,13 +158,12 @@ class StateCheck:
         if status is not None and status.state == STOPPED:
             raise _NotArrivedError(f"its mirror is stopped: {status.reason}")
         topic = described(await self._log.inspect_topics([name]), name)
-        if origin.region == self._inspector.region:  # the home has only a copy of ours
-            if wanted.topic_id != topic.info.topic_id:
-                raise _NotArrivedError(f"it was recreated in {origin.region}")
-            return
-        copy = await self._translator.copy(origin, topic, up_to=0)
-        if wanted.topic_id != copy.position.topic_id:
+        is_origin = origin.region == self._inspector.region  # the home has only a copy of ours
+        copy = None if is_origin else await self._translator.copy(origin, topic, up_to=0)
+        if wanted.topic_id != (copy.position.topic_id if copy else topic.info.topic_id):
             raise _NotArrivedError(f"it was recreated in {origin.region}")
+        if copy is None:
+            return
         # Commit markers and aborted records take offsets too.
         rest = LogRange(origin.topic, origin.partition, copy.position.offset, wanted.end)
         if rest.start < wanted.end and await self._is_missing(origin, rest, wanted.start):

@@ -6,7 +6,6 @@ that order writes the newer one again.
 """
 
 import asyncio
-from collections.abc import Sequence
 from typing import Any, Final
 
 import structlog
@@ -41,8 +40,8 @@ class StoredHomes:
             self.homes.learn(home)
         self.homes.is_complete = True
 
-    async def save(self, homes: Sequence[Home]) -> None:
-        """Store those that are later than what the topic says."""
+    async def save(self, *homes: Home) -> None:
+        """Store, for all nodes of the region, those that are later than what the topic says."""
         if not any(map(self.homes.is_news, homes)):
             return
         async with self._writing:

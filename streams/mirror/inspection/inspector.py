@@ -5,22 +5,24 @@ Only metadata and hashes cross the link, and none of a topic that may not go to 
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeVar
 
-from connectors.log import Log, PartitionOffsets, TopicDescription
+from connectors.log import Log, PartitionOffsets, TopicDescription, TopicPartition
 from connectors.record_batch import read_header, read_records
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
 from streams.mirror.inspection.alignment import Digest, Window
 from streams.mirror.inspection.checksums import checksum, digest
 from streams.mirror.inspection.reader_acls import readers
 from streams.mirror.protocol.queries import Json, Queries
-from streams.mirror.registry.schema_ids import without_id
 
 RECORDS_MAX: Final = 100_000  # of one window
 BYTES_PER_RECORD: Final = 2_000  # a window of larger records holds fewer
 FETCH_S: Final = 10.0
 CHECKSUM_S: Final = 55.0  # the CLI waits 60 s
+
+Bounds = Mapping[TopicPartition, PartitionOffsets | LogError]
+_T = TypeVar("_T")
 
 
 class LogRange(NamedTuple):
@@ -32,13 +34,25 @@ class LogRange(NamedTuple):
     end: int | None = None
 
 
+def or_raise(result: _T | LogError) -> _T:
+    """Return one result of a request for many topics, partitions or groups, or raise its error."""
+    if isinstance(result, LogError):
+        raise result
+    return result
+
+
+async def bounds_of(log_: Log, tps: Collection[TopicPartition]) -> Bounds:
+    """As `Log.partition_offsets`, but an error of the whole request is that of each partition."""
+    try:
+        return await log_.partition_offsets(tps) if tps else {}
+    except LogError as error:
+        return dict.fromkeys(tps, error)
+
+
 class Inspector:
     """Asks and answers. All methods raise `LogError`.
 
     Args:
-        region: Ours.
-        log_: The region's log.
-        queries: Reaches the other regions.
         refusal: Given one of our topics and a region, says why that region may not see it.
     """
 
@@ -79,14 +93,10 @@ class Inspector:
     async def bounds(self, region: str, topic: str, partition: int) -> PartitionOffsets:
         """Return where a partition starts and ends."""
         if region != self.region:
-            reply = await self.queries.ask(
-                region, "bounds", {"range": LogRange(topic, partition, 0)}
-            )
+            arguments = {"range": LogRange(topic, partition, 0)}
+            reply = await self.queries.ask(region, "bounds", arguments)
             return PartitionOffsets(*(reply[name] for name in PartitionOffsets._fields))
-        bounds = (await self._log.partition_offsets([(topic, partition)]))[topic, partition]
-        if isinstance(bounds, LogError):
-            raise bounds
-        return bounds
+        return or_raise((await self._log.partition_offsets([(topic, partition)]))[topic, partition])
 
     async def offsets_at(
         self, region: str, topic: str, partition: int, times_ms: Sequence[int]
@@ -139,8 +149,8 @@ class Inspector:
             arguments = {"range": range_, "without_ids": without_ids}
             return (await self.queries.ask(region, "checksum", arguments, CHECKSUM_S))["sum"]
         topic, partition, start, end = range_
-        part = without_id if without_ids else bytes
-        return await checksum(self._log, topic, partition, (start, end or 0), part)
+        offsets = (start, end or 0)
+        return await checksum(self._log, topic, partition, offsets, without_ids=without_ids)
 
     async def partitions(self, region: str, topics: Sequence[str]) -> list[Json]:
         """Return topic id, start and high watermark of each partition that reports them."""

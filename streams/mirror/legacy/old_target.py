@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-from dataclasses import replace
 from typing import Any, Final, NoReturn
 
 import structlog
@@ -116,5 +115,5 @@ def _updated(sent: dict[str, HomeGroup], current: dict[str, HomeGroup]) -> dict[
             else position
             for origin, position in group.positions.items()
         }
-        groups[name] = replace(group, positions=positions)
+        groups[name] = group._replace(positions=positions)
     return groups

@@ -13,8 +13,8 @@ from streams.mirror.model.problems import Cause
 from streams.mirror.model.seams import Before
 from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.carrier import Carried
-from streams.mirror.offset_sync.checkpoint_log import CheckpointLog
 from streams.mirror.offset_sync.group_sync import LOOK_S, GroupSync
+from streams.mirror.offset_sync.stored_groups import CheckpointLog
 from streams.mirror.protocol.mirrormaker_records import (
     CheckpointKey,
     GroupCheckpoint,

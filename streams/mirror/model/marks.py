@@ -18,7 +18,7 @@ MARKS: Final = "mirror-mark/"  # of keys in dwcp.settings
 HOPS_MAX: Final = 64
 CREATION_MS: Final = 60_000  # a mark without a topic id holds off other rules for this long
 
-Origin = tuple[str, str]  # source region and topic
+SourceRef = tuple[str, str]  # source region and topic
 
 
 class TopicRef(NamedTuple):
@@ -42,49 +42,49 @@ class Mark(NamedTuple):
     marked_ms: int = 0
 
 
-def mark_key(target: str, origin: Origin) -> str:
+def mark_key(target: str, source_ref: SourceRef) -> str:
     """Return the key of a mark; neither topics nor regions have a slash in their names."""
-    return MARKS + "/".join((target, *origin))
+    return MARKS + "/".join((target, *source_ref))
 
 
 class Marks:
     """The marks of one cluster."""
 
     def __init__(self) -> None:
-        self._marks: dict[str, dict[Origin, Mark]] = {}  # by mirror topic, in the log's order
+        self._marks: dict[str, dict[SourceRef, Mark]] = {}  # by mirror topic, in the log's order
 
     def load(self, key: str, value: Any) -> None:
         """Apply a setting, named without `MARKS`; raises TypeError or ValueError."""
         target, region, topic = key.split("/")
-        marks, origin = self._marks.setdefault(target, {}), (region, topic)
+        marks, source_ref = self._marks.setdefault(target, {}), (region, topic)
         if value is None:
-            marks.pop(origin, None)
+            marks.pop(source_ref, None)
             return
         fields = dict(value)
         lineage = tuple(TopicRef(*ref) for ref in fields.get("lineage", ())[:HOPS_MAX])
         mark = Mark(str(fields.get("target_id")), lineage, int(fields.get("marked_ms", 0)))
-        if origin in marks and marks[origin].target_id not in ("", mark.target_id):
-            del marks[origin]  # it queues anew for another topic of this name
-        marks[origin] = mark
+        if source_ref in marks and marks[source_ref].target_id not in ("", mark.target_id):
+            del marks[source_ref]  # it queues anew for another topic of this name
+        marks[source_ref] = mark
 
     def clear(self) -> None:
         """Forget all marks."""
         self._marks.clear()
 
-    def get(self, target: str, origin: Origin) -> Mark | None:
+    def get(self, target: str, source_ref: SourceRef) -> Mark | None:
         """Return a rule's mark for a topic's name."""
-        return self._marks.get(target, {}).get(origin)
+        return self._marks.get(target, {}).get(source_ref)
 
     def has(self, target: str) -> bool:
         """Tell whether any rule has marked a topic's name."""
         return bool(self._marks.get(target))
 
-    def owner(self, target: str, target_id: str, now_ms: int) -> Origin | None:
+    def owner(self, target: str, target_id: str, now_ms: int) -> SourceRef | None:
         """Return who has marked a topic first; its id is empty if it does not exist."""
-        for origin, mark in self._marks.get(target, {}).items():
+        for source_ref, mark in self._marks.get(target, {}).items():
             is_creating = not mark.target_id and now_ms - mark.marked_ms < CREATION_MS
             if is_creating or mark.target_id == target_id != "":
-                return origin
+                return source_ref
         return None
 
     def lineage(self, name: str, topic_id: str) -> tuple[TopicRef, ...]:

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 from connectors.log import ConsumerGroups, GroupCommit, Log, PartitionOffsets, TopicPartition
 from schemas.errors import LogError
 from streams.mirror.groups.home_positions import HomeGroup, HomePosition
-from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.inspection.inspector import Bounds, LogRange, or_raise
 from streams.mirror.model.copy_status import STOPPED
 from streams.mirror.model.origin import Origin
 from streams.mirror.positions.overruns import loss_ahead
@@ -101,6 +101,13 @@ class _Gap(NamedTuple):
     is_closed: bool
 
 
+async def inspect_partitions(log_: Log, tps: set[TopicPartition]) -> tuple[Topics, Bounds]:
+    """Describe the topics of these partitions, and bound those that exist; raises LogError."""
+    topics = await log_.inspect_topics(sorted({tp[0] for tp in tps})) if tps else {}
+    existing = [tp for tp in tps if tp[0] in topics]
+    return topics, await log_.partition_offsets(existing) if existing else {}
+
+
 class GroupCarrier:
     """Call `survey` once, then `carry` for each group; one such round at a time."""
 
@@ -110,7 +117,7 @@ class GroupCarrier:
         self._translator = translator
         self._topics: Topics = {}
         self._targets: dict[Origin, str] = {}
-        self._bounds: Mapping[TopicPartition, PartitionOffsets | LogError] = {}
+        self._bounds: Bounds = {}
         self._synced: dict[str, dict[TopicPartition, _Synced]] = {}
         self._counts: dict[tuple[str, LogRange], int] = {}
         self._gaps: dict[tuple[str, int, int], _Gap] = {}  # by topic id, partition and start
@@ -124,11 +131,7 @@ class GroupCarrier:
         origins = {origin for group in groups for origin in group.positions}
         self._targets = {o: self._target(o) for o in origins if self._translator.workload.owns(*o)}
         partitions = {(target, o.partition) for o, target in self._targets.items() if target}
-        self._topics, self._bounds = {}, {}
-        if partitions:
-            self._topics = await self._log.inspect_topics(sorted({tp[0] for tp in partitions}))
-            existing = [tp for tp in partitions if tp[0] in self._topics]
-            self._bounds = await self._log.partition_offsets(existing)
+        self._topics, self._bounds = await inspect_partitions(self._log, partitions)
 
     def concerns(self, group: HomeGroup) -> bool:
         """Tell whether this node owns any partition of a group."""
@@ -143,14 +146,12 @@ class GroupCarrier:
         may_commit: Callable[[], bool],
     ) -> list[Carried]:
         """Translate and commit this node's partitions of a group; raises LogError."""
-        ours = [origin for origin in group.positions if self._translator.workload.owns(*origin)]
+        owned = [origin for origin in group.positions if self._translator.workload.owns(*origin)]
         partitions = []
         await asyncio.sleep(0)  # translating seldom waits, and many groups would hold up records
-        for origin in ours:
-            home, target = (
-                group.positions[origin],
-                self._targets.get(origin) or self._target(origin),
-            )
+        for origin in owned:
+            home = group.positions[origin]
+            target = self._targets.get(origin) or self._target(origin)
             carried = Carried(origin, home, target, commits.get((target, origin.partition)))
             if home.committed is None and carried.commit is None:
                 continue  # auto.offset.reset decides, here as there
@@ -174,10 +175,8 @@ class GroupCarrier:
         return origin.topic if origin.region == self._region else self._translator.target_of(origin)
 
     def _bounds_of(self, carried: Carried) -> PartitionOffsets:
-        bounds = self._bounds.get(carried.tp) or NotTranslatableError("its mirror is starting")
-        if isinstance(bounds, LogError):
-            raise bounds
-        return bounds
+        starting = NotTranslatableError("its mirror is starting")
+        return or_raise(self._bounds.get(carried.tp, starting))
 
     async def _translate(self, carried: Carried, *, is_final: bool) -> None:
         origin, home = carried.origin, carried.home

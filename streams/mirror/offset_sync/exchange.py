@@ -53,7 +53,7 @@ class GroupReceiver:
     async def _take(self, message: Record) -> None:
         homes = (Home(**fields) for fields in message["homes"])
         # A home that has never moved is the other region's configuration.
-        await self._groups.move(*(home for home in homes if home.moves))
+        await self._groups.stored_homes.save(*(home for home in homes if home.moves))
 
 
 class GroupSender:

@@ -3,7 +3,8 @@
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
-from typing import Any, Final, NamedTuple
+from functools import partial
+from typing import Any, Final
 
 import structlog
 
@@ -11,14 +12,14 @@ from connectors.log import ConsumerGroups, GroupCommits, Log
 from schemas.errors import LogError
 from streams.kafka_access import group_of
 from streams.mirror.groups.home_groups import HomeGroups
-from streams.mirror.groups.home_positions import HomeGroup
-from streams.mirror.groups.homes import Home, matches
-from streams.mirror.groups.names import spelled_group
+from streams.mirror.groups.home_positions import HomeGroup, IsMirrored
+from streams.mirror.groups.homes import matches
 from streams.mirror.groups.remote_groups import RemoteGroups
 from streams.mirror.groups.rotation import Rotation
 from streams.mirror.groups.rounds import Rounds, for_each
 from streams.mirror.groups.state_check import StateCheck
 from streams.mirror.groups.stored_homes import StoredHomes
+from streams.mirror.inspection.inspector import or_raise
 from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
 from streams.mirror.offset_sync.move_check import check_move
@@ -32,24 +33,16 @@ log = structlog.get_logger(__name__)
 
 LOOK_S: Final = 1.5  # between rounds, at the home and here
 READ_TOGETHER: Final = 64  # groups
+CARRIED_AT_ONCE: Final = 16
 STALE_S: Final = 20.0  # an older round is no evidence
 WATCH_MAX_S: Final = QUIET_S + 4.0  # of a check, up to its second look; see `rounds.BUDGET_S`
 
 Row = dict[str, Any]
-
-
-class _Settled(NamedTuple):
-    """A synced group. Until its `inputs` change, it is carried again only when its turn comes."""
-
-    inputs: tuple[object, ...]
-    result: GroupResult
+_Key = tuple[str, str]  # a group and its home
 
 
 class GroupSync:
     """The consumer groups of one region, as one node sees them.
-
-    Args:
-        is_mirrored: Tells whether a rule selects a topic, given its region and name.
 
     Attributes:
         homes: Which groups are carried, and from where.
@@ -65,7 +58,7 @@ class GroupSync:
         log_: Log,
         stored_homes: StoredHomes,
         translator: Translator,
-        is_mirrored: Callable[[str, str], bool],
+        is_mirrored: IsMirrored,
     ) -> None:
         self.stored_homes = stored_homes
         self.homes = homes = stored_homes.homes
@@ -80,10 +73,11 @@ class GroupSync:
         self._translator = translator
         self._is_mirrored = is_mirrored
         self._carrier = GroupCarrier(region, log_, translator)
-        self._states: dict[tuple[str, str], str] = {}  # by group and home
-        self._last_results: list[GroupResult] = []
+        self._has_failed = False  # the last round
+        self._results: list[GroupResult] = []  # of the last round that succeeded
         self._last_round_s: float | None = None
-        self._settled: dict[tuple[str, str], _Settled] = {}
+        # Until its inputs change, a synced group is carried again only when its turn comes.
+        self._settled: dict[_Key, tuple[object, GroupResult]] = {}
         self._rotation = Rotation()
         self._syncing = asyncio.Lock()
         self._watch = OffsetWatch()
@@ -93,7 +87,7 @@ class GroupSync:
     async def run(self) -> None:
         """Read our groups and carry the others', until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._repeat(self.at_home.poll))
+            tasks.create_task(self._repeat(partial(self.at_home.look, is_poll=True)))
             tasks.create_task(self._repeat(self._sync_all))
             tasks.create_task(self._repeat(self.stored_homes.repair))
 
@@ -146,21 +140,21 @@ class GroupSync:
 
     def last_rows(self) -> list[Row]:
         """Describe all groups as of the last round, without a request to Kafka or a peer."""
-        results = [r for r in self._last_results if self.homes.is_from(r.group, r.home)]
+        results = [r for r in self._results if self.homes.is_from(r.group, r.home)]
         if not self.is_current:
             results = [result._replace(error="the offset sync is stalled") for result in results]
         return self._rows(results, "*")
 
     def not_synced(self) -> list[Row]:
         """Name the other regions' groups and rules that the last round did not sync, and why."""
-        results = [r for r in self._last_results if self.homes.is_from(r.group, r.home)]
+        results = [r for r in self._results if self.homes.is_from(r.group, r.home)]
         rules = [home for home in self.homes.all() if home.region not in ("", self._region)]
         if not self.is_current:
             stalled = {"state": "unknown", "reason": "the offset sync has no recent round"}
             rows = [rule | stalled for rule in unmatched_rules(rules, (), ())]
         else:
-            known = [{"group": result.group, "home": result.home} for result in results]
-            rows = unmatched_rules(rules, known, self.remote.silent)
+            groups = [{"group": result.group, "home": result.home} for result in results]
+            rows = unmatched_rules(rules, groups, self.remote.silent)
             troubled = (result.to_json() for result in results if result.state != "synced")
             rows += [row | sync_state(row, self._region) for row in troubled]
         return [
@@ -171,7 +165,7 @@ class GroupSync:
 
     def carried_from(self, home: str) -> dict[str, list[Carried]]:
         """Return this node's partitions of a region's groups, as of the last round."""
-        return {r.group: r.partitions for r in self._last_results if r.home == home}
+        return {r.group: r.partitions for r in self._results if r.home == home}
 
     @property
     def is_current(self) -> bool:
@@ -187,16 +181,8 @@ class GroupSync:
 
     def state_counts(self) -> list[Row]:
         """Count the groups of other regions by their sync state in the last round."""
-        counts = Counter((home, state) for (_, home), state in self._states.items())
+        counts = Counter((r.home, "failed" if self._has_failed else r.state) for r in self._results)
         return [{"home": home, "state": state, "groups": n} for (home, state), n in counts.items()]
-
-    async def move(self, *homes: Home) -> None:
-        """Let groups be at home elsewhere, for all nodes of the region, unless they know better.
-
-        Raises:
-            LogError: Kafka did not take it, or does not tell what was said before.
-        """
-        await self.stored_homes.save(homes)
 
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         while True:
@@ -212,12 +198,12 @@ class GroupSync:
         try:
             results = await self._sync(["*"], is_fresh=False)
         except LogError:
-            self._states = dict.fromkeys(self._states, "failed")
+            self._has_failed = True
             raise
-        self._last_results, self._last_round_s = results, now_s()
-        self._states = {(result.group, result.home): result.state for result in results}
-        self._settled = {key: s for key, s in self._settled.items() if key in self._states}
-        self._carrier.keep_only({name for name, _ in self._states})
+        self._results, self._last_round_s, self._has_failed = results, now_s(), False
+        keys = {(result.group, result.home) for result in results}
+        self._settled = {key: settled for key, settled in self._settled.items() if key in keys}
+        self._carrier.keep_only({name for name, _ in keys})
 
     async def _sync_now(self, patterns: list[str]) -> list[GroupResult]:
         await self._translator.workload.refresh()
@@ -237,14 +223,19 @@ class GroupSync:
             results = await self._carry(groups, is_fresh=is_fresh) if groups else []
             results = [self._dated(result, began_s) for result in results]
             for region in self.remote.silent.intersection(regions) - self.remote.answered_s.keys():
-                results += await self._from_storage(region, patterns, groups, is_fresh=is_fresh)
+                reported = [name for name, home in groups if home == region]
+                failing_over = self._failing_over if region in self.unsynced else None
+                results += await self.stored.results(
+                    region, patterns, reported, failing_over, is_fresh=is_fresh
+                )
             return results
 
     async def _fetch(
         self, home: str, patterns: list[str], *, is_fresh: bool
-    ) -> dict[tuple[str, str], HomeGroup]:
+    ) -> dict[_Key, HomeGroup]:
         fetched = await self.remote.fetch(home, patterns, is_fresh=is_fresh)
-        groups = {(name, home): g for name, g in fetched.items() if self._is_from(name, home)}
+        fetched.pop(group_of(self._region), None)
+        groups = {(n, home): group for n, group in fetched.items() if self.homes.is_from(n, home)}
         for key, group in () if home in self.remote.silent else groups.items():
             commits = {
                 origin: (position.committed, position.metadata)
@@ -254,9 +245,6 @@ class GroupSync:
                 key, commits, now_s(), has_members=group.has_joined, is_pending=group.has_members
             )
         return groups
-
-    def _is_from(self, name: str, home: str) -> bool:
-        return self.homes.is_from(name, home) and name != group_of(self._region)
 
     def _dated(self, result: GroupResult, began_s: float) -> GroupResult:
         """Add what changes with time alone, as of a round that read nothing before `began_s`."""
@@ -268,28 +256,7 @@ class GroupSync:
             age_s=None if answered_s is None else round(now_s() - answered_s, 1),
         )
 
-    async def _from_storage(
-        self, home: str, patterns: list[str], known: Collection[tuple[str, str]], *, is_fresh: bool
-    ) -> list[GroupResult]:
-        def is_wanted(name: str) -> bool:
-            is_selected = matches(name, *patterns) and self._is_from(name, home)
-            return is_selected and (name, home) not in known
-
-        def may_commit(name: str) -> bool:
-            return matches(name, *self._failing_over) and self.homes.is_from(name, home)
-
-        results = await self.stored.results(
-            home,
-            is_wanted,
-            may_commit if home in self.unsynced else None,
-            named=self.homes.spelled().union(filter(None, map(spelled_group, patterns))),
-            is_fresh=is_fresh,
-        )
-        return [result._replace(state="unknown") for result in results]
-
-    async def _carry(
-        self, groups: dict[tuple[str, str], HomeGroup], *, is_fresh: bool
-    ) -> list[GroupResult]:
+    async def _carry(self, groups: dict[_Key, HomeGroup], *, is_fresh: bool) -> list[GroupResult]:
         results: list[GroupResult] = []
         names = dict.fromkeys(name for name, _ in groups)
         due = {*names} if is_fresh else self._rotation.due(names)
@@ -299,29 +266,23 @@ class GroupSync:
             is_silent, has_members = home in self.remote.silent, bool(active.get(name))
             return home, is_silent, groups[name, home], has_members, workload.duty, workload.held
 
-        async def carry(key: tuple[str, str]) -> None:
-            name, before = key[0], inputs(*key)
-            commits = stored.get(name)
-            result = await self._carry_one(
-                kafka, key, groups[key], commits, is_active=bool(active.get(name))
-            )
+        async def carry(key: _Key) -> None:
+            before, commits, is_active = inputs(*key), stored.get(key[0]), bool(active.get(key[0]))
+            result = await self._carry_group(kafka, key, groups[key], commits, is_active=is_active)
             results.append(result)
             if result.state == "synced" and not is_fresh:
-                self._settled[key] = _Settled(before, result)
+                self._settled[key] = before, result
 
         async with self._log.consumer_groups() as kafka:
             active, changed = await kafka.active(), []
             for (name, home), group in groups.items():
-                if (
-                    name in active
-                    and not group.has_members
-                    and group.reads_only_copies_of(self._region)
-                ):
+                is_idle_there = name in active and not group.has_members
+                if is_idle_there and group.reads_only_copies_of(self._region):
                     continue  # the opposite direction has synced our group there
                 settled = self._settled.pop((name, home), None)
-                if settled and name not in due and settled.inputs == inputs(name, home):
+                if settled and name not in due and settled[0] == inputs(name, home):
                     self._settled[name, home] = settled
-                    results.append(settled.result)
+                    results.append(settled[1])
                 else:
                     changed.append((name, home))
             if not is_fresh:
@@ -333,13 +294,13 @@ class GroupSync:
                 stored = await kafka.commits_of(
                     [key[0] for key in keys if self._carrier.concerns(groups[key])]
                 )
-                await for_each(keys, carry)
+                await for_each(keys, carry, CARRIED_AT_ONCE)
         return results
 
-    async def _carry_one(
+    async def _carry_group(
         self,
         kafka: ConsumerGroups,
-        key: tuple[str, str],
+        key: _Key,
         group: HomeGroup,
         stored: GroupCommits | LogError | None,
         *,
@@ -353,13 +314,10 @@ class GroupSync:
 
         partitions, error = [], group.error
         try:
-            if isinstance(stored, LogError):
-                raise stored
             if stored is not None:  # else this node owns none of its partitions
-                partitions = await self._carrier.carry(
-                    kafka, name, group, stored.commits, may_commit
-                )
-                self._watch_here(name, stored, partitions, is_active=is_active)
+                here = or_raise(stored)
+                partitions = await self._carrier.carry(kafka, name, group, here.commits, may_commit)
+                self._watch_here(name, here, partitions, is_active=is_active)
         except LogError as failure:  # the other groups go on
             log.warning("group.not_carried", group=name, error=str(failure))
             error = str(failure)
@@ -370,17 +328,10 @@ class GroupSync:
         count = sum(position.committed is not None for position in group.positions.values())
         is_known = home not in self.remote.silent
         result = GroupResult(name, home, is_known, members_in, error, partitions, count)
-        if (internal := group.internal_topics) is None:
-            result = result._replace(arrivals=None)
-        elif internal:
-            arrivals = [*map(self._state_check.by_rules, internal)]
-            result = result._replace(internal_topics=internal, arrivals=arrivals)
-        if reason := group.why_not_synced(home, self._region, self._is_mirrored):
-            result = result._replace(
-                error=reason.get("error", error),
-                left_out=reason.get("left_out", ""),
-                doubt=reason.get("doubt", ""),
-            )
+        internal = group.internal_topics
+        arrivals = None if internal is None else [*map(self._state_check.by_rules, internal)]
+        reason = group.why_not_synced(home, self._region, self._is_mirrored)
+        result = result._replace(internal_topics=internal or (), arrivals=arrivals, **reason)
         return result._replace(state=sync_state(result.to_json(), self._region)["state"])
 
     def _watch_here(

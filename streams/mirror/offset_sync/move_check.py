@@ -3,13 +3,11 @@
 This rests on both Kafkas as they are now, so it also catches what the offset map cannot know.
 """
 
-import asyncio
-import contextlib
 from collections.abc import Sequence
 from typing import Final
 
 from schemas.errors import LogError
-from streams.mirror.groups.rounds import BUDGET_S, CONCURRENCY, for_each
+from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.alignment import Comparison, Digest, Window, compare
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.offset_sync.carrier import Carried
@@ -28,9 +26,7 @@ async def check_move(inspector: Inspector, partitions: Sequence[tuple[str, Carri
         except LogError as error:
             carried.error = f"its position could not be checked: {error}"
 
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(BUDGET_S):
-            await for_each(partitions, check, CONCURRENCY)
+    await check_each(partitions, check)
 
 
 async def _check(inspector: Inspector, region: str, carried: Carried) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 from connectors.log import Log, TopicDescription
 from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.groups.home_positions import HomePosition
-from streams.mirror.groups.rounds import CONCURRENCY, for_each
+from streams.mirror.groups.rounds import check_each
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE, Cause
 from streams.mirror.offset_sync.carrier import Carried
@@ -72,22 +72,19 @@ class OffsetLookup:
         late = TranslatedOffset(None, reason="it took too long: ask for fewer partitions")
         results = {number: late for number in offsets if workload.owns(source, topic, number)}
 
-        async def translate_one(number: int) -> None:
+        async def translate_partition(number: int) -> None:
             try:
                 copy = await self._copy(Origin(source, topic, number), target)
-                result = await (
-                    self._to_source(copy, offsets[number])
-                    if back
-                    else self._to_target(copy, offsets[number], target)
-                )
+                if back:
+                    result = await self._to_source(copy, offsets[number])
+                else:
+                    result = await self._to_target(copy, offsets[number], target)
                 age_s = None if copy.status is None else copy.status.stored_age_s
                 results[number] = result._replace(stored_age_s=age_s)
             except LogError as error:
                 results[number] = TranslatedOffset(None, reason=str(error))
 
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(BUDGET_S):
-                await for_each(results, translate_one, CONCURRENCY)
+        await check_each(results, translate_partition, BUDGET_S)
         return results
 
     async def _copy(self, origin: Origin, target: TopicDescription) -> Copy:

@@ -4,8 +4,7 @@ import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from streams.mirror.groups.homes import Home
-from streams.mirror.groups.names import plain_name, spelled_group
+from streams.mirror.groups.homes import Home, plain_name, spelled_group
 from streams.mirror.offset_sync.movement import QUIET_S
 from streams.mirror.rules.patterns import PatternIndex, parse, regex_hint
 

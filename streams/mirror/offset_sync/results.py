@@ -1,6 +1,7 @@
 """What a round of the offset sync has found about one group, on one node."""
 
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import Any, NamedTuple
 
 from streams.mirror.groups.internal_topics import InternalTopic
@@ -54,7 +55,7 @@ class GroupResult(NamedTuple):
             "doubt": self.doubt,
             "moving_in": [region for region in moving_in if region not in self.members_in],
             "unwatched_in": [region for region, unrest in self.unrest if not unrest.has_moved],
-            "internal_topics": None if arrivals is None else [a.to_json() for a in arrivals],
+            "internal_topics": None if arrivals is None else [*map(asdict, arrivals)],
             "age_s": self.age_s,
             "is_stored": self.is_stored,
         }

@@ -5,8 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote_plus
 
-from streams.mirror.groups.homes import Home, Homes, matches
-from streams.mirror.groups.names import own_line, plain_name, spelled_group
+from streams.mirror.groups.homes import Home, Homes, matches, own_line, plain_name, spelled_group
 from streams.mirror.offset_sync.reports import LEFT_OUT
 
 BATCH_GROUPS: Final = 50  # they share one round of the sync, and the time for comparing records

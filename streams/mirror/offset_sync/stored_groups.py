@@ -5,29 +5,28 @@ checkpoints. Neither says when the home last confirmed them.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
-from connectors.log import (
-    ConsumerGroups,
-    GroupCommit,
-    GroupCommits,
-    Log,
-    PartitionOffsets,
-    TopicPartition,
-)
+from connectors.log import ConsumerGroups, GroupCommit, GroupCommits, Log, TopicPartition
+from connectors.records import records_until
 from schemas.errors import LogError
-from streams.mirror.groups.home_positions import HomePosition
-from streams.mirror.groups.homes import Homes
-from streams.mirror.groups.internal_topics import InternalTopics
+from streams.kafka_access import group_of
+from streams.mirror.groups.home_positions import HomePosition, IsMirrored
+from streams.mirror.groups.homes import Homes, matches
+from streams.mirror.groups.internal_topics import Commits, InternalTopics
 from streams.mirror.groups.state_check import Arrival
+from streams.mirror.inspection.inspector import Bounds, or_raise
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.seams import Before
 from streams.mirror.model.timing import now_s
-from streams.mirror.offset_sync.carrier import Carried
-from streams.mirror.offset_sync.checkpoint_log import CheckpointLog
+from streams.mirror.offset_sync.carrier import Carried, inspect_partitions
 from streams.mirror.offset_sync.results import GroupResult
-from streams.mirror.protocol.mirrormaker_records import GroupCheckpoint
+from streams.mirror.protocol.mirrormaker_records import (
+    CheckpointKey,
+    GroupCheckpoint,
+    read_checkpoint,
+)
 from streams.mirror.translation.translator import (
     NotTranslatableError,
     Topics,
@@ -40,6 +39,32 @@ CHECKPOINTS_S: Final = 60.0  # between reads that nobody asked for: Kafka logs e
 _Checkpoints = Mapping[TopicPartition, GroupCheckpoint]
 
 
+class CheckpointLog:
+    """The newest checkpoint of each key, as of offset `read_to`."""
+
+    def __init__(self, log_: Log, name: str) -> None:
+        self.name = name
+        self.checkpoints: dict[CheckpointKey, GroupCheckpoint] = {}
+        self.read_to = 0
+        self._log = log_
+        self._topic_id = ""
+
+    async def read(self, topic_id: str) -> bool:
+        """Read what is new; returns whether there was anything. Raises LogError."""
+        starts = await self._log.start_offsets(self.name, [0])
+        ends = await self._log.end_offsets(self.name, [0])
+        if topic_id != self._topic_id or self.read_to > ends[0]:
+            self.checkpoints, self.read_to = {}, 0
+        elif self.read_to == ends[0]:
+            return False
+        unread = {0: max(starts[0], self.read_to)}
+        async for _, record in records_until(self._log, self.name, unread, ends):
+            if decoded := read_checkpoint(record):
+                self.checkpoints[decoded[0]] = decoded[1]
+        self._topic_id, self.read_to = topic_id, ends[0]
+        return True
+
+
 class StoredGroups:
     """Describes groups without their home; one call at a time.
 
@@ -48,11 +73,7 @@ class StoredGroups:
     """
 
     def __init__(
-        self,
-        log_: Log,
-        homes: Homes,
-        translator: Translator,
-        is_mirrored: Callable[[str, str], bool],
+        self, log_: Log, homes: Homes, translator: Translator, is_mirrored: IsMirrored
     ) -> None:
         self.checkpoints: dict[str, CheckpointLog] = {}
         self._log = log_
@@ -62,41 +83,48 @@ class StoredGroups:
         self._is_mirrored = is_mirrored
         self._last_reads: dict[str, tuple[float, str]] = {}  # of checkpoints: when, and the error
         self._topics: Topics = {}
-        self._bounds: Mapping[TopicPartition, PartitionOffsets | LogError] = {}
+        self._bounds: Bounds = {}
 
     async def results(
         self,
         home: str,
-        is_wanted: Callable[[str], bool],
-        may_commit: Callable[[str], bool] | None,
+        patterns: Sequence[str],
+        reported: Collection[str],
+        failing_over: Sequence[str] | None,
         *,
-        named: Collection[str],
         is_fresh: bool,
     ) -> list[GroupResult]:
-        """Describe the wanted groups that have offsets here; raises LogError.
+        """Describe the groups of a silent region that have offsets here; raises LogError.
 
         Args:
-            home: The silent region.
-            is_wanted: Selects groups by name.
-            may_commit: Tells whether a failover wants a group's checkpoints committed. None if the
-                sync commits for this home, so that checkpoints add nothing.
-            named: Groups to report even if it is unknown whether they have checkpoints.
+            home: That region.
+            patterns: Select groups. Those that they or rules name are described even if it is
+                unknown whether they have checkpoints.
+            reported: Groups to leave out.
+            failing_over: Patterns whose checkpoints a failover wants committed; they may change
+                meanwhile. None if the sync commits for this home, so that checkpoints add nothing.
             is_fresh: Somebody has asked.
         """
+
+        def is_selected(name: str, patterns: Sequence[str]) -> bool:
+            return matches(name, *patterns) and self._homes.is_from(name, home)
+
         checkpoints: defaultdict[str, dict[TopicPartition, GroupCheckpoint]] = defaultdict(dict)
         doubt = ""
-        if may_commit is not None and home in self.checkpoints:
+        if failing_over is not None and home in self.checkpoints:
             doubt = await self._read_checkpoints(home, is_fresh=is_fresh)
             for key, checkpoint in self.checkpoints[home].checkpoints.items():
                 checkpoints[key.group][key[1:]] = checkpoint
         results = []
         async with self._log.consumer_groups() as kafka:
             active = await kafka.active()
-            known = {*active, *checkpoints, *(named if doubt else ())}
-            names = sorted(filter(is_wanted, known))
+            groups = {*active, *checkpoints, *(self._homes.spelled(patterns) if doubt else ())}
+            unreported = groups - {*reported, group_of(self._region)}
+            names = sorted(name for name in unreported if is_selected(name, patterns))
             stored = await kafka.commits_of([name for name in names if name in active])
             commits = {n: c.commits for n, c in stored.items() if isinstance(c, GroupCommits)}
-            await self._survey({tp for n in names for tp in (*commits.get(n, ()), *checkpoints[n])})
+            tps = {tp for name in names for tp in (*commits.get(name, ()), *checkpoints[name])}
+            self._topics, self._bounds = await inspect_partitions(self._log, tps)
             topics = await self._log.list_topics() if names else ()
             internal = InternalTopics({self._translator.origin_of(topic)[1] for topic in topics})
             for name in names:
@@ -104,13 +132,15 @@ class StoredGroups:
                     name, home, commits.get(name, {}), checkpoints[name]
                 )
                 error = str(failure) if isinstance(failure := stored.get(name), LogError) else doubt
-                if may_commit is not None and may_commit(name) and not error:
+                if failing_over and is_selected(name, failing_over) and not error:
                     error = await _commit(kafka, name, partitions)
                 if partitions or count or error:
                     members_in = [self._region] if active.get(name) else []
                     result = GroupResult(name, home, False, members_in, error, partitions, count)  # noqa: FBT003
-                    arrivals = [*map(Arrival, internal.of(name, known, commits))]
-                    results.append(result._replace(arrivals=arrivals, is_stored=True))
+                    arrivals = [*map(Arrival, internal.of(name, groups, commits))]
+                    results.append(
+                        result._replace(arrivals=arrivals, is_stored=True, state="unknown")
+                    )
         return results
 
     async def _read_checkpoints(self, home: str, *, is_fresh: bool) -> str:
@@ -126,18 +156,8 @@ class StoredGroups:
             self._last_reads[home] = last
         return last[1]
 
-    async def _survey(self, partitions: set[TopicPartition]) -> None:
-        names = sorted({topic for topic, _ in partitions})
-        self._topics = await self._log.inspect_topics(names) if names else {}
-        existing = [tp for tp in partitions if tp[0] in self._topics]
-        self._bounds = await self._log.partition_offsets(existing) if existing else {}
-
     async def _partitions(
-        self,
-        name: str,
-        home: str,
-        commits: Mapping[TopicPartition, GroupCommit],
-        checkpoints: _Checkpoints,
+        self, name: str, home: str, commits: Commits, checkpoints: _Checkpoints
     ) -> tuple[list[Carried], int]:
         """Return this node's partitions of a group, and how many all nodes must report."""
         rule = self._homes.of(name)
@@ -157,23 +177,20 @@ class StoredGroups:
                 continue
             carried = Carried(source, HomePosition(None), tp[0], commits.get(tp))
             try:
-                await self._find_copy(carried)
+                if source.region != self._region:
+                    topic = described(self._topics, tp[0])
+                    carried.copy = await self._translator.copy(source, topic, up_to=0)
             except NotTranslatableError as error:
                 if not is_counted:
                     continue
                 carried.origin, carried.error = origin, "" if may_be_promoted else str(error)
             except LogError as error:
                 carried.error = str(error)
-            await self._place(carried, checkpoints.get(tp))
+            await self._set_offsets(carried, checkpoints.get(tp))
             partitions.append(carried)
         return partitions, count
 
-    async def _find_copy(self, carried: Carried) -> None:
-        if carried.origin.region != self._region:
-            topic = described(self._topics, carried.target)
-            carried.copy = await self._translator.copy(carried.origin, topic, up_to=0)
-
-    async def _place(self, carried: Carried, checkpoint: GroupCheckpoint | None) -> None:
+    async def _set_offsets(self, carried: Carried, checkpoint: GroupCheckpoint | None) -> None:
         """Set the offset that the group would start at, and what that stands for at the origin."""
         copy = carried.copy
         carried.wanted = carried.commit.offset if carried.commit else None
@@ -197,17 +214,16 @@ class StoredGroups:
         """Return a checkpoint's offset if it still means the same record; raises LogError."""
         if carried.error:
             raise NotTranslatableError(carried.error)
-        topic_id, bounds = described(self._topics, carried.target).info.topic_id, self._bounds
+        topic_id = described(self._topics, carried.target).info.topic_id
         seam = carried.copy and carried.copy.position.seam
         # MirrorMaker's own name no topic id, but a takeover vouches for what lies before it.
         is_inherited = seam and seam.before == Before.MIRRORMAKER and not checkpoint.topic_id
         if checkpoint.topic_id != topic_id and not is_inherited:
             raise NotTranslatableError(f"it may be for an earlier topic named {carried.target}")
-        if isinstance(ends := bounds[carried.tp], LogError):
-            raise ends
-        if checkpoint.downstream > ends.high_watermark:
+        bounds = or_raise(self._bounds[carried.tp])
+        if checkpoint.downstream > bounds.high_watermark:
             raise NotTranslatableError(f"{carried.target} ends before it")
-        return max(ends.start_offset, checkpoint.downstream)
+        return max(bounds.start_offset, checkpoint.downstream)
 
 
 async def _commit(kafka: ConsumerGroups, name: str, partitions: list[Carried]) -> str:

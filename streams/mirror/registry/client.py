@@ -29,6 +29,8 @@ _DEFAULT_CONTEXT: Final = "."
 class Registry:
     """How to reach it; ids never change, so every question opens a connection of its own.
 
+    All coroutines raise `SchemaRegistryError`.
+
     Attributes:
         url: What stands before `/subjects`; it may end in `/contexts/NAME`.
         auth: Name and password, if it asks.
@@ -42,11 +44,7 @@ class Registry:
     async def read(self, subject: str, number: int) -> list[str] | None:
         """Return a schema behind all that it refers to, as JSON texts.
 
-        Returns:
-            Nothing, if the subject has no schema of this id; None if it has none at all.
-
-        Raises:
-            SchemaRegistryError: There is no answer.
+        The list is empty if the subject has no schema of this id; None if it has none at all.
         """
         path = f"/schemas/ids/{number}/versions?deleted=true"
         used = await self._ask("GET", path, but=_UNKNOWN_ID) or ()
@@ -72,17 +70,9 @@ class Registry:
         return []
 
     async def write(self, versions: Iterable[str], rename: Callable[[str], str]) -> int:
-        """Register what another region's registry gave to `read`.
+        """Register, in order, what another region's `read` returned; return the last one's id.
 
-        Args:
-            versions: In this order.
-            rename: Returns what a subject is called here.
-
-        Returns:
-            The id of the last one.
-
-        Raises:
-            SchemaRegistryError: It does not take it.
+        `rename` returns what a subject is called here.
         """
         return int((await self._write(versions, rename))["id"])
 

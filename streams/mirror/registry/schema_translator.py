@@ -16,6 +16,8 @@ from connectors.decompression import OPEN_BYTES
 from connectors.errors import UnreadableBatchError
 from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
+from streams.mirror.model.timing import now_s
+from streams.mirror.protocol.messages import request
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_ids import NO_NUMBER, OpenedBatch, SchemaId, name_of, subject
 from streams.mirror.rules.naming import target_name
@@ -118,10 +120,9 @@ class SchemaTranslator:
         return _closed(opened, ids) if is_small else await asyncio.to_thread(_closed, opened, ids)
 
     async def _here(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
-        now_s = asyncio.get_running_loop().time()
-        for one in (schema, schema._replace(number=0)):
-            number, until_s = self._known.get((self._source, topic, one), (0, 0.0))
-            if until_s > now_s:
+        for key in (schema, schema._replace(number=0)):
+            number, until_s = self._known.get((self._source, topic, key), (0, 0.0))
+            if until_s > now_s():
                 return number or name_of(schema)
         learning = self._learning.get((topic, schema))
         if learning is None:  # all partitions of a topic want it at once
@@ -149,15 +150,14 @@ class SchemaTranslator:
             return number
         self._known.setdefault(others, (0, 0.0))
         known = others if versions is None else (self._source, topic, schema)
-        self._known[known] = (0, asyncio.get_running_loop().time() + FORGET_S)
+        self._known[known] = (0, now_s() + FORGET_S)
         return name_of(schema)
 
     async def _versions(self, topic: str, schema: SchemaId) -> list[str] | None:
         """Ask the source what a schema is; see `Registry.read`."""
         waiting: asyncio.Future[Record] = asyncio.get_running_loop().create_future()
         self._answers[topic, schema] = waiting
-        asked = {"topic": topic, **schema._asdict()}
-        self._ask({"topics": None, "positions": [], "durable": [], "schemas": [asked]})
+        self._ask(request(schemas=[{"topic": topic, **schema._asdict()}]))
         try:
             async with asyncio.timeout(ANSWER_S):
                 answer = await waiting

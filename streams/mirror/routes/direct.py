@@ -7,7 +7,6 @@ It only reads the source cluster. If that cluster is a target too, its `dwcp.set
 import asyncio
 import contextlib
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from typing import Any, Final
 
 import structlog
@@ -185,9 +184,9 @@ class DirectSource:
             await asyncio.sleep(LOOK_S)
             self._slots.clear()
             try:
-                await self._mirror.group_sync.move(*self._moves.values())
+                await self._mirror.stored_homes.save(*self._moves.values())
                 if self._mirror.homes.is_complete:
-                    await self._groups.poll()
+                    await self._groups.look(is_poll=True)
                 last_error = ""
             except LogError as error:
                 if str(error) != last_error:
@@ -227,10 +226,10 @@ class DirectSource:
             if is_named or (is_chosen and (is_mirrored or len(outgoing) < len(group.positions))):
                 groups[name] = group
             elif is_mirrored or not group.positions:
-                groups[name] = replace(group, positions=outgoing)
+                groups[name] = group._replace(positions=outgoing)
             else:
                 others = sorted({(origin.region, origin.topic) for origin in group.positions})
-                groups[name] = replace(group, positions={}, other_topics=(*others,))
+                groups[name] = group._replace(positions={}, other_topics=(*others,))
         return groups
 
     def _origin_of(self, topic: str) -> tuple[str, str]:

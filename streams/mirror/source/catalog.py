@@ -31,8 +31,7 @@ class Catalog:
     """Lists topics for one session. A topic that cannot be described is refused by name.
 
     Args:
-        log_: The source's log.
-        marks: Its marks, with the rules by which the source itself mirrors.
+        marks: The source's, with the rules by which the source itself mirrors.
         regions: The source's peers.
         refusal: Returns why a topic must not go to the target; its text is empty if it may.
         on_change: Called with the fields of a `MirrorAnswer` when the list has changed.

@@ -75,11 +75,8 @@ class Lag:
             self._ends = deque((when, min(end, high_watermark)) for when, end in self._ends)
             self._drop_copied()
         self.note_end(high_watermark, checked_ms)
-        self.last_stable_offset, self.checked_ms, self.problem = (
-            last_stable_offset,
-            checked_ms,
-            None,
-        )
+        self.last_stable_offset, self.checked_ms = last_stable_offset, checked_ms
+        self.problem = None
 
     def note_durable(self, offset: int) -> None:
         """Note the target's position; it goes back when a mirror topic is filled again."""

@@ -21,7 +21,6 @@ class LagReporter:
     """Keeps the lags of a session current.
 
     Args:
-        log_: The source's log.
         lags: Of the target region; shared with the sessions of its other nodes.
 
     Attributes:
@@ -138,7 +137,7 @@ def _is_confirmed(
     if error or lag.problem or answered_s is None or loop_s - answered_s > status.FRESH_S:
         return False
     is_same = (
-        report["generation"] == flight.generation
+        report["generation"] == flight.request_id
         and report["high_watermark"] == end == lag.end == lag.durable
         and report["last_stable_offset"] == stable == lag.last_stable_offset
     )

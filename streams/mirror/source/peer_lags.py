@@ -16,6 +16,7 @@ import structlog
 from connectors.log import Log, NewRecord, TopicPartition
 from schemas.errors import LogError
 from streams import topics
+from streams.mirror.inspection.inspector import bounds_of
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Cause, Problem
@@ -45,11 +46,7 @@ async def refresh_watermarks(log_: Log, lags: Iterable[tuple[TopicPartition, Lag
     """Ask Kafka, in one request for each broker, where the partitions of these lags end."""
     asked_ms = wall_ms()
     stale = [(tp, lag) for tp, lag in lags if asked_ms - (lag.checked_ms or 0) >= RECENT_MS]
-    tps = {tp for tp, _ in stale}
-    try:
-        bounds = await log_.partition_offsets(tps) if tps else {}
-    except LogError as error:
-        bounds = dict.fromkeys(tps, error)
+    bounds = await bounds_of(log_, {tp for tp, _ in stale})
     for tp, lag in stale:
         offsets = bounds[tp]
         if isinstance(offsets, LogError):
@@ -76,9 +73,7 @@ class PeerLags:
         self._sessions = Counter[str]()
         self._began_ms = wall_ms()
         self._unlinked_ms: dict[str, int] = {}  # when the last session with each peer ended
-        self._saved: dict[
-            int, dict[tuple[str, TopicPartition], _Saved]
-        ] = {}  # of slots that were loaded
+        self._saved: dict[int, dict[tuple[str, TopicPartition], _Saved]] = {}  # by loaded slot
 
     @contextlib.contextmanager
     def session(self, peer: str) -> Iterator[dict[TopicPartition, Lag]]:

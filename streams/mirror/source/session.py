@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
-from connectors.log import FetchedBatches, Log, PartitionOffsets, TopicPartition
+from connectors.log import FetchedBatches, Log, TopicPartition
 from schemas.errors import (
     DwcpError,
     LogError,
@@ -16,6 +16,7 @@ from schemas.errors import (
 )
 from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
+from streams.mirror.inspection.inspector import bounds_of
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.offset_sync.exchange import GroupSender
@@ -35,7 +36,6 @@ from streams.mirror.source.shipper import Flight, Shipper, Shipping
 from streams.mirror.topics.mark_store import MarkStore
 from streams.residency import Residency
 from transport.amst.traffic import Traffic
-from transport.hde.controller import EncodingController
 
 REPORT_S: Final = 1.0
 
@@ -44,32 +44,24 @@ Link = tuple[Callable[[Record], None], Callable[[Traffic, bytes], None]]
 
 
 @dataclass(frozen=True, slots=True)
-class SourceSettings:
+class SourceSettings(Shipping):
     """What all sessions of a node share.
 
     Attributes:
-        has_window: Encode by `window`, not `raw`.
-        window_bytes: What may be under way of one class of traffic and not yet durable.
-        flush_s: Least time between small reads, so that small batches travel together.
         regions: All peers of this region.
         marks: Of this region's mirror topics, with the rules for what it takes from others.
         residency: What must not leave the region.
         groups: Knows what consumer groups have read; None: nobody does.
         registry: Its Schema Registry, if it has one.
-        controller: Of the session's link; its choice overrides `has_window`.
         federation: Returns the other regions and their rules.
         transit: Regions that the session passes through.
     """
 
-    has_window: bool
-    window_bytes: int
-    flush_s: float
     regions: Collection[str]
     marks: MarkStore
     residency: Residency
     groups: GroupSync | None = None
     registry: Registry | None = None
-    controller: EncodingController | None = None
     federation: Callable[[], Federation] = dict
     transit: Sequence[str] = ()
 
@@ -77,21 +69,17 @@ class SourceSettings:
 class _Purge(NamedTuple):
     """An overrun in a topic that Kafka Streams purges."""
 
-    generation: int
+    request_id: int
     start_offset: int
-    error: RetentionOverrunError
+    overrun: Problem
 
 
 class MirrorSource:
     """Answers one target node. Errors of Kafka are reported to it and never end the session.
 
     Args:
-        settings: Of the node.
-        log_: The source region's log.
         target: Region that asks.
         lags: How far it is behind; outlives the session.
-        link: To the target.
-        capabilities: Of the session.
     """
 
     lag_reporter = LagReporter
@@ -115,11 +103,7 @@ class MirrorSource:
             log_, settings.marks, settings.regions, self._problem, self._on_listing
         )
         self._reporter = self.lag_reporter(log_, lags)
-        self._groups = (
-            None
-            if settings.groups is None
-            else self.group_sender(settings.groups, target, self._send)
-        )
+        self._groups = settings.groups and self.group_sender(settings.groups, target, self._send)
         self._shipper: Shipper | None = None  # opened with the first partition
         self._tasks = asyncio.TaskGroup()
         self._requests: asyncio.Queue[Record] = asyncio.Queue()
@@ -208,20 +192,9 @@ class MirrorSource:
         """Start at once where the offset is given; looking up the others may wait for a broker."""
         try:
             if self._shipper is None:
-                settings = self._settings
-                shipping = Shipping(
-                    settings.has_window,
-                    settings.window_bytes,
-                    settings.flush_s,
-                    self._capabilities,
-                    settings.controller,
-                )
-                reader = await self._log.open_batches()
+                reader, on_failure = await self._log.open_batches(), self._failures.put_nowait
                 self._shipper = Shipper(
-                    shipping,
-                    reader,
-                    self._submit,
-                    lambda fetch, generation: self._failures.put_nowait((fetch, generation)),
+                    self._settings, self._capabilities, reader, self._submit, on_failure
                 )
                 self._tasks.create_task(self._shipper.run())
         except LogError as error:
@@ -233,14 +206,13 @@ class MirrorSource:
             if position["offset"] in (EARLIEST, LATEST):
                 unresolved[tp] = position
             else:
-                self._follow(
-                    tp, position, position["offset"], position.get("leader_epoch", NO_EPOCH)
-                )
+                epoch = position.get("leader_epoch", NO_EPOCH)
+                self._follow(tp, position, position["offset"], epoch)
         if unresolved:
             self._tasks.create_task(self._look_up_and_follow(unresolved))
 
     async def _look_up_and_follow(self, positions: Mapping[TopicPartition, Record]) -> None:
-        for tp, bounds in (await self._bounds(positions)).items():
+        for tp, bounds in (await bounds_of(self._log, positions)).items():
             position = positions[tp]
             if self._reporter.requests.get(tp) is not position:
                 continue
@@ -258,23 +230,11 @@ class MirrorSource:
             return
         lag = self._reporter.lag_of(tp, position["target"])
         lag.note_durable(offset)
-        flight = Flight(
-            PRIORITIES.get(position["priority"], Traffic.BULK),
-            position["generation"],
-            lag,
-            position["bytes_per_s"],
-        )
+        traffic = PRIORITIES.get(position["priority"], Traffic.BULK)
+        flight = Flight(traffic, position["generation"], lag, position["bytes_per_s"])
         # The target stores where "earliest" or "latest" was: tomorrow it may be elsewhere.
         start = Start(offset, position["topic_id"], leader_epoch)
         self._shipper.follow(tp, flight, start, announce=offset != position["offset"])
-
-    async def _bounds(
-        self, tps: Collection[TopicPartition]
-    ) -> Mapping[TopicPartition, PartitionOffsets | LogError]:
-        try:
-            return await self._log.partition_offsets([*tps]) if tps else {}
-        except LogError as error:
-            return dict.fromkeys(tps, error)
 
     async def _explain_failures(self) -> None:
         """Tell the target why partitions cannot go on; a deleted topic fails all of its own."""
@@ -286,31 +246,32 @@ class MirrorSource:
                 for fetch, _ in failures
             ):
                 await self._catalog.refresh()  # an operator's decision needs the new topic id
-            bounds = await self._bounds(
-                {fetch[:2] for fetch, _ in failures if _is_out_of_range(fetch)}
-            )
+            out_of_range = {fetch[:2] for fetch, _ in failures if _is_out_of_range(fetch.error)}
+            bounds = await bounds_of(self._log, out_of_range)
             purges: dict[TopicPartition, _Purge] = {}
-            for fetch, generation in failures:
+            for fetch, request_id in failures:
                 assert fetch.error is not None, "it has failed"
-                error = (
-                    _why_out_of_range(fetch, bounds[fetch[:2]])
-                    if _is_out_of_range(fetch)
-                    else fetch.error
-                )
-                if isinstance(error, RetentionOverrunError) and application_ids(fetch.topic):
-                    offsets = bounds[fetch[:2]]
-                    assert isinstance(offsets, PartitionOffsets), "they showed the overrun"
-                    purges[fetch[:2]] = _Purge(generation, offsets.start_offset, error)
+                tp = fetch[:2]
+                if not _is_out_of_range(fetch.error):
+                    self._fail(tp, request_id, fetch.error)
+                elif isinstance(offsets := bounds[tp], LogError):
+                    self._fail(tp, request_id, offsets)
+                elif fetch.to_offset >= offsets.start_offset:  # also if it has since grown again
+                    truncated = LogTruncatedError(*tp, fetch.to_offset, offsets.high_watermark)
+                    self._fail(tp, request_id, truncated)
                 else:
-                    self._fail(fetch[:2], generation, error)
+                    overrun = RetentionOverrunError(*tp, fetch.to_offset, offsets.start_offset)
+                    if application_ids(fetch.topic):
+                        purges[tp] = _Purge(request_id, offsets.start_offset, Problem.of(overrun))
+                    else:
+                        self._fail(tp, request_id, overrun)
             if purges:  # a group's coordinator must not hold up other explanations
                 self._tasks.create_task(self._explain_purges(purges))
 
     async def _explain_purges(self, purges: Mapping[TopicPartition, _Purge]) -> None:
         starts = {tp: purge.start_offset for tp, purge in purges.items()}
         for tp, is_confirmed in (await confirm_purges(self._log, starts)).items():
-            generation, start_offset, error = purges[tp]
-            overrun = Problem.of(error)
+            request_id, start_offset, overrun = purges[tp]
             if isinstance(is_confirmed, LogError):
                 problem = Problem.of(is_confirmed)
             elif is_confirmed:
@@ -319,25 +280,24 @@ class MirrorSource:
             else:
                 text = f"{overrun.text}, and no commit shows that its application had read them"
                 problem = overrun._replace(text=text)
-            self._send_problem(tp, generation, problem)
+            self._send_problem(tp, request_id, problem)
 
-    def _fail(self, tp: TopicPartition, generation: int, error: DwcpError) -> None:
+    def _fail(self, tp: TopicPartition, request_id: int, error: DwcpError) -> None:
         cause, text, resume_offset = Problem.of(error)
         if isinstance(error, CorruptBatchError):
             text, resume_offset = f"{tp[0]}/{tp[1]}: {text}", error.next_offset
         elif isinstance(error, LogDivergedError):
             resume_offset = error.diverged_at
-        self._send_problem(tp, generation, Problem(cause, text, resume_offset))
+        self._send_problem(tp, request_id, Problem(cause, text, resume_offset))
 
-    def _send_problem(self, tp: TopicPartition, generation: int, problem: Problem) -> None:
-        cause, text, resume_offset = problem
+    def _send_problem(self, tp: TopicPartition, request_id: int, problem: Problem) -> None:
         record = {
             "topic": tp[0],
             "partition": tp[1],
-            "generation": generation,
-            "reason": cause,
-            "text": text,
-            "resume_offset": resume_offset,
+            "generation": request_id,
+            "reason": problem.cause,
+            "text": problem.text,
+            "resume_offset": problem.resume_offset,
         }
         self._send(answer(errors=[record]))
 
@@ -363,16 +323,5 @@ def _tp_of(record: Record) -> TopicPartition:
     return record["topic"], record["partition"]
 
 
-def _is_out_of_range(fetch: FetchedBatches) -> bool:
-    return isinstance(fetch.error, OffsetOutOfRangeError) and not isinstance(
-        fetch.error, LogDivergedError
-    )
-
-
-def _why_out_of_range(fetch: FetchedBatches, bounds: PartitionOffsets | LogError) -> DwcpError:
-    """A log that has since grown past the offset again was truncated all the same."""
-    if isinstance(bounds, LogError):
-        return bounds
-    if fetch.to_offset < bounds.start_offset:
-        return RetentionOverrunError(*fetch[:2], fetch.to_offset, bounds.start_offset)
-    return LogTruncatedError(*fetch[:2], fetch.to_offset, bounds.high_watermark)
+def _is_out_of_range(error: DwcpError | None) -> bool:
+    return isinstance(error, OffsetOutOfRangeError) and not isinstance(error, LogDivergedError)

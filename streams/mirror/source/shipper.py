@@ -5,7 +5,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
 from connectors.log import BatchReader, FetchedBatches, TopicPartition
 from streams.mirror.model.pacing import flush_intervals
@@ -30,14 +30,21 @@ PARTITION_SHARE: Final = 4  # one partition may fill this part of the window, on
 BURST_S: Final = 1.0  # a topic with a rate limit may be this far ahead of it
 
 
-class Shipping(NamedTuple):
-    """How a session sends; see `SourceSettings`."""
+@dataclass(frozen=True, slots=True)
+class Shipping:
+    """How a session sends.
+
+    Attributes:
+        has_window: Encode by `window`, not `raw`.
+        window_bytes: What may be in flight of one class of traffic and not yet durable.
+        flush_s: Least time between small reads, so that small batches travel together.
+        controller: Of the session's link; its choice overrides `has_window`.
+    """
 
     has_window: bool
     window_bytes: int
     flush_s: float
-    capabilities: frozenset[str]
-    controller: EncodingController | None = None
+    controller: EncodingController | None = field(default=None, kw_only=True)
 
 
 @dataclass(slots=True)
@@ -52,7 +59,7 @@ class Flight:
     """
 
     traffic: Traffic
-    generation: int
+    request_id: int
     lag: Lag
     bytes_per_s: int = 0
     sent: deque[tuple[int, int]] = field(default_factory=deque)
@@ -65,10 +72,8 @@ class Shipper:
     """The data path of one session.
 
     Args:
-        settings: How it sends.
-        reader: Of the source's log.
         submit: Queues a unit of a class of traffic.
-        on_failure: Called with the last fetch and the generation of a partition that cannot go on.
+        on_failure: Called with the last fetch and the request id of a partition that cannot go on.
 
     Attributes:
         shipped_bytes: Size of all batches shipped, as producers compressed them.
@@ -77,40 +82,36 @@ class Shipper:
     def __init__(
         self,
         settings: Shipping,
+        capabilities: frozenset[str],
         reader: BatchReader,
         submit: Callable[[Traffic, bytes], None],
-        on_failure: Callable[[FetchedBatches, int], None],
+        on_failure: Callable[[tuple[FetchedBatches, int]], None],
     ) -> None:
         self.reader = reader
         self.flights: dict[TopicPartition, Flight] = {}
         self.shipped_bytes = 0
         self._settings = settings
+        self._capabilities = capabilities
         self._submit = submit
         self._on_failure = on_failure
         self._paused: dict[TopicPartition, None] = {}
         self._paid_until_s: dict[str, float] = {}  # by topic: what was sent of it takes so long
         self._in_flight = dict.fromkeys(PRIORITIES.values(), 0)
         self._writers = {
-            traffic: UnitWriter(has_window=settings.has_window, capabilities=settings.capabilities)
+            traffic: UnitWriter(has_window=settings.has_window, capabilities=capabilities)
             for traffic in PRIORITIES.values()
         }
 
     def follow(self, tp: TopicPartition, flight: Flight, start: Start, *, announce: bool) -> None:
         """Ship a partition; with `announce`, an empty range first says where it begins."""
         self.flights[tp] = flight
+        offset, topic_id, epoch = start
         if announce:
-            empty = Range(
-                *tp,
-                flight.generation,
-                start.offset,
-                start.offset,
-                (),
-                leader_epoch=start.leader_epoch,
-            )
-            flight.sent.append((start.offset, 0))
-            self._submit(flight.traffic, raw_unit([empty], self._settings.capabilities))
-        epoch = None if start.leader_epoch == NO_EPOCH else start.leader_epoch
-        self.reader.follow(*tp, start.offset, topic_id=start.topic_id, leader_epoch=epoch)
+            empty = Range(*tp, flight.request_id, offset, offset, (), leader_epoch=epoch)
+            flight.sent.append((offset, 0))
+            self._submit(flight.traffic, raw_unit([empty], self._capabilities))
+        leader_epoch = None if epoch == NO_EPOCH else epoch
+        self.reader.follow(*tp, offset, topic_id=topic_id, leader_epoch=leader_epoch)
         flight.fetching_since_s = now_s()
 
     def forget(self, tp: TopicPartition) -> None:
@@ -162,7 +163,7 @@ class Shipper:
         """A message overtakes units, and the target drops the ranges of a failed request."""
         if flight.failure is not None and not flight.sent:
             self.forget(tp)
-            self._on_failure(flight.failure, flight.generation)
+            self._on_failure((flight.failure, flight.request_id))
 
     def _stop_fetching(self, tp: TopicPartition) -> None:
         self.reader.unfollow(*tp)
@@ -171,7 +172,7 @@ class Shipper:
 
     def _flight_of(self, part: Range) -> Flight | None:
         flight = self.flights.get((part.topic, part.partition))
-        return flight if flight is not None and flight.generation == part.generation else None
+        return flight if flight is not None and flight.request_id == part.generation else None
 
     def _ranges(self, fetches: Sequence[FetchedBatches]) -> dict[Traffic, list[Range]]:
         ranges: dict[Traffic, list[Range]] = {}
@@ -182,14 +183,8 @@ class Shipper:
                 continue
             flight.lag.note_end(max(fetch.high_watermark or 0, fetch.to_offset), now_ms)
             epoch = NO_EPOCH if fetch.leader_epoch is None else fetch.leader_epoch
-            part = Range(
-                *fetch[:2],
-                flight.generation,
-                fetch.from_offset,
-                fetch.to_offset,
-                fetch.batches,
-                leader_epoch=epoch,
-            )
+            offsets = fetch.from_offset, fetch.to_offset
+            part = Range(*fetch[:2], flight.request_id, *offsets, fetch.batches, leader_epoch=epoch)
             ranges.setdefault(flight.traffic, []).append(part)
         return ranges
 

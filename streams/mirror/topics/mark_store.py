@@ -28,13 +28,13 @@ class MarkStore:
         self.rules = rules
         self.refresh, self.save = view.catch_up, view.save
         view.subscribe(MARKS, self.marks.load, self.marks.clear)
-        view.subscribe(_SAME_NAMED, lambda origin, _: rules.same_named.add(origin))
+        view.subscribe(_SAME_NAMED, lambda name, _: rules.same_named.add(name))
         view.subscribe(_RENAMED, rules.note_renamed)
 
     def name_mark(self, topic: MirroredTopic) -> dict[str, Any]:
         """Return the setting that marks a mirror topic by name, if it needs one and has none."""
-        rule, origin = topic.rule, "/".join(topic.origin)
-        if rule.rename and self.rules.renamed.get(topic.target_name) != topic.origin:
-            return {_RENAMED + topic.target_name: topic.origin}
-        is_unmarked = rule.same_name and origin not in self.rules.same_named
-        return {_SAME_NAMED + origin: True} if is_unmarked else {}
+        rule, name = topic.rule, "/".join(topic.source_ref)
+        if rule.rename and self.rules.renamed.get(topic.target_name) != topic.source_ref:
+            return {_RENAMED + topic.target_name: topic.source_ref}
+        is_unmarked = rule.same_name and name not in self.rules.same_named
+        return {_SAME_NAMED + name: True} if is_unmarked else {}

@@ -10,7 +10,7 @@ from streams.mirror.model.marks import (
     HOPS_MAX,
     Loop,
     Mark,
-    Origin,
+    SourceRef,
     TopicRef,
     find_loop,
     looks_returned,
@@ -73,7 +73,7 @@ class TopicOwnership:
             loop = find_loop(lineage, topic.target_name, local)
             if loop is Loop.RING:
                 rings[topic] = self._rings.get(topic, now_s())
-                mark = marks.get(topic.target_name, topic.origin)
+                mark = marks.get(topic.target_name, topic.source_ref)
                 is_running = mark is not None and not self._outlives_source(topic, mark)
                 is_recent = now_s() - rings[topic] < RING_S
                 if is_running and is_recent and not yields_first(lineage, topic.target_name, local):
@@ -145,7 +145,7 @@ class TopicOwnership:
         for topic in claims:
             if topic in vacant and (rival := self._rival(topic)):
                 refusals[topic] = _taken(topic.target_name, rival)
-                settings[mark_key(topic.target_name, topic.origin)] = None
+                settings[mark_key(topic.target_name, topic.source_ref)] = None
             elif not topic.rule.paused:
                 settings |= self._store.name_mark(topic)
         await self._store.save(settings)
@@ -157,7 +157,7 @@ class TopicOwnership:
         """Tell whether an existing topic is ours whatever it holds."""
         if topic.is_ours or self._source_ids(topic):
             return True
-        mark = self._store.marks.get(topic.target_name, topic.origin)
+        mark = self._store.marks.get(topic.target_name, topic.source_ref)
         return mark is not None and mark.target_id == topic.target_id and not self._rival(topic)
 
     async def _filled_by_others(self, topics: Sequence[MirroredTopic]) -> set[MirroredTopic]:
@@ -177,10 +177,10 @@ class TopicOwnership:
                 break  # a ring that another flow is about to open
             lineage.append(ref)
         mark = Mark(topic.target_id, (*lineage,), wall_ms())
-        stored = self._store.marks.get(topic.target_name, topic.origin)
+        stored = self._store.marks.get(topic.target_name, topic.source_ref)
         if stored is not None and (stored[:2] == mark[:2] or self._outlives_source(topic, stored)):
             return {}
-        settings: dict[str, Any] = {mark_key(topic.target_name, topic.origin): mark._asdict()}
+        settings: dict[str, Any] = {mark_key(topic.target_name, topic.source_ref): mark._asdict()}
         if stored is None and topic.marked_for is not None:
             # An operator has given it to this rule. If the other one still runs, it marks it anew.
             settings[mark_key(topic.target_name, topic.marked_for)] = None
@@ -193,11 +193,11 @@ class TopicOwnership:
         is_marked = mark.target_id == topic.target_id != ""
         return is_marked and is_recreated and bool(self._source_ids(topic)) and not is_current
 
-    def _rival(self, topic: MirroredTopic) -> Origin | None:
+    def _rival(self, topic: MirroredTopic) -> SourceRef | None:
         name = topic.target_name
         owner = self._store.marks.owner(name, topic.target_id, wall_ms())
         owner = owner or self._rules.renamed_from(name)
-        return None if owner == topic.origin else owner
+        return None if owner == topic.source_ref else owner
 
     async def _returning(self, missing: Sequence[MirroredTopic]) -> dict[MirroredTopic, str]:
         """Refuse to create a topic whose name shows a loop that no mark does.
@@ -232,7 +232,7 @@ class TopicOwnership:
         return {TopicRef(cluster_id, *topic) for topic in topic_ids.items()}
 
 
-def _taken(name: str, owner: Origin) -> str:
+def _taken(name: str, owner: SourceRef) -> str:
     return (
         f"{name} is the mirror topic of {owner[1]} from {owner[0]}: choose another with --as, or "
         "delete the topic if nothing fills it any more"

@@ -13,6 +13,7 @@ from connectors.log import Log, PartitionOffsets, TopicAcl, TopicDescription, br
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, LogUnavailableError, TopicMismatchError
 from streams import topics as own_topics
+from streams.mirror.inspection.inspector import bounds_of
 from streams.mirror.model.problems import TOPIC_BLOCKED, Cause, Problem
 from streams.mirror.model.retention import (
     Settings,
@@ -350,10 +351,7 @@ class Provisioner:
         }
         asked = {tp for tps in partitions.values() for tp in tps}
         answers: Mapping[tuple[str, int], PartitionOffsets | LogError]
-        try:
-            answers = await self._log.partition_offsets(asked) if asked else {}
-        except LogError as error:
-            answers = dict.fromkeys(asked, error)
+        answers = await bounds_of(self._log, asked)
         return {topic: [answers[tp] for tp in tps] for topic, tps in partitions.items()}
 
     def _acls_failed(self, topics: Iterable[MirroredTopic], error: LogError) -> set[MirroredTopic]:

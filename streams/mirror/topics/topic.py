@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass, field
 
 from connectors.log import TopicAcl, TopicInfo
-from streams.mirror.model.marks import Origin
+from streams.mirror.model.marks import SourceRef
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import (
     Settings,
@@ -46,7 +46,7 @@ class MirroredTopic:
     target: TopicInfo | None = None
     is_ours: bool = False
     has_records: bool = False
-    marked_for: Origin | None = None
+    marked_for: SourceRef | None = None
     loop: Problem | None = None
     is_provisioned: bool = False
     blocker: Problem | None = None
@@ -65,7 +65,7 @@ class MirroredTopic:
         return self.source.info.name
 
     @property
-    def origin(self) -> Origin:
+    def source_ref(self) -> SourceRef:
         """Its source region and its name there."""
         return self.rule.source, self.name
 

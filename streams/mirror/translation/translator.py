@@ -8,7 +8,7 @@ from connectors.log import TopicDescription, TopicPartition
 from connectors.record_batch import BatchHeader, read_header, read_records
 from schemas.errors import LogError
 from streams.mirror.inspection.alignment import align, first_unread
-from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.inspector import Inspector, LogRange, or_raise
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause
@@ -73,10 +73,7 @@ class Located(NamedTuple):
 
 def described(topics_: Topics, name: str) -> TopicDescription:
     """Pick a topic from the result of `Log.inspect_topics`; raises LogError."""
-    description = topics_.get(name, NotTranslatableError(f"{name} does not exist"))
-    if isinstance(description, LogError):
-        raise description
-    return description
+    return or_raise(topics_.get(name, NotTranslatableError(f"{name} does not exist")))
 
 
 def is_compacted(topic: TopicDescription) -> bool:
@@ -91,7 +88,7 @@ class Translator:
         workload: Says which partitions this node answers for.
         look_up: Returns the slot of a partition, given the `up_to` of `copy`.
         inspector: Reads records where the offset map is not exact.
-        statuses: Of this node's mirrored partitions, by source region and place.
+        statuses: Of this node's mirrored partitions, by source region and partition.
         origin_of: Returns the region that a topic of ours is of, and its name there.
         target_of: Returns the mirror topic of a partition; empty unless this node mirrors it.
     """
@@ -112,7 +109,7 @@ class Translator:
         self.target_of = target_of
         self._look_up = look_up
         self._statuses = statuses
-        self._known: dict[Hashable, int | None] = {}
+        self._answers: dict[Hashable, int | None] = {}
 
     def status(self, origin: Origin) -> CopyStatus | None:
         """Return the status of a partition that this node mirrors."""
@@ -145,22 +142,18 @@ class Translator:
         return (await self.locate(copy, offset, in_copy=in_copy, is_final=is_final)).offset
 
     async def locate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> Located:
-        """Return where a reader continues on the other side.
+        """Return where a reader continues on the other side; with `in_copy`, at the source.
 
-        Args:
-            copy: The partition.
-            offset: Where the reader is: in the copy if `in_copy`, else at the source.
-            in_copy: See `offset`.
-            is_final: The reader stays there, so it pays to read records for an exact result.
+        If `is_final`, the reader stays at `offset`, so it pays to read records for an exact result.
         """
         coarse = _translated(copy.map, offset, in_copy=in_copy)
         hole = copy.map.hole_at(offset, copy.position.offset, in_copy=in_copy)
         if (seam := copy.position.seam) is not None:
             this, other = (seam.target, seam.source) if in_copy else (seam.source, seam.target)
             if offset < this and seam.before != Before.LEFT_OUT:
-                aligned = (
-                    await self._before_seam(copy, seam, offset, in_copy=in_copy) if is_final else 0
-                )
+                if not is_final:
+                    return Located(0, is_exact=False)
+                aligned = await self._before_seam(copy, seam, offset, in_copy=in_copy)
                 return Located(aligned, is_exact=bool(aligned))
             coarse = max(coarse, other)
             if hole is not None and hole.source < seam.source:
@@ -181,9 +174,8 @@ class Translator:
         is_ours = not copy.map.spans or hole.target >= copy.map.spans[0].target
         question = (hole, offset, in_copy)
         exact = await self._remembered(copy, question, by_counting) if is_ours else None
-        if exact is None:
-            with contextlib.suppress(QueryError):  # the coarse offset skips nothing either
-                exact = await self._remembered(copy, question, by_content)
+        if exact is None:  # if this fails too, the coarse offset skips nothing either
+            exact = await self._remembered(copy, question, by_content)
         return Located(coarse if exact is None else exact, is_exact=exact is not None)
 
     async def _aligned(self, copy: Copy, hole: Hole, offset: int, *, in_copy: bool) -> int | None:
@@ -215,10 +207,9 @@ class Translator:
             window = await self.inspector.window(copy.origin.region, unread, OVERLAP)
             return len(window.records) + window.unread_offsets
 
-        if is_final or seam.source - offset <= OVERLAP:
-            with contextlib.suppress(QueryError):
-                return await self._remembered(copy, offset, count) or 0
-        return seam.source - offset
+        is_worth_reading = is_final or seam.source - offset <= OVERLAP
+        records = await self._remembered(copy, offset, count) if is_worth_reading else None
+        return seam.source - offset if records is None else records
 
     async def _before_seam(self, copy: Copy, seam: Seam, offset: int, *, in_copy: bool) -> int:
         """Translate by content where no map exists; 0, which skips nothing, if that fails."""
@@ -233,9 +224,7 @@ class Translator:
                     return aligned
             return None
 
-        with contextlib.suppress(QueryError):
-            return await self._remembered(copy, (seam, offset, in_copy), by_content) or 0
-        return 0
+        return await self._remembered(copy, (seam, offset, in_copy), by_content) or 0
 
     async def first_foreign(self, copy: Copy, start: int, end: int) -> int | None:
         """Return the first offset in [start, end) whose record other producers may have written.
@@ -255,7 +244,7 @@ class Translator:
     async def _first_foreign_in(self, copy: Copy, hole: Hole, start: int) -> int | None:
         is_warned = any(text.startswith(Cause.FOREIGN_RECORDS) for text in copy.position.warnings)
 
-        async def scan() -> int | None:
+        async def scan() -> int | None:  # asks no other region, so None always means "none"
             # The mirror writes no more records than the source has offsets.
             room = 0 if is_warned else hole.source_end - hole.source
             range_ = copy.here(hole)
@@ -281,20 +270,20 @@ class Translator:
             target = await self.inspector.window(self.inspector.region, copy.here(last))
             return align(source, source_end, target)
 
-        shared_end = None
-        with contextlib.suppress(QueryError):
-            shared_end = await self._remembered(copy, last, after_shared)
+        shared_end = await self._remembered(copy, last, after_shared)
         return Hole(source_end, source_end, shared_end or 0, target_end)
 
     async def _remembered(
         self, copy: Copy, question: Hashable, compute: Callable[[], Awaitable[int | None]]
     ) -> int | None:
+        """Compute once; None, which is not remembered, if the source does not answer."""
         key = (copy.origin, copy.position.ids, compute.__name__, question)
-        if key not in self._known:
-            if len(self._known) >= KNOWN_MAX:
-                self._known.clear()
-            self._known[key] = await compute()
-        return self._known[key]
+        if key not in self._answers:
+            if len(self._answers) >= KNOWN_MAX:
+                self._answers.clear()
+            with contextlib.suppress(QueryError):
+                self._answers[key] = await compute()
+        return self._answers.get(key)
 
     async def _headers(self, range_: LogRange) -> list[BatchHeader]:
         range_ = await self.inspector.existing(range_)

@@ -83,7 +83,7 @@ async def move(node, source):
 
     while not await may_move():
         await pause_s(1)
-    await node.group_sync.move(node.homes.moved(GROUP, target, source))
+    await node.stored_homes.save(node.homes.moved(GROUP, target, source))
 
 
 async def assert_each_record_is_read_once(mirrors, monkeypatch, seed, *, has_gaps):
