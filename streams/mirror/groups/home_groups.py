@@ -246,7 +246,7 @@ class HomeGroups:
                 )
             position = position._replace(is_compacted=is_compacted(topic))
             copy = await self._translator.copy(origin, topic, up_to=committed)
-            offset = await self._translator.translate(
+            offset, _ = await self._translator.locate(
                 copy, committed, in_copy=True, is_final=is_final
             )
         except LogError as error:

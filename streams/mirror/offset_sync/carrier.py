@@ -196,7 +196,7 @@ class GroupCarrier:
             carried.lag = 0
             carried.wanted = carried.translated = max(start, home.offset)
             return
-        offset = await self._translator.translate(
+        offset, _ = await self._translator.locate(
             copy, home.offset, in_copy=False, is_final=is_final
         )
         if home.offset >= copy.position.offset:  # the map may have lost its end in a restart
@@ -285,7 +285,7 @@ class GroupCarrier:
         between = LogRange(*carried.tp, carried.translated, min(commit.offset, end))
         carried.skipped = await self._count_records(between)
         if copy is not None and carried.skipped:  # only records of the source can be skipped
-            reached = await self._translator.translate(
+            reached, _ = await self._translator.locate(
                 copy, commit.offset, in_copy=True, is_final=True
             )
             carried.skipped = min(carried.skipped, max(0, reached - (carried.home.offset or 0)))

@@ -267,7 +267,8 @@ class GroupSync:
             return home, is_silent, groups[name, home], has_members, workload.duty, workload.held
 
         async def carry(key: _Key) -> None:
-            before, commits, is_active = inputs(*key), stored.get(key[0]), bool(active.get(key[0]))
+            before, is_active = inputs(*key), bool(active.get(key[0]))
+            commits = stored.get(key[0])
             result = await self._carry_group(kafka, key, groups[key], commits, is_active=is_active)
             results.append(result)
             if result.state == "synced" and not is_fresh:

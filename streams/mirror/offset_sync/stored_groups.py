@@ -207,7 +207,7 @@ class StoredGroups:
                 )
         offset = carried.wanted or 0
         if copy is not None:
-            offset = await self._translator.translate(copy, offset, in_copy=True, is_final=False)
+            offset, _ = await self._translator.locate(copy, offset, in_copy=True, is_final=False)
         carried.home = carried.home._replace(offset=offset)
 
     def _usable(self, carried: Carried, checkpoint: GroupCheckpoint) -> int:

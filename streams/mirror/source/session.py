@@ -103,7 +103,8 @@ class MirrorSource:
             log_, settings.marks, settings.regions, self._problem, self._on_listing
         )
         self._reporter = self.lag_reporter(log_, lags)
-        self._groups = settings.groups and self.group_sender(settings.groups, target, self._send)
+        groups = settings.groups
+        self._groups = None if groups is None else self.group_sender(groups, target, self._send)
         self._shipper: Shipper | None = None  # opened with the first partition
         self._tasks = asyncio.TaskGroup()
         self._requests: asyncio.Queue[Record] = asyncio.Queue()

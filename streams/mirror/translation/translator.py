@@ -137,10 +137,6 @@ class Translator:
             raise NotTranslatableError(status.reason)
         return Copy(origin, name, position, offset_map, status)
 
-    async def translate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> int:
-        """Return the offset that `locate` finds."""
-        return (await self.locate(copy, offset, in_copy=in_copy, is_final=is_final)).offset
-
     async def locate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> Located:
         """Return where a reader continues on the other side; with `in_copy`, at the source.
 
