@@ -280,10 +280,10 @@ class GroupSync:
                 is_idle_there = name in active and not group.has_members
                 if is_idle_there and group.reads_only_copies_of(self._region):
                     continue  # the opposite direction has synced our group there
-                settled = self._settled.pop((name, home), None)
-                if settled and name not in due and settled[0] == inputs(name, home):
-                    self._settled[name, home] = settled
-                    results.append(settled[1])
+                last_inputs, result = self._settled.pop((name, home), (None, None))
+                if result and name not in due and last_inputs == inputs(name, home):
+                    self._settled[name, home] = last_inputs, result
+                    results.append(result)
                 else:
                     changed.append((name, home))
             if not is_fresh:

@@ -350,7 +350,6 @@ class Provisioner:
             if topic.target is not None
         }
         asked = {tp for tps in partitions.values() for tp in tps}
-        answers: Mapping[tuple[str, int], PartitionOffsets | LogError]
         answers = await bounds_of(self._log, asked)
         return {topic: [answers[tp] for tp in tps] for topic, tps in partitions.items()}
 
