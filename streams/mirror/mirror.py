@@ -49,7 +49,6 @@ from streams.mirror.target.task import MirrorTask
 from streams.mirror.target.trim_check import TrimCheck
 from streams.mirror.target.upstream import Upstream
 from streams.mirror.topics.acl_store import AclStore
-from streams.mirror.topics.change_log import audit
 from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import CAPABILITIES, Assignment
@@ -61,10 +60,7 @@ TUNNEL_WINDOW_BYTES: Final = 1 << 20  # tunnels share the connection that carrie
 class Mirror:
     """Mirrors topics in both directions while `run` runs; sessions come and go.
 
-    Args:
-        settings: What an operator chose.
-        log_: The region's log.
-        rules: Of the configuration; likewise `homes`.
+    `rules` and `homes` are those of the configuration.
 
     Attributes:
         replication_factor: Of topics that we create.
@@ -118,12 +114,12 @@ class Mirror:
             source for source, flow in settings.mirrormaker.items() if not flow.sync_group_offsets
         }
         self.reverser = Reverser(log_, self.rules, translator)
-        self.settler = Settler(log_, region, stores, self.rule_store.catch_up)
+        self.settler = Settler(log_, region, stores, self.rule_store)
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
         self.verification_plan = partial(verification_plan, log_, stores, self.rules, copies)
         self._lags = PeerLags(log_, self._workload)
-        self.status = MirrorStatus(region, log_, self.rules, self._tasks, self._lags, self._targets)
-        self._trim_check = TrimCheck(log_, stores, self.inspector, self._tasks)
+        self.status = MirrorStatus(region, log_, self._tasks, self._lags, self._targets)
+        self._trim_check = TrimCheck(log_, self.inspector, self._tasks)
         self._schema_ids: KnownIds = {}
         self._mirrormaker_topics: dict[tuple[str, str], MirrorMakerTopic] = {}
 
@@ -255,11 +251,10 @@ class Mirror:
             return made
 
         for name, key in flow.heartbeat_keys.items():
-            interval_s = flow.heartbeat_interval_s
-            tasks.create_task(write_heartbeats(topic(name), key, interval_s, task, self._workload))
+            tasks.create_task(write_heartbeats(topic(name), key, flow.heartbeat_interval_s, task))
         if flow.checkpoints:
             checkpoints, interval_s = topic(flow.checkpoint_topic), flow.checkpoint_interval_s
-            writer = CheckpointWriter(self.log, checkpoints, interval_s, task, self.group_sync)
+            writer = CheckpointWriter(checkpoints, interval_s, task, self.group_sync)
             tasks.create_task(writer.run())
 
     def _origin_of(self, topic: str) -> tuple[str, str]:
@@ -276,21 +271,17 @@ class Mirror:
         if source not in self._tasks:
             settings = self.settings
             context = TaskContext(
-                settings.region,
+                settings,
                 self.log,
                 self._workload,
                 self._stores,
                 self.rules,
                 lambda: settings.replication_factors.get(source) or self.replication_factor,
-                settings.commit_s,
                 self.inspector,
                 Takeover(self.log, self.inspector).find,
-                partial(audit, self.log, settings.region, settings.node),
                 self.rule_store,
                 self.marks,
                 self._acls,
-                {name for flow in settings.mirrormaker.values() for name in flow.names},
-                settings.group_id,
             )
             task = self._tasks[source] = MirrorTask(source, context)
             self._new_tasks.put_nowait(task)

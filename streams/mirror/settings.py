@@ -14,7 +14,6 @@ class MirrorSettings:
     """What an operator chooses.
 
     Attributes:
-        region: Our region.
         peers: All other regions; they may come and go.
         partition_count: Partitions of `dwcp.state`, equal in all regions.
         has_window: Encode by `window`, not `raw`.

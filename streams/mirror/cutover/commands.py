@@ -74,11 +74,8 @@ async def promote(
     store.require_current_nodes("topic", order.topic)
     earlier = _ends(await _source_partitions(inspector, source, topics))
 
-    async def our_rows() -> list[Row]:
-        return [row for row in await status() if row["from"] == source and row["topic"] in topics]
-
     async def report() -> Json:
-        rows = await our_rows()
+        rows = [row for row in await status() if row["from"] == source and row["topic"] in topics]
         at_source = await _source_partitions(inspector, source, topics) if earlier else []
         doubts = await reverser.doubts(source, at_source)
         return promotion_report(topics, rows, earlier, _ends(at_source), doubts)

@@ -215,10 +215,15 @@ class Reverser:
         if last_plan is not None and last_plan.handover == handover.identity:
             return not last_plan.supersedes(position.standing)
         # A takeover or an older release has placed it, or it is from before the topic last left.
-        error = (await self._log.check_positions({tp: position.target_end})).get(tp)
+        is_intact = await self._diverged_at(tp, position.target_end) is None
+        return is_intact and position.target_end.offset > handover.home_end
+
+    async def _diverged_at(self, tp: TopicPartition, end: EpochOffset) -> int | None:
+        """Return where a log of ours was truncated; None if it still holds all before `end`."""
+        error = (await self._log.check_positions({tp: end})).get(tp)
         if error is not None and not isinstance(error, LogDivergedError):
             raise error
-        return error is None and position.target_end.offset > handover.home_end
+        return None if error is None else error.diverged_at
 
     async def _plan_partition(
         self, source: str, home: TopicDescription, number: int, handover: Handover
@@ -251,11 +256,8 @@ class Reverser:
         theirs, ours = handover.promoted_end, min(handover.home_end, end)
         if handover.leader_epoch >= 0:
             position = EpochOffset(handover.home_end, handover.leader_epoch)
-            error = (await self._log.check_positions({tp: position})).get(tp)
-            if isinstance(error, LogDivergedError):
-                ours = min(ours, error.diverged_at)
-            elif error is not None:
-                raise error
+            if (diverged_at := await self._diverged_at(tp, position)) is not None:
+                ours = min(ours, diverged_at)
         is_intact = ours == handover.home_end
         may_differ = is_compacted(home) or handover.is_taken_over
         for reach in REACHES:
@@ -320,13 +322,10 @@ class Reverser:
             raise NotTranslatableError(f"the end of what was mirrored to {copy.name} is not stored")
         home_end = EpochOffset(position.offset, position.leader_epoch)
         if position.target_end is not None:
-            tp = origin[1:]
-            error = (await self._log.check_positions({tp: position.target_end})).get(tp)
-            if isinstance(error, LogDivergedError):  # other records may have taken these offsets
-                end = min(end, error.diverged_at)
+            diverged_at = await self._diverged_at(origin[1:], position.target_end)
+            if diverged_at is not None:  # other records may have taken these offsets
+                end = min(end, diverged_at)
                 home_end = EpochOffset(copy.map.to_source(end), NO_EPOCH)
-            elif error is not None:
-                raise error
         # `ForeignRecords` usually means the records after the promotion, which do come home.
         unwarned = copy._replace(position=position._replace(warnings=()))
         foreign = await self._translator.first_foreign(unwarned, start, end)

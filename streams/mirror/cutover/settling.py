@@ -11,7 +11,7 @@ topics pause until their writers have claimed again, and so have read the new ru
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 import structlog
@@ -20,6 +20,7 @@ from connectors.log import Log, TopicPartition
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.mirror.positions.store import PositionStore, PositionStores
+from streams.mirror.rules.store import RuleStore
 from streams.mirror.sharing.workload import Duty, share_writer
 
 log = structlog.get_logger(__name__)
@@ -33,24 +34,18 @@ AskOthers = Callable[[], Coroutine[Any, Any, bool]]
 
 
 class Settler:
-    """For the writers of one node; `read_rules` waits for the rules that are stored by now."""
+    """For the writers of one node."""
 
-    def __init__(
-        self,
-        log_: Log,
-        region: str,
-        stores: PositionStores,
-        read_rules: Callable[[], Awaitable[None]],
-    ) -> None:
+    def __init__(self, log_: Log, region: str, stores: PositionStores, rules: RuleStore) -> None:
         self._log = log_
         self._region = region
         self._stores = stores
-        self._read_rules = read_rules
+        self._rules = rules
         self._fencing = asyncio.Lock()  # fences share a transactional id
 
     async def settle(self, source: str) -> None:
         """Return when this node can commit nothing that the rules forbid; raises LogError."""
-        await self._read_rules()
+        await self._rules.catch_up()
         store = self._stores.of(source)
         # A node that writes nothing has not noticed if a stale one has claimed after it.
         await store.release_all()

@@ -7,7 +7,7 @@ the topic, so a restart rewrites nothing, and a late write of an earlier owner i
 from collections.abc import Iterator
 from typing import Final, NamedTuple, NoReturn
 
-from connectors.log import Log, TopicPartition
+from connectors.log import TopicPartition
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.seams import Before
@@ -41,23 +41,18 @@ class CheckpointWriter:
     """
 
     def __init__(
-        self,
-        log_: Log,
-        topic: MirrorMakerTopic,
-        interval_s: float,
-        task: MirrorTask,
-        groups: GroupSync,
+        self, topic: MirrorMakerTopic, interval_s: float, task: MirrorTask, groups: GroupSync
     ) -> None:
         self._topic = topic
         self._interval_s = interval_s
         self._task = task
         self._groups = groups
         self._due_s = 0.0
-        self._stored = CheckpointLog(log_, topic.name)
+        self._stored = CheckpointLog(task.context.log, topic.name)
         self._pending: dict[CheckpointKey, GroupCheckpoint] = {}
         self._compared: dict[str, list[Carried]] = {}  # an unchanged group keeps its list
         self._partitions: dict[TopicPartition, _MirrorPartition] = {}
-        groups.stored.checkpoints[task.source] = CheckpointLog(log_, topic.name)
+        groups.stored.checkpoints[task.source] = CheckpointLog(task.context.log, topic.name)
 
     async def run(self) -> NoReturn:
         """Write until cancelled."""

@@ -26,8 +26,8 @@ from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, Seam
 from streams.mirror.model.timing import now_s
 from streams.mirror.rules.rule import Rule
+from streams.mirror.target.context import Outcome
 from streams.mirror.target.partition import Partition
-from streams.mirror.target.start_finder import Outcome
 from streams.mirror.topics.topic import MirroredTopic
 
 TAILS: Final = (1_000, 10_000, 100_000)  # offsets compared; the next size if one does not settle it

@@ -114,11 +114,6 @@ def topic_row(
     }
 
 
-def rule_row(source: str, target_region: str, pattern: str, status: CopyStatus) -> Row:
-    """Return the row of a rule for which no topic is known."""
-    return topic_row(source, target_region, pattern, {0: status}) | {"partitions": {}}
-
-
 def joined_rows(answers: Iterable[Iterable[Row]], expected: Iterable[Row] = ()) -> list[Row]:
     """Join the rows of a region's nodes.
 
@@ -128,14 +123,19 @@ def joined_rows(answers: Iterable[Iterable[Row]], expected: Iterable[Row] = ()) 
     """
     rows: dict[tuple[str, str, str], Row] = {}
     for row in (row for answer in answers for row in answer):
-        known = rows.get(_key(row))
-        rows[_key(row)] = row if known is None else _joined(known, row)
+        known = rows.get(row_key(row))
+        rows[row_key(row)] = row if known is None else _joined(known, row)
     for row in expected:
-        known = rows.get(_key(row), row)
+        known = rows.get(row_key(row), row)
         if known is row or row["partitions"].keys() - known["partitions"].keys():
             known = known | worst_outlook(known, row)
-        rows[_key(row)] = known | _summary(row["partitions"] | known["partitions"])
+        rows[row_key(row)] = known | _summary(row["partitions"] | known["partitions"])
     return [rows[key] for key in sorted(rows)]
+
+
+def row_key(row: Row) -> tuple[str, str, str]:
+    """Return what identifies a row."""
+    return row["from"], row["to"], row["topic"]
 
 
 def legacy_row(row: Row) -> Row:
@@ -174,10 +174,6 @@ def _summary(partitions: Mapping[str, Row]) -> Row:
         "stored_age_s": min(stored_ages, default=None),  # an idle partition's position stays old
         "partitions": ordered,
     }
-
-
-def _key(row: Row) -> tuple[str, str, str]:
-    return row["from"], row["to"], row["topic"]
 
 
 def _severity(entry: Row) -> tuple[int, bool]:

@@ -103,12 +103,7 @@ def unit_modes(encoding: str, capabilities: Collection[str]) -> list[Mode]:
 
 
 class UnitWriter:
-    """The sending end of one flow.
-
-    Args:
-        has_window: Whether to encode by `window`, not `raw`, unless `write` is given a mode.
-        capabilities: Of the session.
-    """
+    """The sending end of one flow; `has_window` decides unless `write` is given a mode."""
 
     def __init__(self, *, has_window: bool, capabilities: frozenset[str] = frozenset()) -> None:
         self._capabilities = capabilities
@@ -122,7 +117,7 @@ class UnitWriter:
         topic, mode = ranges[0].topic, mode or self._default_mode
         if mode == RAW:
             return raw_unit(ranges, self._capabilities)
-        if self._goes_around(topic):
+        if self._unshrunk[topic] >= _UNSHRUNK_MAX and self._unshrunk[topic] % _PROBE_EVERY:
             self._unshrunk[topic] += 1
             return raw_unit(ranges, self._capabilities)
         try:
@@ -140,10 +135,6 @@ class UnitWriter:
         elif any(one.batches for one in ranges):
             self._unshrunk[topic] += 1
         return kind + len(plain).to_bytes(_SIZE_BYTES) + body
-
-    def _goes_around(self, topic: str) -> bool:
-        count = self._unshrunk[topic]
-        return count >= _UNSHRUNK_MAX and count % _PROBE_EVERY > 0
 
 
 def _expanded(ranges: Sequence[Range]) -> list[Range]:

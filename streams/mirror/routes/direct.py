@@ -102,7 +102,7 @@ class DirectSource:
         self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
         self._all_groups = self._queries.handlers["groups"]
         self._queries.handlers["groups"] = self._answer_groups
-        self._lost = LostTopics(self._target, mirror.log, mirror.marks, source, source_log)
+        self._lost = LostTopics(mirror, source, source_log)
         self._moves: dict[str, Home] = {}
         mirror.homes.is_foreign = self._is_foreign
 

@@ -66,13 +66,10 @@ class MirrorSender(Channel):
 
     async def run(self) -> None:
         """See `Channel`."""
-        link = (partial(self._port.send, FrameType.MIRROR), self._submit)
+        port = self._port
+        link = (partial(port.send, FrameType.MIRROR), self._submit)
         await self._mirror.ship(
-            self._port.peer,
-            link,
-            self._attach,
-            self._port.session.capabilities,
-            self._port.status.control,
+            port.peer, link, self._attach, port.session.capabilities, port.status.control
         )
 
     def on_message(self, _kind: FrameType, record: Record) -> None:

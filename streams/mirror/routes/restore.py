@@ -13,8 +13,8 @@ import structlog
 
 from connectors.log import Log, PartitionOffsets, TopicDescription
 from streams.kafka_access import group_of, sources_of_group
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import now_s
-from streams.mirror.topics.mark_store import MarkStore
 
 log = structlog.get_logger(__name__)
 
@@ -22,16 +22,14 @@ STOPPED_S: Final = 60.0  # a flow that was seen running more recently may only b
 
 
 class LostTopics:
-    """For one source; `region`, `log_` and `marks` are ours. Its coroutines raise LogError."""
+    """Of the region of `mirror`, for one source. Its coroutines raise LogError."""
 
-    def __init__(
-        self, region: str, log_: Log, marks: MarkStore, source: str, source_log: Log
-    ) -> None:
-        self._region = region
-        self._log = log_
+    def __init__(self, mirror: Mirror, source: str, source_log: Log) -> None:
+        self._region = mirror.settings.region
+        self._log = mirror.log
         self._source = source
         self._source_log = source_log
-        self._store = marks
+        self._store = mirror.marks
         self._fed_at_s = -math.inf
         self._denied_groups: set[str] = set()
 

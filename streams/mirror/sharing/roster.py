@@ -1,7 +1,6 @@
 """Finds out what the files of the other processes in the consumer group select; see `sharing`."""
 
 import asyncio
-from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -118,7 +117,7 @@ class Roster:
 
     async def _old_selection(self, node: str) -> Selection | None:
         """Release 0.2.0 tells its rules only to the audit log, when it starts."""
-        if Counter(name for name, _ in self._labels)[node] > 1:
+        if [name for name, _ in self._labels].count(node) > 1:
             return None
         act = await find_last_act(self._log, {"act": "start", "node": node})
         config = None if act is None else act.get("content")

@@ -70,7 +70,6 @@ class Workload:
     """Which partitions a node mirrors; all of them until `assign`.
 
     Args:
-        log_: The region's log.
         slot_count: Partitions of `dwcp.mirror`.
         selection: What the node's file selects; `rules` has those of commands, too.
 

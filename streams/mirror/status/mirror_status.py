@@ -4,7 +4,6 @@ from collections.abc import Callable, Collection, Mapping
 
 from connectors.log import Log
 from streams.mirror.model.copy_status import Row
-from streams.mirror.rules.rules import Rules
 from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.status import rows
 from streams.mirror.status.outlook import MirrorOutlook
@@ -18,25 +17,22 @@ class MirrorStatus:
         self,
         region: str,
         log_: Log,
-        rules: Rules,
         tasks: Mapping[str, MirrorTask],
         lags: PeerLags,
         peers: Callable[[], Collection[str]],
     ) -> None:
         self.outlook = MirrorOutlook(region, log_, self._lagging_rows)
         self._region = region
-        self._rules = rules
         self._tasks = tasks
         self._lags = lags
         self._peers = peers
 
     def own_rows(self) -> list[Row]:
         """Return the status of this node's partitions, by topic."""
-        region, rules, result = self._region, self._rules.all(), []
+        region, result = self._region, []
         for source, task in sorted(self._tasks.items()):
             result += rows.topic_rows(source, region, task.copier.statuses(), "target")
-            result += rows.missing_rows(task, region, self._rules.of(source))
-            result += rows.rule_rows(task, region, [r for r in rules if r.source == source])
+            result += rows.missing_rows(task, region) + rows.rule_rows(task, region)
         for peer in sorted(self._peers()):
             result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
         return [*map(self.outlook.annotated, result)]

@@ -5,7 +5,7 @@ import math
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -14,11 +14,9 @@ from connectors.record_batch import read_header
 from schemas.errors import DwcpError, OffsetOutOfRangeError
 from streams.forecast.catch_up import CatchUp, Outlook, Trend
 from streams.forecast.retention import Headroom, RetentionTrend, headroom
-from streams.mirror.model.copy_status import CATCHING_UP, UP
+from streams.mirror.model.copy_status import CATCHING_UP, UP, Row, row_key
 
 log = structlog.get_logger(__name__)
-
-Row = dict[str, Any]
 
 RETENTION_CHECK_S: Final = 10.0
 _PARTITIONS_CHECKED: Final = 4  # of each topic: so many by age of the lag, so many by its size
@@ -44,12 +42,9 @@ class _Backlog:
 
 
 class MirrorOutlook:
-    """Watches the status rows of a node's mirror topics.
+    """Watches `rows`, which has at least the topics that are behind.
 
-    Args:
-        region: Ours. Retention is checked for topics whose source it is.
-        log_: The region's log.
-        rows: Returns at least the rows of the topics that are behind.
+    Retention is checked for the topics whose source is our `region`.
     """
 
     def __init__(self, region: str, log_: Log, rows: Callable[[], Iterable[Row]]) -> None:
@@ -60,7 +55,7 @@ class MirrorOutlook:
 
     def annotated(self, row: Row) -> Row:
         """Return a row with the forecasts."""
-        backlog = self._backlogs.get(_key(row)) or _Backlog()
+        backlog = self._backlogs.get(row_key(row)) or _Backlog()
         outlook, loss_s = backlog.outlook, backlog.loss_s
         if row["lag_records"] is None:
             outlook = Outlook(Trend.UNKNOWN)
@@ -88,7 +83,7 @@ class MirrorOutlook:
 
     def observe(self, now_s: float) -> None:
         """Note the progress of each topic that is behind, and forget the others."""
-        behind = {_key(row): row for row in self._rows() if _is_behind(row)}
+        behind = {row_key(row): row for row in self._rows() if _is_behind(row)}
         self._backlogs = {key: self._backlogs.get(key) or _Backlog() for key in behind}
         for key, row in behind.items():
             backlog, done = self._backlogs[key], row["records"]
@@ -107,7 +102,7 @@ class MirrorOutlook:
     async def check_retention(self, wall_s: Callable[[], float] = time.time) -> None:
         """Compare the backlog of each of our topics with its retention."""
         for row in list(self._rows()):
-            backlog = self._backlogs.get(_key(row))
+            backlog = self._backlogs.get(row_key(row))
             if backlog is None or row["from"] != self._region:
                 continue
             try:
@@ -180,7 +175,3 @@ def _worst_partitions(partitions: Mapping[str, Row]) -> dict[tuple[int, int], in
 
 def _is_behind(row: Row) -> bool:
     return bool(row["lag_records"]) and row["state"] != UP
-
-
-def _key(row: Row) -> tuple[str, str, str]:
-    return row["from"], row["to"], row["topic"]

@@ -1,11 +1,11 @@
 """Turns what a task knows into the rows of the status model."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 
 from connectors.log import TopicPartition
 from streams.mirror.model import copy_status as status
-from streams.mirror.model.copy_status import CopyStatus, Row, rule_row, topic_row
+from streams.mirror.model.copy_status import CopyStatus, Row, topic_row
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
@@ -15,7 +15,6 @@ from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.target.partition_status import OVERDUE_S, Verdict
 from streams.mirror.target.task import MirrorTask
-from streams.mirror.topics.missing_topics import unlisted
 from streams.mirror.topics.topic import MirroredTopic
 
 
@@ -68,7 +67,8 @@ def unreported(task: MirrorTask) -> dict[TopicPartition, CopyStatus]:
     """Return what to show for the partitions of other nodes if those do not report them."""
     copies = _stored_copies(task, is_ours=False)
     text = "no node of this region reports the partition"
-    if old_nodes := task.roster.old_nodes:
+    roster = task.context.workload.roster
+    if old_nodes := roster.old_nodes:
         text += (
             f"; {', '.join(old_nodes)} runs an older release, which shares a topic only among "
             "processes that all select it: upgrade it"
@@ -76,7 +76,7 @@ def unreported(task: MirrorTask) -> dict[TopicPartition, CopyStatus]:
     listed = {} if task.listing is None else task.listing.topics
     topics = {
         name: MirroredTopic(rule, listed[name])
-        for name, rule in match_rules(task.roster.old_rules(task.source), listed).items()
+        for name, rule in match_rules(roster.old_rules(task.source), listed).items()
     }
     for name, topic in (topics | task.topics).items():
         problem = task.assignment_error or Problem(
@@ -91,13 +91,13 @@ def unreported(task: MirrorTask) -> dict[TopicPartition, CopyStatus]:
     return copies
 
 
-def rule_rows(task: MirrorTask, region: str, rules: Iterable[Rule]) -> list[Row]:
+def rule_rows(task: MirrorTask, region: str) -> list[Row]:
     """Return a row for each rule that has no topic to show."""
     rows = []
     shown = {*task.topics, *filter(task.stored.rule_of, task.stored.topics)}
     is_known = task.listing is not None or task.stored.is_loaded
     names = (*shown, *(rule.topic for rule in task.rules if rule.promoted and is_known))
-    rules = [*rules]
+    rules = [rule for rule in task.context.rules.all() if rule.source == task.source]
     index = PatternIndex(rule.pattern for rule in rules if rule.topic not in shown)
     matched = {
         pattern
@@ -110,14 +110,14 @@ def rule_rows(task: MirrorTask, region: str, rules: Iterable[Rule]) -> list[Row]
         if (not has_topic or task.assignment_error) and not (rule.promoted and is_known):
             copy = CopyStatus(target_name(rule, "*" if rule.regex else rule.topic))
             copy.set_state(*_why_no_topic(task, rule))
-            rows.append(rule_row(task.source, region, rule.topic, copy))
+            rows.append(topic_row(task.source, region, rule.topic, {0: copy}) | {"partitions": {}})
     return rows
 
 
-def missing_rows(task: MirrorTask, region: str, rules: list[Rule]) -> list[Row]:
+def missing_rows(task: MirrorTask, region: str) -> list[Row]:
     """Return a row for each mirrored topic that the source does not list, or has not listed."""
     rows = topic_rows(task.source, region, _stored_copies(task, is_ours=True), "target")
-    for name, rule in unlisted([*task.missing], rules, task.listing).items():
+    for name, rule in task.stored.unlisted(task.missing).items():
         target = task.missing[name]
         text = (
             f"{name} was deleted in {task.source}, or its node may no longer read it; "

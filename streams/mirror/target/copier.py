@@ -49,25 +49,23 @@ class Copier:
         self.partitions: dict[TopicPartition, Partition] = {}
         self.router = Router(source, self.partitions)
         self.lagging_topics: set[str] = set()
-        self._source, self._region = source, context.region
+        self._source, self._region = source, context.settings.region
         self._take_listing = take_listing
         self._logged: set[tuple[str, str]] = set()
         self._ticking = Wakeup()
         self._finder = StartFinder(
-            context.rule_store,
-            context.inspector,
-            context.find_takeover,
+            context,
             self.start_soon,
             lambda: {upstream.is_legacy for upstream in self.router.upstreams} == {True},
         )
         self._checks = TargetChecks(
-            context.log, context.region, context.stores, self._finder, check_topics
+            context.log, self._region, context.stores, self._finder, check_topics
         )
         self._committer = Committer(
             partial(context.stores.of, source),
             self._checks,
             self.router,
-            context.commit_s,
+            context.settings.commit_s,
             context.rule_store.catch_up,
         )
 

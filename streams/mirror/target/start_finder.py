@@ -5,7 +5,7 @@ records and asks the source, so it runs apart from the writers while the partiti
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -13,25 +13,20 @@ import structlog
 
 from connectors.log import PartitionOffsets
 from schemas.errors import LogError
-from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, ReversedPartition, Seam
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import due_reversal
 from streams.mirror.rules.fields import start_time_ms
 from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST
-from streams.mirror.rules.store import RuleStore
+from streams.mirror.target.context import Outcome, TaskContext
 from streams.mirror.target.partition import Partition
 
 log = structlog.get_logger(__name__)
 
 WORKERS: Final = 4
 CLOCK_SKEW_MS: Final = 5_000
-
-Outcome = Seam | Problem | None
-"""None: the partition is an ordinary one after all."""
-FindTakeover = Callable[[Partition, PartitionOffsets, Callable[[], bool]], Awaitable[Outcome]]
-"""Searches a mirror topic that has held records, given the bounds and `is_old_source`."""
 
 
 class StartFinder:
@@ -43,17 +38,14 @@ class StartFinder:
 
     def __init__(
         self,
-        rule_store: RuleStore,
-        inspector: Inspector,
-        find_takeover: FindTakeover,
+        context: TaskContext,
         on_done: Callable[[Partition], None],
         is_old_source: Callable[[], bool],
     ) -> None:
-        self._is_old_source = is_old_source
-        self._rule_store = rule_store
-        self._inspector = inspector
+        self._context = context
+        self._inspector = context.inspector
         self._on_done = on_done
-        self._find_takeover = find_takeover
+        self._is_old_source = is_old_source
         self._created_ms = wall_ms()
         self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
         self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # for a request
@@ -120,7 +112,7 @@ class StartFinder:
             return await self._after_reversal(partition, reversal)
         is_local = topic.has_records and not topic.is_ours
         if (is_local or bounds.high_watermark > 0) and (
-            outcome := await self._find_takeover(partition, bounds, self._is_old_source)
+            outcome := await self._context.find_takeover(partition, bounds, self._is_old_source)
         ):
             return outcome
         if is_local or topic.rule.at == AT_EARLIEST or await self._has_records(partition, 0):
@@ -129,7 +121,7 @@ class StartFinder:
 
     def _due_reversal(self, partition: Partition) -> ReversedPartition | None:
         topic = partition.topic
-        reversal = self._rule_store.rules.reversals.get(f"{topic.rule.source}/{topic.name}")
+        reversal = self._context.rules.reversals.get(f"{topic.rule.source}/{topic.name}")
         ids = (topic.source.info.topic_id, topic.target_id)
         return due_reversal(reversal, ids, partition.number, partition.valid_position)
 
@@ -162,7 +154,8 @@ class StartFinder:
         rule, tp = partition.topic.rule, partition.tp
         if rule.at == AT_LATEST:
             end = (await self._inspector.bounds(rule.source, *tp)).last_stable_offset
-            added_ms = rule.added_ms or await self._rule_store.first_use(rule, self._created_ms)
+            first_use = self._context.rule_store.first_use
+            added_ms = rule.added_ms or await first_use(rule, self._created_ms)
             times_ms = [added_ms, wall_ms() + CLOCK_SKEW_MS]
             offset, future = await self._inspector.offsets_at(rule.source, *tp, times_ms)
             if offset == future:  # no record is that new, or its timestamp cannot be true

@@ -3,22 +3,27 @@
 A task learns its topics from the source. A process that starts while the source is lost never
 does, yet that is when operators need the status most. It then finds the topics by their positions
 and marks. It only reads: a claim in a slot would fence the nodes that still write.
+
+Kafka lists neither a deleted topic nor one whose rights were revoked. In the second case the mirror
+topic falls behind, so one that was mirrored under a pattern must not vanish from the status. Its
+stored position identifies it; only the node that owns the partition looks, so it may claim.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, NoReturn
 
 import structlog
 
-from connectors.log import Log, PartitionOffsets, TopicDescription
+from connectors.log import PartitionOffsets, TopicDescription, TopicInfo
 from schemas.errors import LogError
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import Position, is_position_key, read_positions
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
-from streams.mirror.topics.mark_store import MarkStore
+from streams.mirror.rules.rules import match_rules
+from streams.mirror.target.context import TaskContext
 
 log = structlog.get_logger(__name__)
 
@@ -51,22 +56,59 @@ class StoredTopics:
     """
 
     def __init__(
-        self, log_: Log, marks: MarkStore, source: str, listing: Callable[[], Listing | None]
+        self, source: str, context: TaskContext, listing: Callable[[], Listing | None]
     ) -> None:
         self.topics: dict[str, StoredTopic] = {}
         self.is_loaded = False
-        self._log = log_
-        self._rules = marks.rules
         self._source = source
+        self._context = context
+        self._log, self._rules = context.log, context.rules
         self._listing = listing
-        self._marks = marks
-        self._reader = SlotReader(log_, is_position_key)
+        self._reader = SlotReader(self._log, is_position_key)
 
     def rule_of(self, topic: str) -> Rule | None:
         """Return a topic's rule, unless the source has said which topics that rule selects."""
         rule, listing = self._rules.rule_of(self._source, topic), self._listing()
         is_listed = listing and rule and (topic in listing.topics or listing.covers(rule))
         return None if is_listed else rule
+
+    def unlisted(self, names: Iterable[str]) -> dict[str, Rule]:
+        """Return the rule of each of these source topics that its pattern should have listed."""
+        if (listing := self._listing()) is None:
+            return {}
+        absent = {*names}.difference(listing.topics, listing.left_out)
+        return {
+            name: rule
+            for name, rule in match_rules(self._rules.of(self._source), sorted(absent)).items()
+            if not rule.pattern.is_name and listing.covers(rule)
+        }
+
+    async def find_missing(self) -> dict[str, TopicInfo]:
+        """Return the mirror topics of our `unlisted` topics, by source topic; raises LogError."""
+        source, rules = self._source, self._rules
+        if self._listing() is None or all(rule.pattern.is_name for rule in rules.of(source)):
+            return {}
+        names = [
+            topic.removeprefix(f"{source}.")
+            for topic in await self._log.list_topics()
+            if topic.startswith(f"{source}.") or f"{source}/{topic}" in rules.same_named
+        ]
+        names += [topic for region, topic in rules.renamed.values() if region == source]
+        candidates = {
+            target_name(rule, name): name
+            for name, rule in self.unlisted(names).items()
+            if self._context.workload.owns(source, name, 0)
+        }
+        if not candidates:
+            return {}
+        contents = await self._context.stores.of(source).claim(0)
+        return {
+            candidates[target]: description.info
+            for target, description in (await self._log.inspect_topics([*candidates])).items()
+            if isinstance(description, TopicDescription)
+            and (position := contents.positions.get((candidates[target], 0)))
+            and position.target_id == description.info.topic_id
+        }
 
     async def run(self) -> NoReturn:
         """Keep `topics` up to date while the source has not answered for some rule."""
@@ -88,8 +130,8 @@ class StoredTopics:
 
     async def _look(self) -> dict[str, StoredTopic]:
         records = await self._reader.read()
-        await self._marks.refresh()
-        marks = self._marks.marks
+        await self._context.marks.refresh()
+        marks = self._context.marks.marks
         by_topic: dict[str, dict[int, StoredPartition]] = {
             name: {} for _, name in marks.of_source(self._source)
         }

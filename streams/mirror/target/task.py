@@ -18,7 +18,6 @@ from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import match_rules
-from streams.mirror.sharing.roster import Roster
 from streams.mirror.target.context import TaskContext
 from streams.mirror.target.copier import GATHER_S, TICK_S, Copier
 from streams.mirror.target.partition import Partition, Phase
@@ -26,7 +25,6 @@ from streams.mirror.target.stored_topics import StoredTopics
 from streams.mirror.target.upstream import Upstream
 from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.conflicts import Conflicts
-from streams.mirror.topics.missing_topics import find_missing_topics
 from streams.mirror.topics.ownership import TopicOwnership
 from streams.mirror.topics.provisioner import Provisioner
 from streams.mirror.topics.topic import MirroredTopic
@@ -52,7 +50,10 @@ class MirrorTask:
     """
 
     def __init__(self, source: str, context: TaskContext) -> None:
+        settings = context.settings
         self.source = source
+        self.context = context
+        self.rules: list[Rule] = []
         self.topics: dict[str, MirroredTopic] = {}
         self.listing: Listing | None = None
         self.missing: dict[str, TopicInfo] = {}
@@ -62,10 +63,8 @@ class MirrorTask:
         self._provisioning = Wakeup()
         self.copier = Copier(source, context, self._on_listing, self._provisioning.set)
         self.partitions, self.router = self.copier.partitions, self.copier.router
-        self.stored = StoredTopics(context.log, context.marks, source, lambda: self.listing)
+        self.stored = StoredTopics(source, context, lambda: self.listing)
         self.owns = partial(context.workload.owns, source)
-        self._context = context
-        self._rules: list[Rule] = []
         self._has_rules = False  # until they are read; asking for nothing would erase saved lags
         self._resumed_ms: dict[str, int] = {}  # by rule: one that is read again decides nothing
         self._targets: dict[MirroredTopic, tuple[str, bool]] = {}  # last `target_id`, `is_ours`
@@ -74,28 +73,16 @@ class MirrorTask:
         self._ownership = TopicOwnership(
             context.log, context.marks, source, self._source_ids, self._old_positions
         )
-        self._conflicts = Conflicts(
-            context.log, context.rules, context.region, source, context.group_id
-        )
+        self._conflicts = Conflicts(context.log, settings, context.rule_store, source)
         self._provisioner = Provisioner(
             context.log,
             self._ownership,
             context.acls,
-            ChangeLog(context.audit),
+            ChangeLog(context.log, settings.region, settings.node),
             context.replication_factor,
             self._on_checked,
         )
         self._revoked: dict[TopicPartition, Partition] = {}
-
-    @property
-    def rules(self) -> list[Rule]:
-        """The rules for the source's topics."""
-        return self._rules
-
-    @property
-    def roster(self) -> Roster:
-        """What the files of the nodes that share the work select."""
-        return self._context.workload.roster
 
     async def run(self) -> None:
         """Run until cancelled. Errors of Kafka and of links end up in the status."""
@@ -119,10 +106,10 @@ class MirrorTask:
 
     def on_rules(self) -> None:
         """Follow a change of the region's rules, whether or not the source is reachable."""
-        rules = self._context.rules.of(self.source)
+        rules = self.context.rules.of(self.source)
         self._release_partitions()
-        if rules != self._rules or not self._has_rules:
-            self._rules, self._has_rules, self.asked_s = rules, True, now_s()
+        if rules != self.rules or not self._has_rules:
+            self.rules, self._has_rules, self.asked_s = rules, True, now_s()
             for upstream in self.router.upstreams:
                 self._ask_for_topics(upstream)
             self._match_topics()
@@ -150,21 +137,23 @@ class MirrorTask:
 
     def _ask_for_topics(self, upstream: Upstream) -> None:
         lines = upstream.patterns
-        acls = {line for rule in self._rules if rule.follow_acls for line in lines(rule)}
+        acls = {line for rule in self.rules if rule.follow_acls for line in lines(rule)}
         # A fallback may not be allowed to see the source's ACLs; those that were set stay.
         upstream.ask(
-            topics=sorted({line for r in (*self._rules, *self._old_rules) for line in lines(r)}),
+            topics=sorted({line for r in (*self.rules, *self._old_rules) for line in lines(r)}),
             acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
         )
 
     def _match_topics(self) -> None:
         """Apply the rules to the source's topics."""
         listed = {} if self.listing is None else self.listing.topics
+        settings = self.context.settings
+        own_topics = {name for flow in settings.mirrormaker.values() for name in flow.names}
         topics, returned, self.left_out = {}, {}, {}
-        for name, rule in match_rules(self._rules, listed).items():
+        for name, rule in match_rules(self.rules, listed).items():
             if rule.promoted and listed[name].refusal:
                 continue  # it was reversed: the source now mirrors ours
-            if target_name(rule, name) in self._context.own_topics and not rule.pattern.is_name:
+            if target_name(rule, name) in own_topics and not rule.pattern.is_name:
                 self.left_out[name] = f"DWCP writes {target_name(rule, name)} itself"
                 continue
             if name in self._returned:
@@ -176,7 +165,7 @@ class MirrorTask:
                 topic = MirroredTopic(rule, listed[name], now_s())
             topic.source = listed[name]
             if rule.same_name and (refusal := topic.source.refusal):
-                text = standby_text(refusal.text, name, self.source, self._context.region)
+                text = standby_text(refusal.text, name, self.source, settings.region)
                 topic.source = topic.source._replace(refusal=refusal._replace(text=text))
             topics[name] = topic
             self._apply_rule(topic, rule)
@@ -215,9 +204,9 @@ class MirrorTask:
 
     def _release_partitions(self) -> None:
         """A command's rule lets a node of release 0.2.0 copy a share that we have taken over."""
-        if self.roster.old_nodes:
+        if self.context.workload.roster.old_nodes:
             for tp, partition in [*self.partitions.items()]:
-                if not self._context.workload.owns(self.source, *tp):
+                if not self.owns(*tp):
                     self.copier.remove(partition)
 
     def _source_ids(self, topic: MirroredTopic) -> set[str]:
@@ -225,9 +214,9 @@ class MirrorTask:
         return {start.topic_id for start in starts if start is not None}
 
     async def _old_positions(self) -> Mapping[TopicPartition, Position]:
-        if not self.roster.old_nodes:
+        if not self.context.workload.roster.old_nodes:
             return {}
-        return (await self._context.stores.of(self.source).read()).positions
+        return (await self.context.stores.of(self.source).read()).positions
 
     async def _keep_provisioning(self) -> None:
         loop_free: set[MirroredTopic] = set()
@@ -243,18 +232,14 @@ class MirrorTask:
                 self.assignment_error = None
             except LogError as error:
                 self.assignment_error = Problem.of(error)
-            ours = dict.fromkeys(
-                partition.topic
+            watched = dict.fromkeys(
+                topic
                 for partition in self.partitions.values()
+                if ((topic := partition.topic).refusal is None and topic in loop_free)
                 # A refused topic is watched if it was mirrored and its settings are known.
-                if (partition.topic.refusal is None and partition.topic in loop_free)
-                or (
-                    partition.topic.refusal
-                    and partition.position
-                    and partition.topic.source.info.topic_id
-                )
+                or (topic.refusal and partition.position and topic.source.info.topic_id)
             )
-            topics = [*ours]
+            topics = [*watched]
             await self._provisioner.provision(topics)
             is_settled = all(
                 topic.accepts(0) or topic.blocker or topic.is_suspended for topic in topics
@@ -281,28 +266,28 @@ class MirrorTask:
         return {topic for topic in topics if topic not in loops}
 
     async def _release_marks(self) -> None:
-        if self._has_rules and self._context.workload.is_leader:
+        if self._has_rules and self.context.workload.is_leader:
             looping = {name for name, topic in self.topics.items() if topic.loop}
-            await self._ownership.release(looping, self.roster)
+            await self._ownership.release(looping, self.context.workload.roster)
 
     def _list_old_rules(self) -> None:
         """Have the topics of old processes listed too, to show partitions that nobody copies."""
-        if (old_rules := self.roster.old_rules(self.source)) != self._old_rules:
+        if (old_rules := self.context.workload.roster.old_rules(self.source)) != self._old_rules:
             self._old_rules = old_rules
             for upstream in self.router.upstreams:
                 self._ask_for_topics(upstream)
 
     async def _take_partitions(self) -> None:
         """Begin to mirror the partitions that are ours; raises LogError."""
-        workload = self._context.workload
+        workload = self.context.workload
         counts = {name: topic.source.info.partition_count for name, topic in self.topics.items()}
         await workload.register(self.source, counts)
-        self._conflicts.note(self.topics.values(), self.roster)
+        self._conflicts.note(self.topics.values(), workload.roster)
         self._list_old_rules()
         for name, topic in self.topics.items():
             for number in range(min(counts.get(name, 0), topic.source.info.partition_count)):
                 tp = (name, number)
-                if tp not in self.partitions and workload.owns(self.source, *tp):
+                if tp not in self.partitions and self.owns(*tp):
                     partition = self._revoked.get(tp)
                     if partition is None or partition.topic is not topic:
                         partition = Partition(topic, number, self.router.transitions, now_s())
@@ -330,19 +315,11 @@ class MirrorTask:
                 self.copier.start_soon(partition)
 
     async def _keep_finding_missing(self) -> None:
-        context = self._context
         while True:
             await asyncio.sleep(PROVISION_S)
             await self._conflicts.look_for_rivals()
             try:
-                self.missing = await find_missing_topics(
-                    context.log,
-                    context.workload,
-                    context.stores,
-                    context.rules,
-                    self.source,
-                    self.listing,
-                )
+                self.missing = await self.stored.find_missing()
             except LogError as error:
                 log.warning("mirror.topics_unknown", error=str(error))
 

@@ -18,7 +18,6 @@ from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.positions.store import PositionStores
 from streams.mirror.protocol.queries import Json
 from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
@@ -34,15 +33,8 @@ CLOCK_SKEW_MS: Final = 60_000  # records this close to expiry do not count
 class TrimCheck:
     """Asks and answers. A partition is asked about when its start moves, and while it lacks any."""
 
-    def __init__(
-        self,
-        log_: Log,
-        stores: PositionStores,
-        inspector: Inspector,
-        tasks: Mapping[str, MirrorTask],
-    ) -> None:
+    def __init__(self, log_: Log, inspector: Inspector, tasks: Mapping[str, MirrorTask]) -> None:
         self._log = log_
-        self._stores = stores
         self._inspector = inspector
         self._tasks = tasks
         self._harmless: WeakKeyDictionary[Partition, tuple[str, int]] = WeakKeyDictionary()
@@ -70,7 +62,7 @@ class TrimCheck:
                     if partition.evidence.trimmed:
                         partition.note_check(Trimmed())
                 elif partition.request is not None:
-                    offset = self._stores.of(source).offset_map(tp).to_source(start)
+                    offset = task.context.stores.of(source).offset_map(tp).to_source(start)
                     if self._harmless.get(partition) != (topic.target_id, offset):
                         moved[topic][partition] = offset
         return moved

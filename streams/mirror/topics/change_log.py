@@ -1,6 +1,6 @@
 """Logs and audits changes to the target cluster, before they are made."""
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import Any, Final
 
 import structlog
@@ -14,32 +14,32 @@ from streams.mirror.topics.plan import Change
 
 log = structlog.get_logger(__name__)
 
-Audit = Callable[[str, Any], Awaitable[object]]
-"""Appends an act with its content to the audit log; raises LogError."""
-
 _FAILED_MAX: Final = 100_000
 
 
 class ChangeLog:
     """Records a change once, however often Kafka refuses it."""
 
-    def __init__(self, audit: Audit) -> None:
-        self._audit = audit
+    def __init__(self, log_: Log, region: str, node: str) -> None:
+        self._log = log_
+        self._region = region
+        self._node = node
         self._failed: set[str] = set()
 
     async def announce(self, changes: Iterable[Change]) -> None:
         """Audit changes; if that raises LogError, they must not be made."""
         await self._write("mirror change", [c for c in changes if repr(c) not in self._failed])
 
-    async def conclude(self, made: Iterable[Change], failed: Sequence[Change]) -> None:
-        """Log what was made, and take back in the audit log what was not."""
+    async def conclude(self, changes: Sequence[Change], made: Container[tuple[str, str]]) -> None:
+        """Log the changes whose topic and kind are in `made`; audit the others as failed."""
         retried = []
-        for change in made:
-            log.info("mirror.topic_changed", **change._asdict())
-            if repr(change) in self._failed:
-                self._failed.remove(repr(change))
-                retried.append(change)
-        news = [change for change in failed if repr(change) not in self._failed]
+        for change in changes:
+            if change[:2] in made:
+                log.info("mirror.topic_changed", **change._asdict())
+                if repr(change) in self._failed:
+                    self._failed.remove(repr(change))
+                    retried.append(change)
+        news = [c for c in changes if c[:2] not in made and repr(c) not in self._failed]
         if len(self._failed) < _FAILED_MAX:
             self._failed.update(map(repr, news))
         try:
@@ -61,8 +61,6 @@ class ChangeLog:
         if entries:
             await self._audit(act, entries)
 
-
-async def audit(log_: Log, region: str, node: str, act: str, content: Any) -> None:
-    """Record in the region's audit log what a node's mirror does; raises LogError."""
-    fields = {"node": node, "who": "mirror", "right": "Kafka", "act": act}
-    await write_act(log_, region, wall_ms() / 1_000, fields, content)
+    async def _audit(self, act: str, entries: list[dict[str, Any]]) -> None:
+        fields = {"node": self._node, "who": "mirror", "right": "Kafka", "act": act}
+        await write_act(self._log, self._region, wall_ms() / 1_000, fields, entries)

@@ -10,8 +10,8 @@ from connectors.log import Log
 from schemas.errors import LogError
 from streams.kafka_access import sources_of_group
 from streams.mirror.model.timing import now_s
-from streams.mirror.rules.overrides import find_overrides
-from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.store import RuleStore
+from streams.mirror.settings import MirrorSettings
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.topics.topic import MirroredTopic
 
@@ -21,20 +21,19 @@ GROUPS_S: Final = 20.0  # between looks at the cluster's consumer groups
 
 
 class Conflicts:
-    """For the topics of one source region; `group_id` is that of the process's consumer group."""
+    """For the topics of one source region."""
 
-    def __init__(self, log_: Log, rules: Rules, region: str, source: str, group_id: str) -> None:
+    def __init__(self, log_: Log, settings: MirrorSettings, rules: RuleStore, source: str) -> None:
         self._log = log_
+        self._settings = settings
         self._rules = rules
-        self._region = region
         self._source = source
-        self._group_id = group_id
         self._rival_groups: list[str] = []
         self._looked_s = -math.inf
 
     def note(self, topics: Iterable[MirroredTopic], roster: Roster) -> None:
         """Give each topic the conflicts that concern it."""
-        overrides = find_overrides(self._region, self._rules.configured, self._rules.stored)
+        overrides = self._rules.overrides()
         excluded = {
             o.topic: o.text for o in overrides if o.source == self._source and o.is_excluded
         }
@@ -50,10 +49,8 @@ class Conflicts:
 
     async def look_for_rivals(self) -> None:
         """A file with other sources has another group, but the same claims in `dwcp.mirror`."""
-        if (
-            not sources_of_group(self._region, self._group_id)
-            or now_s() < self._looked_s + GROUPS_S
-        ):
+        region, group_id = self._settings.region, self._settings.group_id
+        if not sources_of_group(region, group_id) or now_s() < self._looked_s + GROUPS_S:
             return
         self._looked_s = now_s()
         try:
@@ -65,7 +62,5 @@ class Conflicts:
         self._rival_groups = sorted(
             group
             for group, has_members in active.items()
-            if has_members
-            and group != self._group_id
-            and self._source in sources_of_group(self._region, group)
+            if has_members and group != group_id and self._source in sources_of_group(region, group)
         )

@@ -16,6 +16,7 @@ from streams import topics as own_topics
 from streams.mirror.inspection.inspector import bounds_of
 from streams.mirror.model.problems import TOPIC_BLOCKED, Cause, Problem
 from streams.mirror.model.retention import (
+    TIMESTAMP_TYPE,
     Settings,
     altering_settings,
     describe_differences,
@@ -26,7 +27,6 @@ from streams.mirror.topics.acl_store import AclStore
 from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.ownership import TopicOwnership
 from streams.mirror.topics.plan import (
-    Change,
     TargetCluster,
     TargetTopic,
     TopicPlan,
@@ -117,10 +117,7 @@ class Provisioner:
                 self._on_checked(topic, None)
             if topic.is_suspended and description and self._ownership.is_known(topic):
                 # The timestamp type changes only records that are written.
-                settings = {
-                    **description.effective_settings,
-                    "message.timestamp.type": "CreateTime",
-                }
+                settings = {**description.effective_settings, TIMESTAMP_TYPE: "CreateTime"}
                 self._on_checked(topic, await self._damage(topic, settings))
             if topic.refusal is None and (description or not topic.rule.paused):
                 targets[topic] = TargetTopic(description)
@@ -219,7 +216,7 @@ class Provisioner:
         except LogError as error:
             failed = self._acls_failed(with_acls, error)
             plans = {topic: plan for topic, plan in plans.items() if topic not in failed}
-        created = await self._create({t: plan for t, plan in plans.items() if plan.creation})
+        created = await self._create(plans)
         made.update((topic.target_name, "topic") for topic in created)
         for topic, plan in plans.items():
             try:
@@ -232,14 +229,8 @@ class Provisioner:
                     await self._finish(topic, plan, accepted)
             except LogError as error:
                 self._fail([topic], error)
-        await self._conclude(changes, made)
+        await self._change_log.conclude(changes, made)
         return created
-
-    async def _conclude(self, changes: Sequence[Change], made: set[tuple[str, str]]) -> None:
-        await self._change_log.conclude(
-            [change for change in changes if change[:2] in made],
-            [change for change in changes if change[:2] not in made],
-        )
 
     async def _create(self, plans: Plans) -> list[MirroredTopic]:
         specs = {topic: plan.creation for topic, plan in plans.items() if plan.creation}
@@ -330,9 +321,8 @@ class Provisioner:
     ) -> tuple[set[MirroredTopic], dict[MirroredTopic, LogError]]:
         """Return the topics that never held a record, and those of which that is not known."""
         unwritten, errors = set(), {}
-        for topic, answers in (
-            await self._bounds([t for t in topics if not t.has_records])
-        ).items():
+        bounds = await self._bounds([topic for topic in topics if not topic.has_records])
+        for topic, answers in bounds.items():
             if any(isinstance(a, PartitionOffsets) and a.high_watermark for a in answers):
                 topic.has_records = True
             elif failures := [answer for answer in answers if isinstance(answer, LogError)]:
@@ -400,7 +390,7 @@ def _note_refused(
     topic.refused_settings = earlier | {(name, tried[name]): why for name, why in refused.items()}
     is_needed = any(
         not is_harmless(name, value, topic.source, effective)
-        or (name == "message.timestamp.type" and effective.get(name) != value)
+        or (name == TIMESTAMP_TYPE and effective.get(name) != value)
         for name, value in topic.refused_settings
     )
     topic.retry_settings_s = now_s() + (RETRY_SETTINGS_S if is_needed else RETRY_HARMLESS_S)

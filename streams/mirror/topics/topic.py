@@ -116,9 +116,8 @@ class MirroredTopic:
     @property
     def expires_with_source(self) -> bool:
         """Whether the mirror topic's retention is at least that of the source."""
-        if self.target is None:
-            return False
-        return not any(text.startswith(Cause.SHORTER_RETENTION) for text in self.warnings)
+        is_shorter = any(text.startswith(Cause.SHORTER_RETENTION) for text in self.warnings)
+        return self.target is not None and not is_shorter
 
     @property
     def has_size_limit(self) -> bool:
