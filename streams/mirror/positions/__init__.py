@@ -7,10 +7,11 @@ of `dwcp.mirror`, its slot. Each record is mirrored exactly once because of thes
    between the two repeats or loses records. `PositionStore._transact`
 2. A writer commits to a slot only under a claim, which fences all earlier writers but those of its
    own group generation, whose partitions are other ones. Otherwise the old and the new owner of a
-   partition both write it. `PositionStore._claim`; `Claim.forbids` keeps it true under compaction
-3. Positions are read up to the claim's own offset. The end that a broker tells may lie before an
-   open transaction of another source's writer, or come from a leader that was replaced; the
-   predecessor's last commit would be repeated. `PositionStore.claim`
+   partition both write it. `PositionStore._claim`. Compaction may remove the later claim, so
+   another writer's record under one of our keys fences us too. `connectors.kafka.claims`
+3. Positions are read up to the claim's own offset, not to the end that a broker tells: an open
+   transaction or a replaced leader can make that too low. Otherwise the predecessor's last commit
+   is missed and repeated. `PositionStore.claim`
 4. A failed transaction ends the writer and all its claims, even if its caller was cancelled. A
    commit without an answer may have happened, and only a new claim finds out.
    `PositionStore._watching`, `PositionStore._shielded`

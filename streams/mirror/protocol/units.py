@@ -38,14 +38,14 @@ class Range(NamedTuple):
     """All that is committed in [from_offset, to_offset) of a topic's partition, as batches.
 
     Attributes:
-        generation: Of the position that the target asked from.
+        request_id: Of the request that it answers.
         too_large_bytes: Size of the record at `to_offset`, if the partition cannot go on for it.
         leader_epoch: Of the entry before `to_offset`.
     """
 
     topic: str
     partition: int
-    generation: int
+    request_id: int
     from_offset: int
     to_offset: int
     batches: Sequence[bytes]
@@ -56,6 +56,9 @@ class Range(NamedTuple):
     def size_bytes(self) -> int:
         """Size of its batches."""
         return sum(map(len, self.batches))
+
+
+_LINK_FIELDS: Final = tuple("generation" if f == "request_id" else f for f in Range._fields)
 
 
 def largest_batch(ranges: Sequence[Range]) -> int:
@@ -186,11 +189,13 @@ class UnitReader:
 
 
 def _pack(ranges: Sequence[Range], capabilities: frozenset[str]) -> bytes:
-    return encode_bare("MirrorUnit", {"ranges": [one._asdict() for one in ranges]}, capabilities)
+    records = [dict(zip(_LINK_FIELDS, part, strict=True)) for part in ranges]
+    return encode_bare("MirrorUnit", {"ranges": records}, capabilities)
 
 
 def _unpack(plain: bytes, capabilities: frozenset[str]) -> list[Range]:
     try:
-        return [Range(**one) for one in decode_bare("MirrorUnit", plain, capabilities)["ranges"]]
+        records = decode_bare("MirrorUnit", plain, capabilities)["ranges"]
     except EventError as error:
         raise MalformedMessageError(f"MirrorUnit: {error}") from error
+    return [Range(request_id=record.pop("generation"), **record) for record in records]

@@ -172,7 +172,7 @@ class Shipper:
 
     def _flight_of(self, part: Range) -> Flight | None:
         flight = self.flights.get((part.topic, part.partition))
-        return flight if flight is not None and flight.request_id == part.generation else None
+        return flight if flight is not None and flight.request_id == part.request_id else None
 
     def _ranges(self, fetches: Sequence[FetchedBatches]) -> dict[Traffic, list[Range]]:
         ranges: dict[Traffic, list[Range]] = {}

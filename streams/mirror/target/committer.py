@@ -180,7 +180,7 @@ class Committer:
         current, time_s, time_ms = [], now_s(), wall_ms()
         for partition, part in parts.items():
             slot, tp = self._slot_of(partition), partition.tp
-            if part.generation == partition.request_id:
+            if part.request_id == partition.request_id:
                 current.append(partition)
             else:
                 slot.start_wanted.set()

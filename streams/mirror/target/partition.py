@@ -288,7 +288,7 @@ class Partition:
         Raises:
             MalformedMessageError: It does not continue the last one.
         """
-        if part.generation != self.request_id or self.phase is not Phase.COPYING:
+        if part.request_id != self.request_id or self.phase is not Phase.COPYING:
             return False
         if self._next_offset not in (None, part.from_offset):
             raise MalformedMessageError(
@@ -361,7 +361,7 @@ class Partition:
     ) -> None:
         """Take the outcome of `next_write`."""
         self.totals = self.totals.plus(written.batches, now_ms)
-        if part.generation != self.request_id:
+        if part.request_id != self.request_id:
             self.load(position, now_s)
             return
         self.warnings = self._warnings_after(part)

@@ -185,20 +185,20 @@ class Upstream:
         This range is tried again instead, and the partition restarts once that works.
         """
         async with self._turns.setdefault(partition, asyncio.Lock()):
-            request_id = part.generation
+            request_id = part.request_id
             while partition.request_id == request_id:
                 try:
                     batches = await self._schemas.translated(
                         partition.topic.rule, part.topic, part.batches
                     )
                 except SchemaRegistryError as error:
-                    if partition.request_id == part.generation:
+                    if partition.request_id == part.request_id:
                         partition.wait_for_registry(Problem.of(error), now_s())
                         request_id = partition.request_id
                         self._task.on_reports()
                     await asyncio.sleep(REGISTRY_RETRY_S)
                 else:
-                    if partition.request_id == part.generation:
+                    if partition.request_id == part.request_id:
                         self._task.on_range(partition, part._replace(batches=batches))
                     elif partition.request_id == request_id:
                         partition.rewind()
