@@ -16,8 +16,7 @@ from connectors.kafka import faust_transport
 from connectors.kafka.clients import FETCH_WAIT_MS
 from connectors.kafka.error_codes import broker_error, explain
 from schemas.errors import LogUnavailableError
-from streams.state.io.owned_partition import FOLDED
-from streams.state.io.restore import UNREADABLE
+from streams.topics import FOLDED, UNREADABLE
 
 QUEUED_MAX: Final = 64  # events that wait for an agent; more come at Faust's own pace
 CONFIRM_S: Final = 5.0  # for the group coordinator's answer

@@ -29,6 +29,10 @@ LOG: Final = "dwcp.log"  # entries of consensus groups, one group a partition
 LOG_SNAPSHOTS: Final = "dwcp.log.snapshots"
 SERVICE_LOGS: Final = "dwcp.wal."  # prefix of the consensus logs of services
 
+FOLDED: Final = (STATE, REPLICA)  # what entities are made of
+UNREADABLE: Final = (("dwcp.unreadable", b""),)
+"""The headers of what a consumer of those delivers in place of a damaged record: replay it."""
+
 RECORD_BYTES_MAX: Final = 1 << 20  # producers split their batches below this
 SHIPPED_BYTES_MAX: Final = 8 << 20  # what the link carries at most: topics may be set up to it
 DEADLETTER_VALUE_BYTES_MAX: Final = 900_000

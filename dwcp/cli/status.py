@@ -53,7 +53,8 @@ def _show(nodes: list[dict[str, Any]]) -> None:
             console.print(f"  {problem}", style="red")
         for doubt in _doubts(node):
             console.print(f"  {doubt}", style="yellow")
-        console.print(_node_table(node))
+        if node["modules"].get("state", {}).get("health") != "off":
+            console.print(_node_table(node))
         if node["links_out"]:
             console.print(_link_table(node))
             for link in node["links_out"]:

@@ -3,7 +3,6 @@
 from pydantic import Field
 
 from dwcp.config.access import Section
-from streams.links.io.baselines import BaselineSettings
 
 
 class BaselineConfig(Section):
@@ -15,12 +14,3 @@ class BaselineConfig(Section):
     size_kib: int = Field(100, ge=1, le=1_024, description="size of one baseline")
     memory_mib: int = Field(16, ge=1, le=1_024, description="baseline cache size per region")
     chain_max: int = Field(10, ge=0, le=100, description="maximum deltas between full baselines")
-
-    @property
-    def limits(self) -> BaselineSettings:
-        """What the node has to keep to."""
-        return BaselineSettings(
-            size_bytes=self.size_kib << 10,
-            memory_bytes=self.memory_mib << 20,
-            chain_max=self.chain_max,
-        )

@@ -205,7 +205,7 @@ _PLACES: Final = {
         "changes per POST; more get 400",
     ),
     "http.watchers": (
-        "streams.web.routes:WATCHERS_MAX",
+        "streams.web.state.routes:WATCHERS_MAX",
         "watching clients; more get 503",
     ),
     "http.watch_pending": (

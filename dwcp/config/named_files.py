@@ -21,7 +21,6 @@ from dwcp.config.kafka_client import KafkaClientConfig, OAuthConfig
 from dwcp.config.key_stores import broker_context, tls_inputs, trusting_context
 from dwcp.inputs.files import read_bytes
 from schemas.errors import ConfigError
-from transport.aio.tls import LinkTls, TlsFiles
 
 # The module that a mechanism needs, and the extra that installs it.
 _EXTRAS: Final = {
@@ -52,6 +51,8 @@ def file_problems(config: Any, invalid_fields: Collection[str]) -> Iterator[Conf
             problems += raised_by(_check_pair, f"{prefix}key", paths["cert"], paths["key"])
             is_link = prefix == "link.tls." and "ca" in paths
             if is_link and not problems and not {"region", "cluster"} & {*invalid_fields}:
+                from transport.aio.tls import LinkTls, TlsFiles  # noqa: PLC0415 - only with links
+
                 problems += raised_by(LinkTls, TlsFiles(**paths), config.cluster, config.region)
         yield from problems
 

@@ -1,8 +1,8 @@
-"""Who gets in where: builds what a configuration says about links, HTTP and Kafka."""
+"""Who gets in where: builds what a configuration says about HTTP and Kafka."""
 
 import ssl
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Literal
+from typing import Any, Literal
 
 import structlog
 
@@ -18,35 +18,8 @@ from streams.web.server.bounds import WebLimits
 from streams.web.server.forwarding import Neighbours
 from streams.web.server.guard import Guard, GuardSettings
 from transport.aio.reloaded import Reloaded
-from transport.aio.tls import LinkTls, TlsFiles
 
 log = structlog.get_logger(__name__)
-
-EXPIRES_SOON_DAYS: Final = 14
-_DAY_S: Final = 86_400
-
-
-def link_tls(config: RegionConfig) -> LinkTls | None:
-    """Return how links are encrypted; None, said loudly, when they are not.
-
-    Raises:
-        ConfigError: A file cannot be used.
-    """
-    files = config.link.tls
-    if files.ca is not None and files.cert is not None and files.key is not None:
-        tls = LinkTls(TlsFiles(files.ca, files.cert, files.key), config.cluster, config.region)
-        days_left = tls.to_json()["expires_in_s"] / _DAY_S
-        if days_left < EXPIRES_SOON_DAYS:  # a node that runs may be renewed: it is no reason to end
-            log.warning("link.certificate_ends", days_left=round(days_left, 1))
-        return tls
-    if config.is_linked:
-        log.warning(
-            "link.PLAIN",
-            listen=config.link.listen,
-            text="links are NOT encrypted and peers prove nothing: whoever reaches this port reads "
-            "and writes our state (link.plain: true; `dwcp certs` makes certificates)",
-        )
-    return None
 
 
 def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:

@@ -6,53 +6,42 @@ is held there: an aiokafka lane, as Faust would share the topic's partition out 
 
 import asyncio
 import contextlib
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 import structlog
 
 from connectors.log import Log
+from dwcp.node.module import Node, Server
+from dwcp.node.tasks import add_task, failing
 from schemas.errors import LogError
 from streams import topics
-from streams.links.io.baselines import Baselines
+from streams.links.io.baselines import Baselines, BaselineSettings
+from streams.links.io.outbound_settings import OutboundSettings
 from streams.web.baselines import add_routes
 
 log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 1.0
 
-Fail = Callable[[BaseException], None]
+
+def make_baselines(node: Node, senders: Sequence[OutboundSettings]) -> Baselines:
+    """Make what a node holds, and sends to the peers of `senders`."""
+    config, limits = node.config, node.config.baselines
+    settings = BaselineSettings(limits.size_kib << 10, limits.memory_mib << 20, limits.chain_max)
+    return Baselines(config.region, config.node_name, node.log, senders, settings)
 
 
-def join_app(app: Any, baselines: Baselines, log_: Log, interval_s: float, fail: Fail) -> None:
-    """Add the lanes and routes to a Faust app.
-
-    Args:
-        app: The app; not started.
-        baselines: Loaded.
-        log_: The region's log.
-        interval_s: Time between baselines; 0: only on request.
-        fail: Told of errors that must end the node.
-    """
+def add_baselines(node: Node, server: Server, baselines: Baselines) -> None:
+    """Add the lanes and routes to the node's Faust app."""
 
     async def keep_directory() -> None:
-        try:
-            await follow(baselines, log_)
-        except Exception as error:
-            fail(error)
-            raise
+        await follow(baselines, node.log)
 
-    async def take_baselines() -> None:
-        try:
-            await baselines.make()
-        except Exception as error:
-            fail(error)
-            raise
-
-    app.task(keep_directory)
-    if interval_s:
-        app.timer(interval=interval_s)(take_baselines)
-    add_routes(app.web.web_app, baselines)
+    add_task(server.app, keep_directory, node.fail)
+    if node.config.hde.enabled and (interval_s := node.config.baselines.interval_s):
+        server.app.timer(interval=interval_s)(failing(baselines.make, node.fail))
+    add_routes(server.web, baselines)
 
 
 async def follow(baselines: Baselines, log_: Log, retry_s: float = RETRY_S) -> None:

@@ -1,18 +1,17 @@
-"""Other regions' clusters that a node reads itself: fallbacks, and sources without a node."""
+"""The peers' clusters, which a node reads itself while their links are down."""
 
-import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
 from connectors.kafka.log import KafkaLog
-from dwcp.config.region import KafkaConfig, RegionConfig
+from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client
 from dwcp.node.links import mirror_through_tunnels
+from dwcp.node.tasks import Fail, running
 from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
 from streams.mirror.mirror import Mirror
-from streams.mirror.routes.direct import DirectSource
 from streams.mirror.routes.fallback import copy_from_kafka
 
 
@@ -25,8 +24,10 @@ class Fallbacks:
         mirror: Copies topics from the same clusters, independently of state.
     """
 
-    def __init__(self, config: RegionConfig, settings: FallbackSettings, mirror: Mirror) -> None:
-        self._mirror = mirror if config.mirror.enabled else None
+    def __init__(
+        self, config: RegionConfig, settings: FallbackSettings, mirror: Mirror | None
+    ) -> None:
+        self._mirror = mirror
         self._settings = settings
         self._logs = {
             peer: KafkaLog(kafka_client(kafka, f"fallback.kafka.{peer}"))
@@ -34,13 +35,6 @@ class Fallbacks:
             if peer != config.region
         }
         self._fallbacks = {p: KafkaFallback(settings, p, log) for p, log in self._logs.items()}
-        self._source_logs: list[KafkaLog] = []
-        self._sources: list[DirectSource] = []
-        for name, source in config.mirror.sources.items():
-            kafka = KafkaConfig(bootstrap=source.bootstrap, client=source.client)
-            self._source_logs.append(log := KafkaLog(kafka_client(kafka, f"mirror.sources.{name}")))
-            prefix = f"{config.region}." if source.reverse_prefix is None else source.reverse_prefix
-            self._sources.append(DirectSource(mirror, name, log, prefix))
 
     def to_json(self) -> dict[str, Any]:
         """Return the state of each, as JSON values."""
@@ -58,29 +52,18 @@ class Fallbacks:
         return peer in settings.exchange.peers.linked and not settings.exchange.has_session(peer)
 
     @contextlib.asynccontextmanager
-    async def running(self, fail: Callable[[BaseException], None]) -> AsyncIterator[None]:
+    async def running(self, fail: Fail) -> AsyncIterator[None]:
         """Run them, and the exchange that chooses all routes; `fail` is told of bugs."""
-
-        def ended(task: asyncio.Task[None]) -> None:
-            if not task.cancelled() and (error := task.exception()) is not None:
-                fail(error)
-
-        tasks = [asyncio.create_task(one.run()) for one in self._fallbacks.values()]
-        tasks.append(asyncio.create_task(self._settings.exchange.run()))
-        if self._mirror is not None:
-            tunnelling = mirror_through_tunnels(self._mirror, self._settings.exchange)
-            tasks.append(asyncio.create_task(tunnelling))
-            tasks += [asyncio.create_task(source.run()) for source in self._sources]
+        exchange, mirror = self._settings.exchange, self._mirror
+        jobs = [*(fallback.run() for fallback in self._fallbacks.values()), exchange.run()]
+        if mirror is not None:
+            jobs.append(mirror_through_tunnels(mirror, exchange))
             for peer, log in self._logs.items():
                 when = (self._settings.after_s, partial(self._is_cut_off, peer))
-                tasks.append(asyncio.create_task(copy_from_kafka(self._mirror, peer, log, *when)))
-        for task in tasks:
-            task.add_done_callback(ended)
+                jobs.append(copy_from_kafka(mirror, peer, log, *when))
         try:
-            yield
+            async with running(jobs, fail):
+                yield
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            for log in (*self._logs.values(), *self._source_logs):
+            for log in self._logs.values():
                 await log.close()

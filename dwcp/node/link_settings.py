@@ -1,13 +1,46 @@
 """From the configuration of links to what the transport needs."""
 
-from dwcp.config.region import HdeConfig, LinkConfig
+from typing import Final
+
+import structlog
+
+from dwcp.config.region import HdeConfig, LinkConfig, RegionConfig
 from streams.links.shaping import Shape, shape_of
 from transport.aio.options import SocketOptions, send_buffer_bytes_max
 from transport.aio.stream_pool import StreamSettings
+from transport.aio.tls import LinkTls, TlsFiles
 from transport.amst.limits import SchedulerLimits
 from transport.amst.stream_count import StreamLimits
 from transport.hde.flow import FlowSettings, NodeMemory
 from transport.session.events import LinkSettings
+
+log = structlog.get_logger(__name__)
+
+EXPIRES_SOON_DAYS: Final = 14
+_DAY_S: Final = 86_400
+
+
+def link_tls(config: RegionConfig) -> LinkTls | None:
+    """Return how links are encrypted; None, said loudly, when they are not.
+
+    Raises:
+        ConfigError: A file cannot be used.
+    """
+    files = config.link.tls
+    if files.ca is not None and files.cert is not None and files.key is not None:
+        tls = LinkTls(TlsFiles(files.ca, files.cert, files.key), config.cluster, config.region)
+        days_left = tls.to_json()["expires_in_s"] / _DAY_S
+        if days_left < EXPIRES_SOON_DAYS:  # a node that runs may be renewed: it is no reason to end
+            log.warning("link.certificate_ends", days_left=round(days_left, 1))
+        return tls
+    if config.is_linked:
+        log.warning(
+            "link.PLAIN",
+            listen=config.link.listen,
+            text="links are NOT encrypted and peers prove nothing: whoever reaches this port reads "
+            "and writes our state (link.plain: true; `dwcp certs` makes certificates)",
+        )
+    return None
 
 
 def stream_settings(link: LinkConfig) -> StreamSettings:

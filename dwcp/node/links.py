@@ -1,4 +1,4 @@
-"""The channels that a node's features have on every link."""
+"""Joins a node's features to its links: their channels, tunnels and the exchange of state."""
 
 from dataclasses import dataclass
 from functools import partial
@@ -7,12 +7,15 @@ from dwcp.config.region import RegionConfig
 from streams.gossip.io.exchange import Exchange, ExchangeSettings
 from streams.gossip.io.receiver import StateReceiver
 from streams.gossip.io.sender import StateSender
+from streams.gossip.io.status import silence
+from streams.gossip.routes import OriginPartition
 from streams.links.channel import InboundFactory, OutboundFactory
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes import tunnel as tunnelled
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
 from streams.move.io.channel import ImageReceiver, ImageSender
 from streams.move.io.mover import Mover
+from streams.state.io.transaction_monitor import TransactionMonitor
 from streams.verify.io.channel import VerifyClient, VerifyServer
 from streams.verify.io.verifier import Verifier
 
@@ -26,7 +29,7 @@ class LinkChannels:
 
 
 def link_channels(
-    config: RegionConfig, exchange: Exchange, verifier: Verifier, mover: Mover, mirror: Mirror
+    exchange: Exchange, verifier: Verifier, mover: Mover, mirror: Mirror | None
 ) -> LinkChannels:
     """Return the channels of the features that are enabled."""
     pairs: list[tuple[InboundFactory, OutboundFactory]] = [
@@ -34,7 +37,7 @@ def link_channels(
         (partial(VerifyClient, verifier), partial(VerifyServer, verifier)),
         (partial(ImageReceiver, mover), partial(ImageSender, mover)),
     ]
-    if config.mirror.enabled:
+    if mirror is not None:
         pairs.append((partial(MirrorReceiver, mirror), partial(MirrorSender, mirror)))
     return LinkChannels([inbound for inbound, _ in pairs], [outbound for _, outbound in pairs])
 
@@ -55,3 +58,12 @@ def exchange_settings(config: RegionConfig) -> ExchangeSettings:
         relays=config.fallback.relays,
         is_gossip_enabled=config.gossip.enabled,
     )
+
+
+def obstacle(
+    exchange: Exchange, transactions: TransactionMonitor, origin: str, partition: int
+) -> str:
+    """Say what holds back an origin's changes to a partition; empty if nothing is known."""
+    if origin == exchange.region:
+        return transactions.cause(partition)
+    return silence(exchange, OriginPartition(origin, partition))

@@ -1,19 +1,16 @@
-"""The mirror as a part of the node: made from the configuration, run beside the Faust app."""
+"""What a node needs of the mirror even while that is off: its rules, and saying that it is off."""
 
 from collections import ChainMap
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import Log
 from dwcp.config.region import RegionConfig
-from streams.app import AppSettings, follow_assignment, nodes
+from streams.app import nodes
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import publish_switch
 from streams.ownership.assignment import MIRROR
-from streams.web.mirror import add_routes
-from streams.web.server.forwarding import Forwarder
 
 
 def make_mirror(config: RegionConfig, log_: Log, peers: dict[str, Any]) -> Mirror:
@@ -32,11 +29,6 @@ def make_mirror(config: RegionConfig, log_: Log, peers: dict[str, Any]) -> Mirro
     return Mirror(settings, log_, config.mirror.rules(config.region), config.mirror.homes())
 
 
-def with_label(settings: AppSettings, mirror: Mirror) -> AppSettings:
-    """Let the node tell its consumer group what its file selects."""
-    return replace(settings, roles=settings.roles | {str(mirror.label)})
-
-
 def announce_mirror(app: Any, log_: Log, *, is_enabled: bool) -> None:
     """Publish whether this node or another of the region runs the mirror, while the app runs."""
 
@@ -48,24 +40,3 @@ def announce_mirror(app: Any, log_: Log, *, is_enabled: bool) -> None:
         await publish_switch(log_, runs_anywhere)
 
     app.task(publish_mirror_switch)
-
-
-def join_mirror(
-    app: Any,
-    mirror: Mirror,
-    region: str,
-    forwarder: Forwarder,
-    fail: Callable[[BaseException], None],
-) -> None:
-    """Run the mirror while the app does, and add its routes; `fail` is told of bugs."""
-
-    async def mirror_topics() -> None:
-        try:
-            await mirror.run()
-        except Exception as error:
-            fail(error)
-            raise
-
-    follow_assignment(app, mirror.assign)
-    app.task(mirror_topics)
-    add_routes(app.web.web_app, mirror, region, forwarder)

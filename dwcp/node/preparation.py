@@ -1,6 +1,7 @@
 """What has to be there before a node starts: its folder and its topics."""
 
 import time
+from collections.abc import Collection
 from typing import Final
 
 import structlog
@@ -14,8 +15,7 @@ from dwcp.deprecated.topics import upgrade_topics
 from schemas.errors import ConfigError
 from streams.audit import write_act
 from streams.kafka_access import node_access
-from streams.state.io.merged_topic import MergedTopic
-from streams.topics import STATE, TopicSettings, merged_spec, topic_specs
+from streams.topics import BASELINES, MIRROR, STATE, TopicSettings, topic_specs
 
 log = structlog.get_logger(__name__)
 
@@ -44,24 +44,23 @@ async def record_start(config: RegionConfig, log_: KafkaLog) -> None:
     await write_act(log_, config.region, time.time(), act, settings)
 
 
-async def start_merged(config: RegionConfig, merged: MergedTopic, copies: int) -> None:
-    """Turn the topic of merged entities on, if it is wanted; its trouble stops nothing else."""
-    state = config.state
-    if state.merged_topic and state.enabled:
-        settings = TopicSettings(state.partition_count, copies, state.retention_hours)
-        await merged.start(merged_spec(settings))
-
-
-async def prepare_topics(config: RegionConfig, log_: KafkaLog) -> int:
-    """Create what is missing, say what is weaker than asked for, and return the copies of a topic.
+async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection[str]) -> int:
+    """Create those of the named topics that are missing, and return the replication factor.
 
     Raises:
         TopicMismatchError: A topic is there, but not as it has to be.
         ConfigError: This Kafka belongs to another region.
     """
-    access, state = node_access(config.region, config.group.id), config.state
+    state = config.state
+    access = [
+        right
+        for right in node_access(config.region, config.group.id)
+        if right.kind != "topic" or right.is_prefix or right.name in names
+    ]
     await log_.require_access(access)
-    copies = state.replication_factor or await log_.usual_replication_factor(STATE)
+    existing = await log_.list_topics()
+    model = STATE if STATE in existing else MIRROR  # nodes that only mirror create no state topic
+    copies = state.replication_factor or await log_.usual_replication_factor(model)
     if copies == _PAIR:
         log.warning(
             "topic.two_copies",
@@ -69,11 +68,17 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog) -> int:
             "and state.replication_factor: 3",
         )
     settings = TopicSettings(state.partition_count, copies, state.retention_hours)
-    specs = await upgrade_topics(log_, topic_specs(settings))
-    for warning in await log_.create_topics(specs):
-        log.warning("topic.weaker", text=warning)
+    specs = [spec for spec in topic_specs(settings) if spec.name in names]
+    if BASELINES in names:
+        specs = await upgrade_topics(log_, specs)
+    # Check before creating: with a wrong `state.partition_count`, the new topics would not fit the
+    # old ones, and no setting would fit both.
+    old_specs = [spec for spec in specs if spec.name in existing]
+    for group in (old_specs, [spec for spec in specs if spec not in old_specs]):
+        for warning in await log_.create_topics(group):
+            log.warning("topic.weaker", text=warning)
     await log_.require_access(access)  # of new ones, too
     await claim_region(log_, config.region)
     if config.compliance:
-        check_kafka(await log_.usual_replication_factor(STATE), await log_.quotas())
+        check_kafka(await log_.usual_replication_factor(model), await log_.quotas())
     return copies

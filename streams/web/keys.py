@@ -51,7 +51,9 @@ def add_routes(
         body = await read_json(request)
         subject = check_subject(body.get("subject") if isinstance(body, dict) else None)
         if encryption is None:
-            count, offset, unread = None, 0, (await log_.end_offsets(KEYS_TOPIC))[0]
+            has_topic = await log_.inspect_topics([KEYS_TOPIC])  # not where a node only mirrors
+            count, offset = None, 0
+            unread = (await log_.end_offsets(KEYS_TOPIC))[0] if has_topic else 0
         else:
             count, offset = await encryption.destroy(subject)
             unread = encryption.read_again()

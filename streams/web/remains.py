@@ -5,32 +5,32 @@ The search may take long, so empty lines keep the connection alive until its one
 
 import asyncio
 import json
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
 
 from aiohttp import web
 
 from schemas.errors import LogError
-from streams.clear_text.io.search import RemainsSearch
 from streams.web.keys import check_subject
+from streams.web.server.lines import begin_lines, error_line
 from streams.web.server.paging import whole_number
-from streams.web.state.watching import begin_lines, error_line
 
 SEARCH_S: Final = 300
 SEARCH_S_MAX: Final = 86_400
 ALIVE_S: Final = 5.0
 
+Search = Callable[[str, list[str], float], Awaitable[dict[str, Any]]]
+"""See `streams.clear_text.io.search.RemainsSearch.search`."""
 
-def add_routes(
-    app: web.Application, remains: RemainsSearch, others: Callable[[], list[str]]
-) -> None:
+
+def add_routes(app: web.Application, find_remains: Search, others: Callable[[], list[str]]) -> None:
     """Add the route; `others` returns the other regions that may hold data."""
     searching = asyncio.Lock()  # a search reads whole topics
 
     async def search(subject: str, search_s: int) -> bytes:
         try:
             async with searching:
-                result = await remains.search(subject, others(), search_s)
+                result = await find_remains(subject, others(), search_s)
         except LogError as error:
             return error_line(error.reason, str(error))
         return json.dumps(result).encode() + b"\n"

@@ -1,8 +1,9 @@
-"""HTTP routes of pacing and shares.
+"""HTTP routes of links: their last minutes, pacing and shares.
 
 ============================  ==========================================================
 route                         answer
 ============================  ==========================================================
+GET  /links                   the last minutes of its links, and why they have so many streams
 GET  /links/shape             what this node keeps to, for each peer
 POST /links/shape             changes it until the node ends: {"peer": "iad", "pacing_mbit_s": 50,
                               "shares": {"bulk": 2}}; what is not named stays, no peer: all;
@@ -10,17 +11,28 @@ POST /links/shape             changes it until the node ends: {"peer": "iad", "p
 ============================  ==========================================================
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import structlog
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
 from streams.links.io.outbound_settings import PeerLinks
+from streams.links.io.stream_count import LinkSteering
 from streams.links.shaping import changed
 from streams.web.server.body import is_dry_run, read_json
 
 log = structlog.get_logger(__name__)
+
+
+def add_samples_route(app: web.Application, steerings: Sequence[LinkSteering]) -> None:
+    """Add `GET /links`; `steerings` may grow."""
+
+    async def show(_: web.Request) -> web.Response:
+        links = [steering.to_json() for steering in steerings if steering.samples]
+        return web.json_response({"links": links})
+
+    app.router.add_get("/links", show)
 
 
 def add_routes(app: web.Application, links: Mapping[str, PeerLinks]) -> None:

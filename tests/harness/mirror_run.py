@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -51,6 +52,15 @@ class MirrorRun:
     def get(self, path):
         with urllib.request.urlopen(self.url + path, timeout=60) as answer:  # noqa: S310 - loopback
             return json.load(answer)
+
+    def ask(self, path):
+        """Return the status code and the text of an answer, also of an error."""
+        try:
+            answer = urllib.request.urlopen(self.url + path, timeout=60)  # noqa: S310 - loopback
+        except urllib.error.HTTPError as error:
+            answer = error
+        with answer:
+            return answer.status, answer.read().decode()
 
     def until(self, predicate, what):
         """Wait for a condition, and fail at once if the process ends."""

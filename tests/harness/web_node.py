@@ -18,15 +18,17 @@ from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog
 from streams.consensus.scopes import KeySpaces, Scope
-from streams.node import Gossip
 from streams.state.entity import Entity
 from streams.web.consensus import KeyRoutes
 from streams.web.console import Console, ConsoleSettings, Sources
+from streams.web.console.deadletters import add_dead_letters
+from streams.web.console.entities import add_entities
 from streams.web.metrics import StatusCollector
-from streams.web.routes import Routes
-from streams.web.server.forwarding import Neighbours
+from streams.web.routes import add_routes
+from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.state.global_keys import GlobalKeys
 from streams.web.state.resuming import ResumableWatches
+from streams.web.state.routes import StateRoutes
 from tests.harness.memory_region import MemoryRegion, cancel
 from tests.harness.waiting import until
 
@@ -65,9 +67,8 @@ class WebNode(contextlib.AsyncExitStack):
         registry = CollectorRegistry()
         registry.register(StatusCollector(lambda: self.status))
         self.app = web.Application(client_max_size=body_bytes_max)
-        self.routes = Routes(
-            self.replica, self.producer, lambda: self.status, dict, registry, self.neighbours
-        )
+        add_routes(self.app, lambda: self.status, registry, self.neighbours.residency)
+        self.routes = StateRoutes(self.replica, self.producer, Forwarder(self.neighbours))
         if merged is not None:
             parts = self.log, self.replica, self.routes.forwarder, merged.to_json
             self.routes.resumable = ResumableWatches(*parts)
@@ -78,7 +79,7 @@ class WebNode(contextlib.AsyncExitStack):
             await self.replica.restore()
             await self.enter_async_context(self.region.folding())
         await self.enter_async_context(self.producer)
-        self.push_async_callback(self.routes.close)
+        self.push_async_callback(self.routes.forwarder.close)
         server = TestServer(self.app, socket_factory=lambda *_: self._socket)
         self.client = await self.enter_async_context(TestClient(server))
         return self
@@ -89,8 +90,11 @@ class WebNode(contextlib.AsyncExitStack):
         return task
 
     def add_console(self, status, urls, *, mirror=None, kafka_ui=""):
-        faust, gossip = SimpleNamespace(monitor=Monitor(), agents={}), Gossip(self.replica.store)
-        sources = Sources(faust, self.replica, self.log, gossip, [], lambda: status, mirror)
+        faust = SimpleNamespace(monitor=Monitor(), agents={})
+        sources = Sources(faust, self.region.name, lambda: status, mirror)
+        sources.watchers = self.replica.watchers
+        add_entities(self.app, self.replica, self.neighbours)
+        add_dead_letters(self.app, self.region.name, self.log)
         Console(sources, self.neighbours, ConsoleSettings(urls, kafka_ui, 3_600)).add_to(self.app)
 
     async def join_group(self, name, scopes, encrypted=()):

@@ -15,7 +15,7 @@ from streams.links.io.outbound import OutboundLink
 from streams.replication import Origin, origin_headers
 from streams.state.io import ownership as ownerships
 from streams.state.io.offset_reset import accept
-from streams.state.io.restore import UNREADABLE
+from streams.topics import UNREADABLE
 from tests.harness.events import event, put
 from tests.harness.links import Region, has_all, shipping
 from tests.harness.loopback import loopback

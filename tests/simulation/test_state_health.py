@@ -2,7 +2,7 @@
 
 import pytest
 
-from dwcp.node.status import obstacle
+from dwcp.node.links import obstacle
 from streams import topics
 from streams.federation.peers import LEFT, Peer, Peers
 from streams.gossip.io.status import directory_json

@@ -79,7 +79,8 @@ class RemainsSearch:
         prefixes = tuple(f"{region}." for region in self._mirror.regions)  # also of removed rules
         existing = sorted(await self._log.list_topics())
         others = (t for t in existing if t in mirrored or t.startswith(prefixes) or is_merged(t))
-        return [*OWN_TOPICS, *others]
+        own = await self._log.inspect_topics([*OWN_TOPICS])  # a region may never have had state
+        return [*own, *others]
 
     async def _search_topic(
         self, subject: str, topic: str, readable: dict[tuple[str, int], Json]

@@ -29,7 +29,7 @@ from connectors.log import AtomicWriter, Log, NewRecord, PartitionOffsets, Topic
 from connectors.records import records_until
 from schemas.errors import DwcpError, LogError, LogUnavailableError, TopicMismatchError
 from streams.kafka_access import group_of
-from streams.state.io.owned_partition import FOLDED, OwnedPartition
+from streams.state.io.owned_partition import OwnedPartition
 from streams.state.io.replica import Replica
 from streams.state.merged import (
     RESERVED_VERSIONS,
@@ -42,7 +42,7 @@ from streams.state.merged import (
     merged_value,
     version_of,
 )
-from streams.topics import MERGED
+from streams.topics import FOLDED, MERGED
 
 log = structlog.get_logger(__name__)
 

@@ -12,9 +12,9 @@ from streams import topics
 from streams.replication import read_origin
 from streams.state.accepted_offsets import Bounds, accepted_manifest, accepted_records
 from streams.state.io.applied_records import find_divergence, from_headers
-from streams.state.io.owned_partition import FOLDED
 from streams.state.io.replica import writer_name
 from streams.state.snapshot import LOGS_KEY, MANIFEST_KEY, TROUBLE_KEY
+from streams.topics import FOLDED
 
 
 async def accept(

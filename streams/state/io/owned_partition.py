@@ -44,8 +44,8 @@ from streams.state.snapshot import (
     take_dirty,
 )
 from streams.state.snapshot_pacing import SnapshotPacing
+from streams.topics import FOLDED
 
-FOLDED: Final = (topics.STATE, topics.REPLICA)
 TRANSACTION_BYTES: Final = 64 << 10  # small buckets are written together, up to this size
 
 

@@ -37,14 +37,15 @@ from streams.kafka_access import group_of
 from streams.replication import replica_records
 from streams.state.dead_letters import Place
 from streams.state.io.folding import Folding
-from streams.state.io.owned_partition import FOLDED, OwnedPartition
-from streams.state.io.restore import UNREADABLE, replay, restore
+from streams.state.io.owned_partition import OwnedPartition
+from streams.state.io.restore import replay, restore
 from streams.state.merged import MergedNote
 from streams.state.merging import merge_bucket
 from streams.state.partition import PartitionState
 from streams.state.pauses import Pause
 from streams.state.snapshot import encode_bucket
 from streams.state.store import StateStore
+from streams.topics import FOLDED, UNREADABLE
 
 log = structlog.get_logger(__name__)
 

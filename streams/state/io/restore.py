@@ -4,16 +4,13 @@ import contextlib
 import gc
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from typing import Final
 
 from connectors.errors import CorruptBatchError
 from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from schemas.log_trouble import CorruptLogError, LogTruncatedError, RetentionOverrunError
-from streams.state.io.owned_partition import FOLDED, OwnedPartition
-
-UNREADABLE: Final = (("dwcp.unreadable", b""),)
-"""The headers of what a consumer delivers in place of a damaged record: it has to be replayed."""
+from streams.state.io.owned_partition import OwnedPartition
+from streams.topics import FOLDED
 
 Fold = Callable[[OwnedPartition, str, LogRecord], Awaitable[None]]
 

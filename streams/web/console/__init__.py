@@ -6,6 +6,7 @@ To add a page, add one file, `pages/<name>.js`; it is found when the node starts
 
     export const title = "Forecasts"; // in the navigation; left out: only links lead here
     export const order = 60; // its place there
+    export const module = "forecast"; // not in the navigation while that is off
 
     export default function Forecasts({ overview, args }) {
       const { data, status } = useLive("/forecasts"); // asked again every second

@@ -15,13 +15,15 @@ from aiohttp import web
 from streams.state.entity import Entity
 from streams.state.io.replica import Replica
 from streams.web.console.federation import Federation
+from streams.web.server.forwarding import Neighbours
 from streams.web.server.paging import LIMIT, LIMIT_MAX, page_of, whole_number
 
 _SUMMARY: Final = ("entity", "type", "region", "at_ms")
 
 
-def add_entities(app: web.Application, replica: Replica, federation: Federation) -> None:
-    """Add the routes."""
+def add_entities(app: web.Application, replica: Replica, neighbours: Neighbours) -> None:
+    """Add the route."""
+    federation = Federation(neighbours, {})
 
     async def search(request: web.Request) -> web.Response:
         found = list(
@@ -36,6 +38,7 @@ def add_entities(app: web.Application, replica: Replica, federation: Federation)
         return web.json_response({"entities": entities, "next": following})
 
     app.router.add_get("/entities", search)
+    app.on_cleanup.append(lambda _: federation.close())
 
 
 def _summaries(replica: Replica, text: str, kind: str | None) -> Iterator[dict[str, Any]]:

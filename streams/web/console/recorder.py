@@ -1,13 +1,15 @@
 """The console's memory on one node: takes the node's status once a second. Pure."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from streams.state.store import Digest
 from streams.web.console.happenings import Happening, Timeline
 from streams.web.console.links import Behind, IncomingLink, Json, OutgoingLink
 from streams.web.console.mirrors import brief_rows, state_changes
 from streams.web.console.series import Positions
+
+if TYPE_CHECKING:  # a node that only mirrors does not import state
+    from streams.state.store import Digest
 
 EVENTS_SHOWN: Final = 40
 
@@ -44,7 +46,7 @@ class Recorder:
         self,
         now_ms: int,
         status: Json,
-        peers: Mapping[str, Digest],
+        peers: Mapping[str, "Digest"],
         samples: Mapping[str, Json],
         delays_ms: Mapping[str, list[float]],
     ) -> None:
@@ -183,7 +185,7 @@ def vector_of(status: Mapping[str, Any]) -> Vector:
 
 
 def vectors_of(
-    region: str, status: Mapping[str, Any], peers: Mapping[str, Digest]
+    region: str, status: Mapping[str, Any], peers: Mapping[str, "Digest"]
 ) -> dict[str, Vector]:
     """Return every region's vector, of the partitions that this node holds."""
     held = set(status["partitions"])

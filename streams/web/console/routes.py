@@ -16,22 +16,16 @@ cost one look a second. The mirror's pages have their routes in `mirror_routes`.
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final, Protocol
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import structlog
 from aiohttp import web
 
-from connectors.log import Log
 from schemas.errors import InvalidChangeError
 from streams.mirror.mirror import Mirror
-from streams.node import Gossip
-from streams.state.entity import Entity
-from streams.state.io.replica import Replica
 from streams.web.console.agents import add_agents, monitor_json
-from streams.web.console.deadletters import add_dead_letters
 from streams.web.console.demo import add_demo
-from streams.web.console.entities import add_entities
 from streams.web.console.federation import Federation
 from streams.web.console.merging import join_columns, join_nodes, join_regions, newest
 from streams.web.console.mirror_routes import REGIONS_S, DetailRoutes, ReadinessRoute
@@ -41,6 +35,10 @@ from streams.web.console.series import MINUTES_MAX
 from streams.web.console.site import add_site
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.paging import page_of, whole_number
+
+if TYPE_CHECKING:  # a node that only mirrors does not import state
+    from streams.state.entity import Entity
+    from streams.state.store import Digest
 
 log = structlog.get_logger(__name__)
 
@@ -61,27 +59,25 @@ class Steering(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Sources:
-    """Where the console looks.
+    """Where the console looks. The defaults stand for modules that are off.
 
     Attributes:
         app: The Faust application.
-        replica: The entity store.
-        log: The region's log.
-        gossip: What peers say they hold.
-        steerings: Of the links; may grow.
         status: Returns the node's status, without the mirror's rows.
-        mirror: None if this node does not run it.
+        digests: What peers say they hold; changed in place.
+        steerings: Of the links; may grow.
+        watchers: Whoever is in it is told of entities that changed.
     """
 
     app: Any
-    replica: Replica
-    log: Log
-    gossip: Gossip
-    steerings: Sequence[Steering]
+    region: str
     status: Callable[[], Json]
     mirror: Mirror | None = None
+    digests: Mapping[str, "Digest"] = field(default_factory=dict)
+    steerings: Sequence[Steering] = ()
+    watchers: set[Callable[[list["Entity"]], None]] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,11 +88,13 @@ class ConsoleSettings:
         regions: Web address of a node of each other region.
         demo: Where links are shaped, in a demo; else empty.
         retention_s: How long Kafka keeps what a peer lacks.
+        modules_off: Their pages are hidden.
     """
 
     regions: Mapping[str, str]
     demo: str
     retention_s: int
+    modules_off: Sequence[str] = ()
 
 
 class Console:
@@ -112,7 +110,7 @@ class Console:
         self._sources = sources
         self._settings = settings
         self._node = neighbours.node
-        self._region = sources.replica.region
+        self._region = sources.region
         self._recorder = Recorder(self._region, _now_ms(), settings.retention_s)
         self._federation = Federation(neighbours, settings.regions)
         self._mirror_regions = Federation(neighbours, settings.regions, REGIONS_S)
@@ -129,9 +127,7 @@ class Console:
         """Add the routes."""
         sources, name = self._sources, {"region": self._region, "node": self._node}
         app.cleanup_ctx.append(self._run)
-        add_site(app)
-        add_entities(app, sources.replica, self._federation)
-        add_dead_letters(app, self._region, sources.log)
+        add_site(app, self._settings.modules_off)
         add_agents(app, lambda: name | monitor_json(sources.app), self._federation)
         ReadinessRoute(self._region, self._survey, self._forwarder, self._mirror_regions).add_to(
             app
@@ -192,9 +188,7 @@ class Console:
             events += [e for one in await self._federation.others("/events") for e in one["events"]]
         if scope is not None:
             return web.json_response({"events": newest(events)})
-        wanted = {
-            field: request.query[name] for name, field in _EVENT_FILTERS if name in request.query
-        }
+        wanted = {key: request.query[name] for name, key in _EVENT_FILTERS if name in request.query}
         chosen = [event for event in events if wanted.items() <= event.items()]
         found, following = page_of(request, chosen, _event_key)
         return web.json_response({"events": found, "next": following})
@@ -223,11 +217,11 @@ class Console:
     async def _run(self, _: web.Application) -> AsyncIterator[None]:
         """Look at the node while the web server runs."""
         self._look()
-        self._sources.replica.watchers.add(self._note_delays)
+        self._sources.watchers.add(self._note_delays)
         looking = asyncio.ensure_future(self._keep_looking())
         looking.add_done_callback(_say_why)
         yield
-        self._sources.replica.watchers.discard(self._note_delays)
+        self._sources.watchers.discard(self._note_delays)
         looking.cancel()
         await asyncio.gather(looking, return_exceptions=True)
         for client in (self._federation, self._mirror_regions, self._forwarder):
@@ -244,11 +238,11 @@ class Console:
         sources, delays_ms = self._sources, self._delays_ms
         self._delays_ms = {}
         samples = {peer: one for each in sources.steerings for peer, one in each.newest().items()}
-        status, peers = sources.status(), sources.gossip.peers
+        status, peers = sources.status(), sources.digests
         status.pop("copies", None)  # the survey samples them
         self._recorder.observe(_now_ms(), status, peers, samples, delays_ms)
 
-    def _note_delays(self, entities: list[Entity]) -> None:
+    def _note_delays(self, entities: list["Entity"]) -> None:
         """Take one change of each record: enough for quantiles, and cheap."""
         newest_write = entities[-1].newest
         if newest_write is None or newest_write.region == self._region:

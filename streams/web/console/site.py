@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import json
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -25,7 +26,7 @@ _HEADERS: Final = {
 }
 
 
-def add_site(app: web.Application) -> None:
+def add_site(app: web.Application, modules_off: Iterable[str]) -> None:
     """Serve the console at `/`, its files below `/console/`, the API's description beside it."""
     served = {
         path.relative_to(FOLDER).as_posix(): path
@@ -34,6 +35,7 @@ def add_site(app: web.Application) -> None:
     }
     pages = sorted(path.stem for path in (FOLDER / "pages").glob("*.js"))
     index = (FOLDER / "files" / "index.html").read_text().replace("PAGES", " ".join(pages))
+    index = index.replace("MODULES_OFF", " ".join(modules_off))
 
     async def show_index(request: web.Request) -> web.Response:
         headers = _HEADERS | {"Vary": "Accept"}

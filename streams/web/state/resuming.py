@@ -32,6 +32,7 @@ from streams.state.merged import entity_id_of, version_of
 from streams.topics import MERGED
 from streams.web.server.access import json_error
 from streams.web.server.forwarding import KNOWN_S, Forwarder
+from streams.web.server.lines import begin_lines, error_line
 from streams.web.state.positions import (
     FROM,
     NOW,
@@ -41,7 +42,7 @@ from streams.web.state.positions import (
     PositionExpiredError,
     hash_of,
 )
-from streams.web.state.watching import CHUNK_BYTES, KEEP_ALIVE_S, begin_lines, error_line
+from streams.web.state.watching import CHUNK_BYTES, KEEP_ALIVE_S
 
 RESUMABLE_MAX: Final = 32
 _LOOK_S: Final = 0.1  # while catching up: a fetch without records wakes nobody

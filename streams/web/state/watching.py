@@ -13,6 +13,7 @@ from schemas.errors import NodeError
 from streams.state.entity import Entity
 from streams.state.io.replica import Replica
 from streams.web.server.forwarding import Forwarder
+from streams.web.server.lines import begin_lines, error_line
 from streams.web.state.documents import change_json
 
 WATCH_PENDING_MAX: Final = 10_000  # entities, not changes: what is not read yet is coalesced
@@ -112,19 +113,6 @@ class Watching:
     def _finish(self, reason: str, message: str) -> None:
         self._end = self._end if self._end[0] else (reason, message)
         self._arrived.set()
-
-
-async def begin_lines(request: web.Request) -> web.StreamResponse:
-    """Begin an answer of JSON lines."""
-    response = web.StreamResponse()
-    response.content_type = "application/x-ndjson"
-    await response.prepare(request)
-    return response
-
-
-def error_line(reason: str, message: str) -> bytes:
-    """Return an error as the last line of an answer, or as the whole of it."""
-    return json.dumps({"error": {"reason": reason, "message": message}}).encode() + b"\n"
 
 
 def _held_bytes(change: Entity | bytes | None) -> int:

@@ -7,8 +7,8 @@ from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
-from streams.app import _fold_all
 from streams.faust_driver import QUEUED_MAX, PromptTransport
+from streams.state.io.agents import _fold_all
 from tests.harness.waiting import pause_s
 
 COUNT = 3_000

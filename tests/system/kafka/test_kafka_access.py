@@ -319,11 +319,12 @@ async def test_in_compliance_mode_a_node_asks_kafka_for_copies_and_quotas(
 ) -> None:
     config = parse_config(WHOLE | {"state": {"partition_count": PARTITIONS}})
     log = KafkaLog({"bootstrap_servers": kafka.broker.bootstrap})
+    names = [spec.name for spec in topic_specs(TopicSettings())]
     with pytest.raises(ConfigError, match=r"lacks .*it is 1\); a default client quota"):
-        await prepare_topics(config, log)
+        await prepare_topics(config, log, names)
     await log.set_quota("client-id", None, {PRODUCE: 1e9})
     with pytest.raises(ConfigError, match=r"it is 1\)$"):
-        await prepare_topics(config, log)
+        await prepare_topics(config, log, names)
     await log.close()
 
 

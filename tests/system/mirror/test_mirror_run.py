@@ -1,7 +1,9 @@
 """`dwcp mirror run` between two real clusters, beside real MirrorMaker 2."""
 
 import itertools
+import json
 import os
+import re
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
@@ -11,16 +13,28 @@ from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import OffsetSpec
 
 from connectors.embedded.host import free_port
+from connectors.kafka.log import KafkaLog
+from dwcp.config.region import parse_config
+from dwcp.node.preparation import prepare_topics
+from schemas.errors import TopicMismatchError
 from streams.mirror.protocol.mirrormaker_records import read_checkpoint
+from streams.topics import TopicSettings, topic_specs
 from tests.harness.mirror_run import IDENTITY, two_clusters
 from tests.harness.polling import eventually
 from tests.harness.releases import THIRD, unpack_release
+from tests.harness.surface.observed import GETS
 
 __all__ = ["two_clusters"]
 pytestmark = pytest.mark.timeout(400)
 
 MIRRORED = ("orders", "orders-eu", "C_orders", "orders.internal", "pay.in", "payXin")
 SKIPPED = ("orders-test1", "B_orders", "C_B_orders", "__orders", "mm2-orders_internal", "pay.in2")
+MIRROR_RUN_TOPICS = {"dwcp.audit", "dwcp.mirror", "dwcp.region", "dwcp.settings"}
+NOT_IMPORTED = (
+    *("streams.state", "streams.gossip", "streams.verify", "streams.move", "streams.placement"),
+    *("streams.links.io", "streams.consensus.agent", "streams.forecast.agent", "transport.session"),
+    *("numpy", "river", "networkx", "pysyncobj", "crdts"),
+)
 
 
 def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_clusters):
@@ -242,6 +256,83 @@ def test_a_promoted_topic_comes_home_without_its_history(two_clusters):
     assert a.values("trades") == [b"a0", b"a1", b"stranded0", b"stranded1", b"b0", b"b1"]
     assert a.values("trades", 1) == b.values("trades", 1) == [b"other"]
     assert b.values("trades") == [b"a0", b"a1", b"b0", b"b1"]
+
+
+def own_topics(kafka):
+    return {name for name in kafka.topics() if name.startswith("dwcp.")}
+
+
+def forget_state(kafka):
+    """Delete the topics that a process of the last release has left."""
+    for name in own_topics(kafka) - MIRROR_RUN_TOPICS:
+        kafka.delete(name)
+    eventually(lambda: own_topics(kafka) <= MIRROR_RUN_TOPICS, "a target without state")
+
+
+def offered(run):
+    """Return the status codes, JSON keys and metrics of the routes outside the mirror."""
+    entries = set()
+    for path in (*(path for path in GETS if "/mirror" not in path), "/watch", "/metrics"):
+        status, text = run.ask(path)
+        entries.add(f"{path}: {status}")
+        if path == "/metrics":
+            entries.update(re.findall(r"# TYPE .*", text))
+        elif text:
+            entries.update(f"{path}: {key}" for key in json.loads(text))
+    return entries
+
+
+def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_clusters, tmp_path):
+    a, b = two_clusters.a, two_clusters.b
+    a.create("lean", 4)
+    forget_state(b)
+    path, old = two_clusters.properties("topics = lean"), unpack_release(THIRD, tmp_path).prefix
+
+    def write_and_wait(run):
+        for partition in range(4):
+            a.write("lean", [os.urandom(8)], partition)
+        run.until(lambda: b.records("A.lean") == a.records("lean"), "each record once")
+
+    def owned(run):
+        rows = run.get("/status")["copies"]
+        return sum(len(row["partitions"]) for row in rows if row["topic"] == "lean")
+
+    with two_clusters.mirror_run(path, prefix=["env", "PYTHONPROFILEIMPORTTIME=1"]) as new:
+        write_and_wait(new)
+        answers = offered(new)
+        imported = re.findall(r"^import time:.*\| +(\S+)$", new.log_path.read_text(), re.MULTILINE)
+        assert "streams.mirror.mirror" in imported
+        assert [name for name in imported if name.startswith(NOT_IMPORTED)] == []
+        assert new.get("/keys/remains?subject=patients/17") == {"readable": [], "unsearched": []}
+        assert own_topics(b) == MIRROR_RUN_TOPICS
+        modules = new.get("/status")["modules"]
+        on = {name for name, module in modules.items() if module["health"] != "off"}
+        assert on == {"mirror", "kafka", "memory"}
+
+        # Kafka keeps the first member as the group's leader.
+        with two_clusters.mirror_run(path, prefix=old) as released:
+            new.until(lambda: (owned(new), owned(released)) == (2, 2), "equal shares")
+            write_and_wait(new)
+            assert offered(released) - answers == set()
+            new.process.terminate()
+            write_and_wait(released)
+    assert new.process.returncode == 0
+
+
+async def test_state_topics_are_created_later_only_if_they_fit(two_clusters):
+    b, specs = two_clusters.b, topic_specs(TopicSettings())
+    forget_state(b)
+
+    async def prepare(names, partition_count):
+        config = parse_config({"region": "b", "state": {"partition_count": partition_count}})
+        async with KafkaLog({"bootstrap_servers": b.config["bootstrap.servers"]}) as log:
+            await prepare_topics(config, log, names)
+
+    await prepare(MIRROR_RUN_TOPICS, 4)
+    with pytest.raises(TopicMismatchError, match=r"dwcp\.mirror"):
+        await prepare([spec.name for spec in specs], 8)
+    await prepare([spec.name for spec in specs], 4)
+    eventually(lambda: own_topics(b) == {spec.name for spec in specs}, "all topics")
 
 
 def test_different_files_share_the_work_beside_the_last_release(two_clusters, tmp_path):

@@ -41,7 +41,7 @@ async def erased(region, encryption, *changes, peers=()):
     node.app.router.add_get("/mirror", mirror)
     add_routes(node.app, encryption, log, 168)
     search = RemainsSearch("eu", log, Mirror(MirrorSettings("eu", (), 4), log), Queries())
-    remains.add_routes(node.app, search, list)
+    remains.add_routes(node.app, search.search, list)
     async with node:
         for change in changes:
             await node.write({"entity": SUBJECT, **change})

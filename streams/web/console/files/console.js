@@ -15,6 +15,8 @@ import {
 } from "./kit.js";
 
 const SILENT_S = 4;
+const MODULES_OFF = document.body.dataset.modulesOff.split(" ");
+const isOff = (page) => MODULES_OFF.includes(page?.module);
 
 /** Read "#/links/us-east/ap-south" as page and arguments. */
 function readAddress() {
@@ -129,7 +131,7 @@ function Frame({ pages }) {
     setLogins(logins + 1);
   };
   const login = html`<${Login} key=${wanted} right=${wanted} onDone=${onDone} />`;
-  const shown = pages.filter((one) => one.title);
+  const shown = pages.filter((one) => one.title && !isOff(one));
   let body = html`<${Empty} title="There is no such page">Choose one above.<//>`;
   if (wanted === "read") body = login;
   else if (!overview) body = html`<p class="note">${error || "Loading …"}</p>`;
@@ -140,7 +142,10 @@ function Frame({ pages }) {
       <${Navigation} pages=${shown} current=${address.name} overview=${overview} />
       <${Clock} overview=${overview} atMs=${atMs} />
     </header>
-    <main tabindex="-1">${body}</main>
+    <main tabindex="-1">
+      ${isOff(page) && html`<p class="note" role="status">The ${page.module} module is off at this node.</p>`}
+      ${body}
+    </main>
     ${wanted === "write" && html`<${Modal} onClose=${onDone}>${login}<//>`}`;
 }
 

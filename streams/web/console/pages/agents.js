@@ -13,6 +13,7 @@ import {
 
 export const title = "Agents";
 export const order = 60;
+export const module = "state";
 
 const ms = (seconds) =>
   seconds == null ? "–" : seconds < 0.001 ? "< 1 ms" : `${count(seconds * 1000)} ms`;

@@ -3,6 +3,7 @@ import { count, Empty, html, Mark, plural, span, useLive } from "../files/kit.js
 
 export const title = "Locks";
 export const order = 45;
+export const module = "consensus";
 
 const ms = (value) => (value == null ? "–" : `${count(value)} ms`);
 

@@ -18,6 +18,7 @@ import {
 
 export const title = "Dead letters";
 export const order = 50;
+export const module = "state";
 export const badge = (overview) => regionOf(overview, overview.region)?.deadletters;
 
 const regionOf = (overview, name) => overview.regions.find((one) => one.region === name);

@@ -8,6 +8,7 @@ import { contains, Search, Table } from "../files/table.js";
 
 export const title = "Consumer groups";
 export const order = 14;
+export const module = "mirror";
 
 const LAG_POLL_MS = 5000; // each answer asks both Kafkas for the end of every partition
 

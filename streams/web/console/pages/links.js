@@ -29,6 +29,7 @@ import { LinkTable } from "../files/linktable.js";
 
 export const title = "Links";
 export const order = 20;
+export const module = "links";
 export const badge = (overview) => overview.links.filter((link) => link.state === "down").length;
 
 const SPANS = [

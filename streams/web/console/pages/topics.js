@@ -7,6 +7,7 @@ import { Topic } from "../files/topic.js";
 
 export const title = "Topics";
 export const order = 12;
+export const module = "mirror";
 export const badge = (overview) => overview.mirrors.troubled;
 
 const COLUMNS = [

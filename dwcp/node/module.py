@@ -1,0 +1,101 @@
+"""What a module of a node is, and what it is given."""
+
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from typing import Any
+
+from aiohttp import web
+
+from connectors.kafka.log import KafkaLog
+from dwcp.config.region import RegionConfig
+from dwcp.node.tasks import Fail
+from streams.federation.peers import Peers
+from streams.ownership.assignment import Member
+from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.web.console import Sources
+from streams.web.server.forwarding import Forwarder, Neighbours
+
+Json = dict[str, Any]
+
+
+@dataclass(slots=True)
+class Node:
+    """What all modules of a node share.
+
+    Attributes:
+        client: aiokafka's settings for the region's Kafka; `log` is connected by them.
+        peers: The neighbouring regions; they may come and go.
+        fail: Told of errors that must end the node.
+        rebalances: Signalled whenever the node's state partitions change.
+        replication_factor: Of new topics; known before any module is loaded.
+    """
+
+    config: RegionConfig
+    client: Json
+    log: KafkaLog
+    peers: Peers
+    fail: Fail
+    rebalances: RebalanceSignal = field(default_factory=RebalanceSignal)
+    replication_factor: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """A node's Faust app before it starts.
+
+    Attributes:
+        forwarder: Asks the region's other nodes, the `neighbours`.
+        console: Where the console looks; modules fill in what they have.
+    """
+
+    app: Any
+    neighbours: Neighbours
+    forwarder: Forwarder
+    console: Sources
+
+    @property
+    def web(self) -> web.Application:
+        """The app's web server."""
+        web_app: web.Application = self.app.web.web_app
+        return web_app
+
+
+class Module:
+    """A part of a node. The node takes each step for all modules before the next step.
+
+    Attributes:
+        topics: DWCP's own topics that it uses. They exist before `load`.
+        has_cheap_status: If not, the console leaves it out of the status that it takes each second.
+    """
+
+    topics: tuple[str, ...] = ()
+    has_cheap_status = True
+
+    async def load(self) -> None:
+        """Read what is stored in Kafka, before the node's start is audited."""
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """Start what outlives the Faust app; `stack` stops it, in reverse order."""
+
+    def routes(self, server: Server) -> None:
+        """Add HTTP routes, and the agents and tasks that run while the Faust app does."""
+
+    def announce(self, member: Member) -> Member:
+        """Add to what the node tells its consumer group. Faust's consumer thread calls this."""
+        return member
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether it has taken up the work that the group assigned."""
+        return True
+
+    def status(self) -> Json:
+        """Return its keys of `/status`. It may be asked before the start and after the stop."""
+        return {}
+
+    def troubles(self) -> Json:
+        """Return what else `streams.health` needs to judge it."""
+        return {}
+
+    async def hand_over(self) -> None:
+        """Give up assigned work before the node leaves its group; the last module goes first."""

@@ -1,0 +1,82 @@
+"""The modules of a node. One that is off is not imported."""
+# ruff: noqa: PLC0415 - see above
+
+from dwcp.config.region import RegionConfig
+from dwcp.node.module import Module, Node
+from streams.kafka_access import group_of
+
+
+def is_mirror_only(config: RegionConfig) -> bool:
+    """Tell whether a node needs neither state nor links, as that of a plain `dwcp mirror run`.
+
+    `state.enabled: false` is not enough. In the region's consumer group such a node still answers
+    for the state of the others, and its links carry the directory of regions and tunnels.
+    """
+    has_own_group = config.group.id not in ("", group_of(config.region))
+    needs_more = (
+        config.peers
+        or config.is_linked
+        or config.fallback.kafka
+        or config.encryption.keys
+        or config.consensus.enabled
+        or config.forecast.enabled
+        or config.placement.enabled
+    )
+    return config.mirror.enabled and has_own_group and not needs_more
+
+
+def modules_on(config: RegionConfig) -> dict[str, bool]:
+    """Return what is on, by the names that health has for it."""
+    has_links = not is_mirror_only(config)
+    return {
+        "links": has_links and config.link.enabled,
+        "encoding": has_links and config.hde.enabled and config.hde.compression_level > 0,
+        "state": config.state.enabled,
+        "mirror": config.mirror.enabled,
+        "consensus": config.consensus.enabled,
+        "forecast": config.forecast.enabled,
+        "placement": config.placement.enabled,
+    }
+
+
+def build_modules(node: Node) -> list[Module]:
+    """Return the modules that are on, in the order in which they start."""
+    config = node.config
+    if is_mirror_only(config):
+        from dwcp.node.modules.mirror import MirrorModule
+        from dwcp.node.modules.stateless import StatelessModule
+
+        mirroring = MirrorModule(node)
+        return [StatelessModule(node, mirroring.mirror), mirroring]
+    return _with_state_and_links(node)
+
+
+def _with_state_and_links(node: Node) -> list[Module]:
+    from dwcp.node.modules.consensus import ConsensusModule
+    from dwcp.node.modules.links import LinksModule
+    from dwcp.node.modules.move import MoveModule
+    from dwcp.node.modules.services import ServicesModule
+    from dwcp.node.modules.state import StateModule
+
+    config = node.config
+    mirroring = placement = forecast = None
+    state, move = StateModule(node), MoveModule(node)
+    consensus = ConsensusModule(node, state)
+    if config.mirror.enabled:
+        from dwcp.node.modules.mirror import MirrorModule
+
+        mirroring = MirrorModule(node)
+    mirror = mirroring.mirror if mirroring else None
+    links = LinksModule(node, state, move.mover, mirror)
+    if config.placement.enabled:
+        from dwcp.node.modules.placement import PlacementModule
+
+        placement = PlacementModule(node, state, links)
+    if config.forecast.enabled:
+        from dwcp.node.modules.forecast import ForecastModule
+
+        forecast = ForecastModule(node, links)
+    services = ServicesModule(node, state, links.exchange, consensus.keys, mirror)
+    # What links carry stops after they do, and the mirror hands over before state does.
+    modules = (state, move, links, placement, forecast, services, mirroring, consensus)
+    return [module for module in modules if module is not None]

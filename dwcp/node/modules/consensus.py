@@ -1,0 +1,68 @@
+"""The module of linearizable keys: a node's part in the consensus groups of its region."""
+
+from contextlib import AsyncExitStack
+from typing import Final
+
+from connectors.kafka.log import KafkaLog
+from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.modules.state import StateModule
+from dwcp.node.tasks import running
+from streams import topics
+from streams.consensus.agent import GroupAgent
+from streams.consensus.io.topic import TopicLog, prepare_topics
+from streams.consensus.scopes import KeySpaces, Scope
+from streams.web.consensus import KeyRoutes
+
+APPEND_TIMEOUT_S: Final = 5.0
+"""Then an entry is written again: only its first copy counts."""
+REQUEST_TIMEOUT_MS: Final = 3_000
+
+
+class ConsensusModule(Module):
+    """With `consensus.enabled: false` it joins no group, and serves only global key-spaces."""
+
+    def __init__(self, node: Node, state: StateModule) -> None:
+        config = node.config
+        self.topics = (topics.LOG, topics.LOG_SNAPSHOTS) if config.consensus.enabled else ()
+        self._node = node
+        self._state = state
+        self._groups: dict[Scope, list[GroupAgent]] = {}
+        spaces = KeySpaces(config.consensus.scopes, config.consensus.groups)
+        self.keys = KeyRoutes(spaces, self._groups, config.encryption.key_spaces)
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """Take part in all groups.
+
+        Raises:
+            TopicMismatchError: `dwcp.log` could lose what it has acknowledged.
+        """
+        node, config = self._node, self._node.config
+        if not config.consensus.enabled:
+            return
+        client = {**node.client, "request_timeout_ms": REQUEST_TIMEOUT_MS}
+        log = KafkaLog(client, append_timeout_s=APPEND_TIMEOUT_S)
+        stack.push_async_callback(log.close)
+        count, own = config.consensus.groups, (config.node_name, config.web_url)
+        await prepare_topics(log, count, node.replication_factor)
+        self._groups[Scope.REGIONAL] = [
+            GroupAgent(f"regional-{n}", TopicLog(log, n), *own) for n in range(count)
+        ]
+        local = config.consensus.local
+        if local.listen is not None:
+            from streams.consensus.io.raft import RaftLog  # noqa: PLC0415 - it imports pysyncobj
+
+            folder, password = config.data_dir / "raft", config.consensus.raft_password()
+            raft = RaftLog(local.listen, local.peers, folder, password)
+            stack.push_async_callback(raft.close)
+            self._groups[Scope.LOCAL] = [GroupAgent("local", raft, *own)]
+        for agents in self._groups.values():
+            for agent in agents:
+                await stack.enter_async_context(running([agent.run()], node.fail))
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        self.keys.add_to(server.web, self._state.global_keys)
+
+    def troubles(self) -> Json:
+        """See `Module`."""
+        return {"groups": self.keys.to_json()}

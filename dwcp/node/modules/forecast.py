@@ -1,0 +1,28 @@
+"""The module that forecasts what links will carry."""
+
+from dwcp.node.module import Module, Node, Server
+from dwcp.node.modules.links import LinksModule
+from streams import topics
+from streams.forecast.agent import add_forecasts
+from streams.forecast.links import LinkForecasts
+
+
+class ForecastModule(Module):
+    """Learns from the samples of `links`, which steer by its forecasts."""
+
+    topics = (topics.LINKS, topics.FORECASTS)
+
+    def __init__(self, node: Node, links: LinksModule) -> None:
+        config = node.config
+        self._node = node
+        self._links = links
+        self._forecasts = LinkForecasts(
+            config.region, config.node_name, links.senders.links.keys(), config.forecast.model
+        )
+        self._forecasts.make_expert = config.forecast.lstm()
+        links.forecast = self._forecasts.capacity
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        node = self._node
+        add_forecasts(server.app, self._forecasts, self._links.capacities, node.log, node.fail)

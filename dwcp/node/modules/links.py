@@ -1,0 +1,218 @@
+"""The module that links a node with other regions, and exchanges state with them."""
+
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from functools import partial
+
+import structlog
+
+from dwcp.node.baselines import add_baselines, make_baselines
+from dwcp.node.fallbacks import Fallbacks
+from dwcp.node.link_settings import (
+    link_shape,
+    link_tls,
+    session_settings,
+    stream_limits,
+    stream_settings,
+)
+from dwcp.node.links import exchange_settings, link_channels, obstacle
+from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.modules.state import StateModule
+from dwcp.node.tasks import add_task
+from schemas.errors import ConfigError
+from schemas.registry import Record
+from streams import topics
+from streams.federation.io.senders import PeerSenders
+from streams.gossip.io.exchange import Exchange
+from streams.gossip.io.kafka_fallback import FallbackSettings
+from streams.gossip.io.remote import RemoteState
+from streams.gossip.io.status import directory_json, origins_json
+from streams.links.io.inbound_settings import InboundSettings
+from streams.links.io.listener import LinkListener
+from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
+from streams.links.io.stream_count import LinkSteering, Steered
+from streams.links.status import SenderStatus
+from streams.mirror.mirror import Mirror
+from streams.move.io.mover import Mover
+from streams.node import Gossip
+from streams.verify.io.verifier import Verifier
+from streams.web import federation, shaping, verify
+from streams.web.synchronising import SyncRoutes
+from transport.amst.capacity import Capacity
+from transport.session.events import Identity
+
+log = structlog.get_logger(__name__)
+
+
+class LinksModule(Module):
+    """It listens before the Faust app starts and after it stops, so that no peer is refused.
+
+    Attributes:
+        regions: Those that are linked, ours first; changed in place.
+        forecast: Returns the forecast for a peer, if there is one; set it before `load`.
+    """
+
+    topics = (topics.LINKS, topics.BASELINES)
+
+    def __init__(self, node: Node, state: StateModule, mover: Mover, mirror: Mirror | None) -> None:
+        config, replica = node.config, state.replica
+        self.regions = [config.region]
+        self.forecast: Callable[[str], Capacity | None] = lambda _: None
+        self._node = node
+        self._state = state
+        self._steerings: list[LinkSteering] = []
+        self._gossip = Gossip(replica.store)
+        self._limits = session_settings(config.link, config.hde)
+        self._verifier = Verifier(
+            replica, config.state.verify_interval_s, is_shared=config.state.replicated
+        )
+        self._tls = link_tls(config)
+        self.senders = PeerSenders(
+            node.peers, node.log, link_shape(config.link), self._make_sender, self._on_peers
+        )
+        self._baselines = make_baselines(node, self.senders.senders)
+        self.exchange = exchange = Exchange(
+            exchange_settings(config),
+            node.peers,
+            replica,
+            node.log,
+            self._gossip.digest,
+            self._hear,
+        )
+        replica.progress.obstacle = partial(obstacle, exchange, state.transactions)
+        state.on_moved = partial(exchange.restart, "partitions moved")
+        if state.encryption is not None:
+            state.encryption.evicted = exchange.evicted
+        if mirror is not None:
+            mirror.federation = exchange.residencies
+        self._remote = RemoteState(exchange, self._verifier)
+        self._channels = link_channels(exchange, self._verifier, mover, mirror)
+        self._listener = LinkListener(
+            InboundSettings(
+                self._identity,
+                self._limits,
+                self._channels.inbound,
+                self._tls,
+                self._baselines.on_baseline,
+                find=self._baselines.directory.find,
+            )
+        )
+        exchange.reconnect = self._listener.end_all
+        fallback = FallbackSettings(config.fallback.after_s, exchange, replica)
+        self._fallbacks = Fallbacks(config, fallback, mirror)
+
+    async def load(self) -> None:
+        """Learn who the peers are, and the directory of regions."""
+        await self.senders.load()
+        await self.exchange.load()
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """See `Module`."""
+        await self._listen()
+        stack.push_async_callback(self._listener.stop)
+        await stack.enter_async_context(self._fallbacks.running(self._node.fail))
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        node, replica, forwarder = self._node, self._state.replica, server.forwarder
+        add_task(server.app, self.senders.run, node.fail)
+        add_baselines(node, server, self._baselines)
+        shaping.add_samples_route(server.web, self._steerings)
+        shaping.add_routes(server.web, self.senders.links)
+        sync = SyncRoutes(
+            replica, node.log, self._gossip, node.peers, forwarder, server.console.status
+        )
+        sync.remote = self._remote
+        sync.add_to(server.web)
+        federation.add_routes(
+            server.web,
+            node.config.region,
+            self.senders,
+            self.exchange.transfers,
+            can_link=node.config.is_linked,
+            directory=partial(directory_json, self.exchange),
+        )
+        verify.add_routes(server.web, replica, self._verifier, forwarder, self._remote)
+        server.console.digests = self._gossip.peers
+        server.console.steerings = self._steerings
+
+    def status(self) -> Json:
+        """See `Module`."""
+        return {
+            "contradictions": dict(self._gossip.contradictions),
+            "repaired": self._verifier.repaired,
+            "lag": self._state.transactions.with_hidden(self._gossip.lag()),
+            "encryption": {
+                "is_plain": self._node.config.link.plain,
+                "tls": self._tls and self._tls.to_json(),
+            },
+            "refused_connections": dict(self._listener.refused),
+            "baselines": self._baselines.to_json(),
+            "taking_state": self.exchange.transfers.to_json(),
+            "links_out": [sender.status.to_json() for sender in self.senders.senders],
+            "former_links": self.senders.former.to_json(),
+            "origins": origins_json(self.exchange),
+            "fallbacks": self._fallbacks.to_json(),
+            "links_in": [link.to_json() for _, link in sorted(self._listener.status.items())],
+        }
+
+    def capacities(self) -> dict[str, Capacity]:
+        """Return the links' own estimates, by peer."""
+        links = (sender.status for sender in self.senders.senders if sender.status.state == "up")
+        return {link.peer: link.control.capacity for link in links if link.control.capacity}
+
+    async def _listen(self) -> None:
+        config = self._node.config
+        if not config.is_linked:
+            log.info(
+                "link.closed",
+                text="not listening: links are off, or neither peers nor link.listen is set",
+            )
+            return
+        try:
+            await self._listener.start(config.link.listen)
+        except OSError as error:
+            remedy = f"choose a free port ({error})"
+            raise ConfigError("link.listen", config.link.listen, remedy) from error
+
+    def _make_sender(self, peer: str, address: str, links: PeerLinks) -> OutboundSettings:
+        node, config = self._node, self._node.config
+        limits = stream_limits(config.link)
+        steered = Steered(config.region, config.node_name, peer, node.log, limits, self.forecast)
+        self._steerings.append(steering := LinkSteering(steered))
+        return OutboundSettings(
+            self._identity,
+            self._limits,
+            self._channels.outbound,
+            SenderStatus(peer, address),
+            self._tls,
+            stream_settings(config.link),
+            links,
+            moves=node.rebalances,
+            steer=steering.run,
+            baseline=self._baselines.baseline,
+            residency=self.exchange.settings.residency,
+        )
+
+    def _identity(self) -> Identity:
+        config = self._node.config
+        return Identity(
+            config.cluster,
+            config.region,
+            config.node_name,
+            config.shared_hash,
+            config.state.partition_count,
+            partitions=tuple(sorted(self._state.steward.holds)),
+            left=self._node.peers.left,
+            log_id=self._state.replica.log_id,
+        )
+
+    def _on_peers(self) -> None:
+        """Follow peers that came or went; sessions begin anew, without those that left."""
+        self.regions[1:] = sorted(self._node.peers.linked)
+        self.exchange.restart("regions joined or left")
+
+    def _hear(self, peer: str, record: Record) -> None:
+        for contradiction in self._gossip.hear(peer, record):
+            log.error("state.contradiction", **contradiction._asdict())
+            self._verifier.hurry(peer)

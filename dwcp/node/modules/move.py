@@ -1,0 +1,23 @@
+"""The module that moves disk images and guests to other regions."""
+
+from contextlib import AsyncExitStack
+
+from dwcp.node.module import Module, Node, Server
+from streams.move.io.mover import Mover
+from streams.web.moves import add_routes
+
+
+class MoveModule(Module):
+    """Its `mover` travels on the node's links."""
+
+    def __init__(self, node: Node) -> None:
+        self.mover = Mover(node.config.move.folder, node.peers.known)
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """Resume the moves that were in flight."""
+        stack.push_async_callback(self.mover.close)
+        self.mover.resume()
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        add_routes(server.web, self.mover)

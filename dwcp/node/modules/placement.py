@@ -1,0 +1,38 @@
+"""The module that places the tasks of graphs in regions."""
+
+from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.modules.links import LinksModule
+from dwcp.node.modules.state import StateModule
+from streams import topics
+from streams.placement.agent import Placing, add_placement
+from streams.placement.placements import Placements
+from streams.web.placements import add_routes
+
+
+class PlacementModule(Module):
+    """Of a region's nodes, the one that holds state partition 0 decides."""
+
+    topics = (topics.TASKS, topics.PLACEMENTS, topics.LINKS, topics.FORECASTS)
+
+    def __init__(self, node: Node, state: StateModule, links: LinksModule) -> None:
+        settings = node.config.placement
+        self._placing = Placing(
+            links.regions,
+            node.log,
+            state.replica.letters,
+            lambda: 0 in state.steward.holds,
+            node.fail,
+            settings.interval_s,
+            settings.rebalance_above,
+        )
+        self._placements: Placements | None = None
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        self._placements = add_placement(server.app, self._placing)
+        add_routes(server.web, self._placements, self._placing)
+
+    def troubles(self) -> Json:
+        """See `Module`."""
+        placements = self._placements
+        return {} if placements is None else {"placement_troubles": placements.troubles}

@@ -1,0 +1,58 @@
+"""The module of the calls that span regions: resources, the erasure search and service logs."""
+
+from dwcp.node.mirror import make_mirror
+from dwcp.node.module import Module, Node, Server
+from dwcp.node.modules.state import StateModule
+from dwcp.node.region_queries import RegionQueries
+from dwcp.node.tasks import add_task
+from streams.clear_text.io.search import RemainsSearch
+from streams.gossip.io.exchange import Exchange
+from streams.mirror.mirror import Mirror
+from streams.resources.io.lending import Lending
+from streams.service_logs.io.replicator import Replicator
+from streams.web import remains, resources
+from streams.web.consensus import KeyRoutes
+from streams.web.own_keys import OwnKeys
+from streams.web.service_logs import ServiceLogRoutes
+
+
+class ServicesModule(Module):
+    """Service logs need the mirror; the other calls do not."""
+
+    def __init__(
+        self,
+        node: Node,
+        state: StateModule,
+        exchange: Exchange,
+        keys: KeyRoutes,
+        mirror: Mirror | None,
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._exchange = exchange
+        self._keys = keys
+        self._mirror = mirror
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        node, state, exchange = self._node, self._state, self._exchange
+        region, queries = node.config.region, RegionQueries(exchange.tunnels)
+        document = state.global_keys.document
+        lending = Lending(region, OwnKeys(self._keys), document, state.producer, queries)
+        resources.add_routes(server.web, lending, lambda: [region, *self._others()])
+        add_task(server.app, lending.run, node.fail)
+        # Topics that were mirrored while the mirror was on are searched, too; its rules name them.
+        mirror = self._mirror or make_mirror(node.config, node.log, node.peers.known)
+        search = RemainsSearch(region, node.log, mirror, queries, exchange.path_to)
+        remains.add_routes(server.web, search.search, self._others)
+        if self._mirror is not None:
+            accepts = node.config.consensus.accept_logs
+            replicator = Replicator(
+                region, node.log, mirror, queries, self._others, accepts=accepts
+            )
+            ServiceLogRoutes(replicator).add_to(server.web)
+            add_task(server.app, replicator.run, node.fail)
+
+    def _others(self) -> list[str]:
+        exchange = self._exchange
+        return sorted(exchange.standings.keys() - {exchange.region, *exchange.evicted()})

@@ -1,0 +1,188 @@
+"""The module that holds the region's entities."""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from contextlib import AsyncExitStack
+from typing import Final
+
+import structlog
+
+from connectors.producer import ProducerSettings, StateProducer
+from dwcp.node.merges import load_merges
+from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.tasks import add_task
+from streams import topics
+from streams.app import follow_assignment
+from streams.clear_text.io.monitor import ClearTextMonitor
+from streams.node import digest_json, staleness_s
+from streams.ownership.assignment import MERGED_TOPIC, STATE, Member, Owner
+from streams.state.io.agents import SnapshotTimes, add_agents
+from streams.state.io.merged_topic import MergedTopic
+from streams.state.io.ownership import PartitionOwnership
+from streams.state.io.replica import Replica
+from streams.state.io.schema_ids import SchemaIds
+from streams.state.io.transaction_monitor import TransactionMonitor
+from streams.state.snapshot_pacing import max_snapshot_delay_s
+from streams.web import keys
+from streams.web.console.deadletters import add_dead_letters
+from streams.web.console.entities import add_entities
+from streams.web.state.global_keys import GlobalKeys
+from streams.web.state.resuming import ResumableWatches
+from streams.web.state.routes import StateRoutes
+
+log = structlog.get_logger(__name__)
+
+HAND_OVER_S: Final = 10.0  # for the last snapshots; the logs still have everything
+
+
+class StateModule(Module):
+    """With `state.enabled: false` it holds no partition, and forwards to the nodes that do.
+
+    Attributes:
+        producer: Writes the changes that come over HTTP, from `start` on.
+        global_keys: Entities seen as keys, from `routes` on.
+        on_moved: Told whenever the partitions that are held have changed.
+    """
+
+    topics = (*topics.FOLDED, topics.SNAPSHOTS, topics.DEADLETTER, topics.WANTED, topics.KEYS)
+
+    def __init__(self, node: Node) -> None:
+        config = node.config
+        self.replica = replica = Replica(config.region, config.state.partition_count, node.log)
+        replica.merges = load_merges(config.state.merges)
+        replica.store.resident = frozenset(
+            {*config.residency.key_spaces, *config.encryption.withheld}
+        )
+        self._clear_text = ClearTextMonitor(replica, config.encryption.key_spaces)
+        self.encryption = config.encryption.open(node.log)
+        if self.encryption is not None:
+            replica.opened = self.encryption.open_value
+        self.steward = PartitionOwnership(replica, self._on_moved, node.fail)
+        self._merged = MergedTopic(replica, node.log, node.fail)
+        if registry := config.state.schema_registry.registry():
+            ids = replica.conversions.ids = SchemaIds(registry)
+            if config.state.merged_framing == "confluent":
+                self._merged.encode = ids.frame_merged
+        self.transactions = TransactionMonitor(config.region, node.log, lambda: replica.held)
+        self.producer: StateProducer
+        self.global_keys: GlobalKeys
+        self.on_moved: Callable[[], None] = lambda: None
+        self._node = node
+        self._owners: Callable[[], Mapping[int, Owner]] = dict
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """See `Module`."""
+        node, config = self._node, self._node.config
+        if self.encryption is not None:
+            await stack.enter_async_context(self.encryption)
+        producer = StateProducer(
+            node.log,
+            region=config.region,
+            name=f"{config.node_name}/http",
+            settings=ProducerSettings(diff_bytes=config.web.diff_mib << 20),
+            encryption=self.encryption,
+        )
+        self.producer = await stack.enter_async_context(producer)
+        stack.push_async_callback(self.steward.close)
+        state = config.state
+        if state.merged_topic and state.enabled:  # its trouble stops nothing else
+            settings = topics.TopicSettings(
+                state.partition_count, node.replication_factor, state.retention_hours
+            )
+            await self._merged.start(topics.merged_spec(settings))
+        stack.push_async_callback(self._merged.close)
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        node, replica, state = self._node, self.replica, self._node.config.state
+        app, forwarder = server.app, server.forwarder
+        self._owners = server.neighbours.owners
+        max_delay_s = max_snapshot_delay_s(state.retention_hours * 3_600)
+        snapshots = SnapshotTimes(state.snapshot_interval_s, max_delay_s)
+        add_agents(app, replica, self.steward, snapshots, node.fail)
+        follow_assignment(app, self._merged.assign)
+        if ids := replica.conversions.ids:
+            add_task(app, ids.run, node.fail)
+        add_task(app, self.transactions.run, node.fail)
+        add_task(app, self._clear_text.run, node.fail)
+
+        routes = StateRoutes(replica, self.producer, forwarder)
+        if state.merged_topic:
+            routes.resumable = ResumableWatches(node.log, replica, forwarder, self._merged.to_json)
+        routes.add_to(server.web)
+        self.global_keys = GlobalKeys(replica, self.producer, forwarder)
+        keys.add_routes(server.web, self.encryption, node.log, state.retention_hours)
+        add_entities(server.web, replica, server.neighbours)
+        add_dead_letters(server.web, node.config.region, node.log)
+        server.console.watchers = replica.watchers
+
+    def announce(self, member: Member) -> Member:
+        """See `Module`."""
+        state = self._node.config.state
+        if state.enabled:
+            member = member._replace(roles=member.roles | {STATE})
+        if state.merged_topic:
+            member = member._replace(capabilities=member.capabilities | {MERGED_TOPIC})
+        return member._replace(holds=self.steward.holds)
+
+    @property
+    def is_ready(self) -> bool:
+        """See `Module`."""
+        return self.steward.is_settled
+
+    def status(self) -> Json:
+        """See `Module`."""
+        replica, now_ms = self.replica, time.time_ns() // 1_000_000
+        return {
+            **digest_json(replica.store.digest()),
+            "ownership": self._ownership_json(),
+            "changes_folded": dict(replica.changes_folded),
+            "duplicates": dict(replica.duplicates),
+            "deadletters": dict(replica.letters.written),
+            "open_transactions": self.transactions.to_json(),
+            "staleness_s": staleness_s(replica.store, replica.regions, now_ms),
+            "visible_ms": replica.visible.to_json(),
+            "restored": self._restore_costs(),
+            "clear_text": self._clear_text.to_json(),
+            "merged_topic": self._merged.to_json(),
+        }
+
+    def troubles(self) -> Json:
+        """See `Module`."""
+        ids = self.replica.conversions.ids
+        return {"registry_trouble": ids.trouble} if ids else {}
+
+    async def hand_over(self) -> None:
+        """Write last snapshots, so that a successor has nothing to replay."""
+        try:
+            async with asyncio.timeout(HAND_OVER_S):
+                await self.steward.hand_over()
+        except TimeoutError:
+            log.warning("handover.late", seconds=HAND_OVER_S)
+
+    def _ownership_json(self) -> Json:
+        steward = self.steward
+        return {
+            "assigned": sorted(steward.assigned),
+            "holds": sorted(steward.holds),
+            "owners": {str(p): owner._asdict() for p, owner in sorted(self._owners().items())},
+            "troubles": {
+                str(p): {"reason": error.reason, "message": str(error)}
+                for p, error in sorted({**steward.pauses, **steward.troubles}.items())
+            },
+        }
+
+    def _restore_costs(self) -> dict[str, float]:
+        total: dict[str, float] = {}
+        for costs in self.replica.restored.values():
+            for name, value in costs.items():
+                total[name] = round(total.get(name, 0) + value, 3)
+        return total
+
+    def _on_moved(self) -> None:
+        holds = self.steward.holds
+        log.info("partitions.held", region=self._node.config.region, holds=sorted(holds))
+        self._node.rebalances.happened()
+        self._merged.hold(holds)
+        self.on_moved()

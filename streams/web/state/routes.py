@@ -1,0 +1,123 @@
+"""HTTP routes of entities.
+
+============================  ==========================================================
+route                         answer
+============================  ==========================================================
+GET  /state/{entity}          the entity and its version, 404 when there is none
+GET  /state?prefix=&type=     all entities, one JSON object a line; with `merged=true` their
+                              counters, sets and concurrent values, also of deleted ones
+POST /state                   one change or {"changes": [...]}, answered when durable;
+                              with `?dry_run=true` only checked
+GET  /watch?prefix=           changes as they are folded, one JSON object a line; with `from=`
+                              they have versions and positions: `streams.web.state.resuming`
+============================  ==========================================================
+
+A change is {"entity", "type", "document"} (document null deletes), or has some of "patch",
+"remove", "add", "insert", "discard" and "concurrent": `schemas.field_writes`. What a read may ask
+for is in `streams.web.state.reading`.
+
+Any node of a region answers for all of them (`streams.web.server.forwarding`).
+"""
+
+from typing import Final
+
+from aiohttp import web
+
+from connectors.producer import StateProducer
+from schemas.errors import InvalidChangeError, NodeError
+from streams.state.io.replica import Replica
+from streams.web.server.access import json_error
+from streams.web.server.forwarding import PARTITIONS, Forwarder
+from streams.web.server.lines import begin_lines, error_line
+from streams.web.state.documents import entity_json, merged_json
+from streams.web.state.positions import FROM
+from streams.web.state.reading import EntityReader
+from streams.web.state.resuming import ResumableWatches
+from streams.web.state.watching import Watching
+from streams.web.state.writing import StateWriter
+
+WATCHERS_MAX: Final = 64
+_LINES_PER_CHUNK: Final = 200
+
+
+class StateRoutes:
+    """The handlers.
+
+    Args:
+        replica: The entity store.
+        producer: Where posted changes go.
+        forwarder: Asks the region's other nodes.
+
+    Attributes:
+        resumable: Serves watches with `from`; set it before `add_to` where `dwcp.merged` is on.
+    """
+
+    def __init__(self, replica: Replica, producer: StateProducer, forwarder: Forwarder) -> None:
+        self.forwarder = forwarder
+        self.resumable: ResumableWatches | None = None
+        self._replica = replica
+        self._reader = EntityReader(replica, forwarder)
+        self._writer = StateWriter(replica, producer, forwarder)
+
+    def add_to(self, app: web.Application) -> None:
+        """Add the routes."""
+        app.router.add_get("/state/{entity:.+}", self._reader.get)
+        app.router.add_get("/state", self.get_state)
+        app.router.add_post("/state", self._writer.post)
+        app.router.add_get("/watch", self.watch)
+        if self.resumable is not None:
+            app.on_shutdown.append(self.resumable.stop)
+
+    async def get_state(self, request: web.Request) -> web.StreamResponse:
+        """Answer with all entities, without stopping the fold for long."""
+        prefix, kind = request.query.get("prefix", ""), request.query.get("type")
+        here, elsewhere = self._split(request)
+        chosen = [
+            entity
+            for entity in self._replica.store.entities(here)
+            if entity.entity_id.startswith(prefix) and kind in (None, entity.entity_type)
+        ]
+        is_merged = request.query.get("merged") == "true"
+        response = await begin_lines(request)
+        for start in range(0, len(chosen), _LINES_PER_CHUNK):
+            part = chosen[start : start + _LINES_PER_CHUNK]
+            lines = [merged_json(e) if is_merged else entity_json(e, self._replica) for e in part]
+            text = "".join(f"{line}\n" for line in lines if line is not None)
+            await response.write(text.encode())
+        try:
+            for url, partitions in elsewhere.items():
+                async for line in self.forwarder.lines(url, request, partitions):
+                    await response.write(line)
+        except NodeError as error:  # the answer has begun: only a line can say it
+            await response.write(error_line(error.reason, str(error)))
+        await response.write_eof()
+        return response
+
+    async def watch(self, request: web.Request) -> web.StreamResponse:
+        """Send every entity that changes, for as long as the client reads."""
+        if FROM in request.query:
+            if self.resumable is None:
+                text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
+                return json_error(404, "ModuleOff", text)
+            return await self.resumable.serve(request)
+        if len(self._replica.watchers) >= WATCHERS_MAX:
+            return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} watches are open: try later")
+        here, elsewhere = self._split(request)
+        watching = Watching(request, here, self._replica)
+        self._replica.watchers.add(watching.note)
+        try:
+            return await watching.run(self.forwarder, elsewhere)
+        finally:
+            self._replica.watchers.discard(watching.note)
+
+    def _split(self, request: web.Request) -> tuple[frozenset[int], dict[str, list[int]]]:
+        """Return which of the wanted partitions are here, and where to fetch the others."""
+        store = self._replica.store
+        given = request.query.get(PARTITIONS, "")
+        try:
+            named = frozenset(map(int, given.split(","))) if given else None
+        except ValueError as error:
+            raise InvalidChangeError(PARTITIONS, given, "write numbers, 0,3,7") from error
+        wanted = frozenset(range(store.partition_count)) if named is None else named
+        here = wanted.intersection(store.partitions)
+        return here, self.forwarder.plan(request, wanted - here)
