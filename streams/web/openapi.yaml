@@ -8,6 +8,8 @@ info:
     Lists come in pages: give `next` of one page as `page` of the following one. Changes take
     `dry_run=true`, which checks them and says what would happen. Every error is
     `{"error": {"reason", "message"}}`. JSON keys are never removed; new ones may be added.
+
+    A node that only mirrors answers lists of state and links empty, with `"module_off": true`.
 security: [{bearer: []}, {read: []}, {write: []}, {}]
 paths:
   /state:

@@ -89,13 +89,14 @@ class WebNode(contextlib.AsyncExitStack):
         self.push_async_callback(cancel, task)
         return task
 
-    def add_console(self, status, urls, *, mirror=None, kafka_ui=""):
+    def add_console(self, status, urls, *, mirror=None, kafka_ui="", modules_off=()):
         faust = SimpleNamespace(monitor=Monitor(), agents={})
         sources = Sources(faust, self.region.name, lambda: status, mirror)
         sources.watchers = self.replica.watchers
         add_entities(self.app, self.replica, self.neighbours)
         add_dead_letters(self.app, self.region.name, self.log)
-        Console(sources, self.neighbours, ConsoleSettings(urls, kafka_ui, 3_600)).add_to(self.app)
+        settings = ConsoleSettings(urls, kafka_ui, 3_600, modules_off)
+        Console(sources, self.neighbours, settings).add_to(self.app)
 
     async def join_group(self, name, scopes, encrypted=()):
         """Serve keys and locks, and wait until the region's group has a leader."""

@@ -4,7 +4,10 @@ from pathlib import Path
 
 from dwcp.demo.steady import steady_load
 from tests.harness.browser import Browser, chromium
+from tests.harness.console import status
+from tests.harness.memory_region import MemoryRegion
 from tests.harness.regions import Regions, running
+from tests.harness.web_node import WebNode
 
 PAGES = {
     "Links": "Link, worst first",
@@ -43,3 +46,16 @@ async def cut_and_heal(browser: Browser) -> None:
     await browser.until_text("is back")
     await browser.open("overview")
     await browser.until_text("All 2 links are up")
+
+
+async def test_pages_of_modules_that_are_off_are_not_offered() -> None:
+    node = WebNode(MemoryRegion("east"))
+    quiet = status(0, 0, other={"links_out": []})
+    node.add_console(quiet, {}, modules_off=("state", "links", "consensus", "placement"))
+    async with node:
+        with chromium(node.url) as browser:
+            await browser.open("deadletters")
+            await browser.until_text("The state module is off at this node.")
+            links = browser.driver.find_elements("css selector", "nav a")
+            titles = [link.text for link in links]
+    assert titles == ["DWCP", "Overview", "Topics", "Consumer groups", "Events"]

@@ -1,0 +1,50 @@
+"""A node that only mirrors refuses what it cannot keep, and marks its empty answers."""
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+
+from connectors.memory import MemoryLog
+from connectors.memory_cluster import MemoryCluster
+from streams.web import keys
+from streams.web.modules import add_stateless_routes
+from streams.web.routes import errors_as_json
+
+
+@pytest.fixture
+async def client():
+    app = web.Application(middlewares=[errors_as_json])
+    add_stateless_routes(app, "b", dict)
+    keys.add_routes(app, None, MemoryLog(MemoryCluster()), 1)
+    async with TestClient(TestServer(app)) as client:
+        yield client
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "status", "reason"),
+    [
+        ("/state", {"entity": "vm-1", "document": {}}, 503, "PartitionNotHeld"),
+        ("/kv/jobs/next", {"value": 1}, 503, "Unavailable"),
+        ("/baselines", {"id": "a", "data": "12345678"}, 404, "ModuleOff"),
+        ("/logs/raft", {"entries": []}, 404, "ModuleOff"),
+        ("/federation/join", {"region": "a", "addresses": []}, 404, "ModuleOff"),
+    ],
+)
+async def test_a_write_is_refused(client, path, body, status, reason):
+    async with client.post(path, json=body) as answer:
+        assert (answer.status, (await answer.json())["error"]["reason"]) == (status, reason)
+
+
+async def test_nothing_is_claimed_about_state(client):
+    async with client.post("/state/verify") as answer:
+        assert await answer.json() == {
+            "region": "b",
+            "is_equal": False,
+            "peers": [],
+            "module_off": True,
+        }
+
+
+async def test_without_a_topic_of_keys_none_is_destroyed_or_unread(client):
+    async with client.post("/keys/destroy", json={"subject": "patients/17"}) as answer:
+        assert (await answer.json()).items() >= {("keys", None), ("unread", 0)}
