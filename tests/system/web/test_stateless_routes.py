@@ -15,7 +15,7 @@ from streams.web.routes import errors_as_json
 async def client():
     app = web.Application(middlewares=[errors_as_json])
     add_stateless_routes(app, "b", dict)
-    keys.add_routes(app, None, MemoryLog(MemoryCluster()), 1)
+    keys.add_routes(app, None, MemoryLog(MemoryCluster(lambda: 0)), 1)
     async with TestClient(TestServer(app)) as client:
         yield client
 
