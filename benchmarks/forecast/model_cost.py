@@ -16,7 +16,8 @@ from streams.forecast.models import load_river
 
 async def measure() -> dict[str, float]:
     """Import a node, then river in a thread, as the agent does."""
-    importlib.import_module("dwcp.node.region_node")
+    for name in ("dwcp.node.region_node", "dwcp.node.modules.forecast"):
+        importlib.import_module(name)
     is_loaded_at_start = "river" in sys.modules
     before_bytes, before_s = psutil.Process().memory_info().rss, time.process_time()
     loading, pause_s = asyncio.ensure_future(asyncio.to_thread(load_river)), 0.0

@@ -65,7 +65,8 @@ def test_river_learns_a_pattern_that_averages_miss():
 
 
 def test_importing_a_node_loads_no_model_library():
-    script = "import sys, dwcp.node.region_node, dwcp.cli.forecast; print(*sys.modules)"
+    node_modules = "dwcp.node.region_node, dwcp.node.modules.forecast, dwcp.node.modules.placement"
+    script = f"import sys, {node_modules}, dwcp.cli.forecast; print(*sys.modules)"
 
     assert not {"river", "onnxruntime", "jax"} & set(python("-c", script).split())
 
