@@ -278,7 +278,7 @@ def offered(run):
         if path == "/metrics":
             entries.update(re.findall(r"# TYPE .*", text))
         elif text:
-            entries.update(f"{path}: {key}" for key in json.loads(text))
+            entries.update(f"{path}: {key}" for key in json.loads(text.splitlines()[0]))
     return entries
 
 
