@@ -187,6 +187,8 @@ async def propose(log_: Log, now_ms: int) -> dict[str, tuple[Rebalance, Record]]
     Raises:
         LogError: The log cannot be read.
     """
+    if not await log_.inspect_topics([topics.TASKS]):  # placement has never been on
+        return {}
     graphs = await newest_events(log_, topics.TASKS, "TaskGraph")
     placements = await newest_events(log_, topics.PLACEMENTS, "Placement")
     links = Links.measured(await link_rates(log_))

@@ -13,6 +13,8 @@ from streams.state.dead_letters import read_dead_letter, replayed
 
 async def dead_letters(log_: Log) -> dict[str, Record]:
     """Return all dead letters by id; one written twice counts once, one replayed not at all."""
+    if not await log_.inspect_topics([topics.DEADLETTER]):  # its nodes have only mirrored so far
+        return {}
     start = (await log_.start_offsets(topics.DEADLETTER))[0]
     end = (await log_.end_offsets(topics.DEADLETTER))[0]
     letters: dict[str, Record] = {}

@@ -304,6 +304,8 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
         assert "streams.mirror.mirror" in imported
         assert [name for name in imported if name.startswith(NOT_IMPORTED)] == []
         assert new.get("/keys/remains?subject=patients/17") == {"readable": [], "unsearched": []}
+        assert two_clusters.dwcp("deadletter", "list", "--url", new.url)["count"] == 0
+        assert two_clusters.dwcp("balance", "--url", new.url) == {"graphs": []}
         assert own_topics(b) == MIRROR_RUN_TOPICS
         modules = new.get("/status")["modules"]
         on = {name for name, module in modules.items() if module["health"] != "off"}

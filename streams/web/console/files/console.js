@@ -16,6 +16,7 @@ import {
 
 const SILENT_S = 4;
 const MODULES_OFF = document.body.dataset.modulesOff.split(" ");
+const SHOWING_OTHERS = ["mirror", "links"]; // the overview links to what other nodes do of these
 const isOff = (page) => MODULES_OFF.includes(page?.module);
 
 /** Read "#/links/us-east/ap-south" as page and arguments. */
@@ -135,6 +136,8 @@ function Frame({ pages }) {
   let body = html`<${Empty} title="There is no such page">Choose one above.<//>`;
   if (wanted === "read") body = login;
   else if (!overview) body = html`<p class="note">${error || "Loading …"}</p>`;
+  else if (isOff(page) && !SHOWING_OTHERS.includes(page.module))
+    body = html`<${Empty} title=${page.title}>The ${page.module} module is off at this node.<//>`;
   else if (page)
     body = html`<${page.default} key=${page.name} overview=${overview} args=${address.args} />`;
   return html`
@@ -142,10 +145,7 @@ function Frame({ pages }) {
       <${Navigation} pages=${shown} current=${address.name} overview=${overview} />
       <${Clock} overview=${overview} atMs=${atMs} />
     </header>
-    <main tabindex="-1">
-      ${isOff(page) && html`<p class="note" role="status">The ${page.module} module is off at this node.</p>`}
-      ${body}
-    </main>
+    <main tabindex="-1">${body}</main>
     ${wanted === "write" && html`<${Modal} onClose=${onDone}>${login}<//>`}`;
 }
 
