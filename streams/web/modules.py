@@ -70,15 +70,12 @@ def add_stateless_routes(app: web.Application, region: str, status: Callable[[],
     router.add_get("/federation", empty(region=region, peers=[], taking_state=[], regions=[]))
     router.add_get("/federation/metrics", show_figures)
     router.add_get("/moves", empty(moves=[]))
-    router.add_get("/logs", empty(logs=[]))
     router.add_get("/consensus", empty(groups=[]))
     # Not 404, by which these say that there is no such entity or key.
     entities = ("/state", "/watch", "/federation/sync", "/federation/accounts")
     _refuse(app, (503, "PartitionNotHeld", f"state is {_ONLY_MIRRORS}"), *entities)
     _refuse(app, (503, "Unavailable", f"consensus is {_ONLY_MIRRORS}"), "/kv", "/sessions")
-    _refuse(
-        app, (404, "ModuleOff", _ONLY_MIRRORS), "/deadletters", "/federation", "/moves", "/logs"
-    )
+    _refuse(app, (404, "ModuleOff", _ONLY_MIRRORS), "/deadletters", "/federation", "/moves")
 
 
 def _refuse(app: web.Application, error: tuple[int, str, str], *paths: str) -> None:

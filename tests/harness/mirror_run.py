@@ -3,6 +3,7 @@
 Everything blocks, like `StockKafka`. Import the fixture `two_clusters` to share the brokers.
 """
 
+import asyncio
 import contextlib
 import json
 import os
@@ -18,6 +19,7 @@ import pytest
 from benchmarks.mm2 import _mm2_jars, start_mm2
 from connectors.embedded.host import free_port
 from connectors.embedded.java import find_java
+from dwcp.client.http import post_json
 from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running
 from tests.harness.servers import call
@@ -52,6 +54,9 @@ class MirrorRun:
     def get(self, path):
         with urllib.request.urlopen(self.url + path, timeout=60) as answer:  # noqa: S310 - loopback
             return json.load(answer)
+
+    def post(self, path, body):
+        return asyncio.run(post_json(self.url, path, body))
 
     def ask(self, path):
         """Return the status code and the text of an answer, also of an error."""

@@ -1,12 +1,22 @@
 """Stands in for state and links on a node that only mirrors."""
 
+import asyncio
+from contextlib import AsyncExitStack
+from functools import partial
+
+from aiohttp import web
+
 from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.preparation import prepare_topics
 from streams import topics
 from streams.app import subscribe_without_reading
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
+from streams.service_logs.io.replicator import Replicator
 from streams.web import keys, remains
 from streams.web.modules import add_stateless_routes
+from streams.web.server.access import Handler
+from streams.web.service_logs import ServiceLogRoutes
 
 
 class StatelessModule(Module):
@@ -15,14 +25,38 @@ class StatelessModule(Module):
     def __init__(self, node: Node, mirror: Mirror) -> None:
         self._node = node
         self._mirror = mirror
+        self._write_state: Handler | None = None
+        self._starting = asyncio.Lock()
+        self._late_stack = AsyncExitStack()
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """See `Module`."""
+        await stack.enter_async_context(self._late_stack)
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
         node = self._node
         subscribe_without_reading(server.app, topics.MIRROR)
+        server.web.router.add_post("/state", partial(self._post_state, server))
+        replicator = Replicator(node.config.region, node.log, self._mirror, Queries(), list)
+        ServiceLogRoutes(replicator).add_to(server.web)
         add_stateless_routes(server.web, node.config.region, server.console.status)
         keys.add_routes(server.web, None, node.log, node.config.state.retention_hours)
         remains.add_routes(server.web, self._search, list)
+
+    async def _post_state(self, server: Server, request: web.Request) -> web.StreamResponse:
+        """Any node takes changes for its region. The first one loads and creates what they need."""
+        from dwcp.node.modules.state import StateModule  # noqa: PLC0415
+        from streams.web.state.writing import StateWriter  # noqa: PLC0415
+
+        async with self._starting:
+            if self._write_state is None:
+                node, state = self._node, StateModule(self._node)
+                await prepare_topics(node.config, node.log, {*state.topics, topics.MIRROR})
+                await state.start(self._late_stack)
+                writer = StateWriter(state.replica, state.producer, server.forwarder)
+                self._write_state = writer.post
+        return await self._write_state(request)
 
     async def _search(self, subject: str, regions: list[str], search_s: float) -> Json:
         """Mirror topics may hold data of an erased subject, too."""

@@ -311,6 +311,13 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
         on = {name for name, module in modules.items() if module["health"] != "off"}
         assert on == {"mirror", "kafka", "memory"}
 
+        # The writes that the last release took at this process create their topics when they come.
+        (stored,) = new.post("/state", {"entity": "vm-1", "document": {}})["stored"]
+        assert stored["offset"] == 0
+        assert len(b.values("dwcp.state", stored["partition"])) == 1
+        new.post("/logs/raft", {"entries": [{"term": 1, "index": 1, "data": "YQ=="}]})
+        assert [entry["data"] for entry in new.get("/logs/raft")["entries"]] == ["YQ=="]
+
         # Kafka keeps the first member as the group's leader.
         with two_clusters.mirror_run(path, prefix=old) as released:
             new.until(lambda: (owned(new), owned(released)) == (2, 2), "equal shares")

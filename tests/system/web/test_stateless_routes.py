@@ -23,10 +23,8 @@ async def client():
 @pytest.mark.parametrize(
     ("path", "body", "status", "reason"),
     [
-        ("/state", {"entity": "vm-1", "document": {}}, 503, "PartitionNotHeld"),
         ("/kv/jobs/next", {"value": 1}, 503, "Unavailable"),
         ("/baselines", {"id": "a", "data": "12345678"}, 404, "ModuleOff"),
-        ("/logs/raft", {"entries": []}, 404, "ModuleOff"),
         ("/federation/join", {"region": "a", "addresses": []}, 404, "ModuleOff"),
     ],
 )
