@@ -52,6 +52,8 @@ def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_cluste
         topics.exclude: .*-test\\d+
         replication.policy.separator = _
         offset-syncs.topic.location = target
+        # The other flow may create A's heartbeats after this one has listed A's topics.
+        refresh.topics.interval.seconds = 5
     """)
     at_target, heartbeats = b.topics(), ("heartbeats", "A_heartbeats")
 
