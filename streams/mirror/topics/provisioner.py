@@ -41,7 +41,7 @@ CREATED_TOGETHER: Final = 100  # topics; they start copying while the next ones 
 RETRY_SETTINGS_S: Final = 10.0  # before a setting that Kafka refused is tried again
 RETRY_HARMLESS_S: Final = 3_600.0  # without ALTER_CONFIGS, each try is a denial in Kafka's log
 # Between them they leave every setting that decides what a topic keeps to the brokers.
-_SHOWING_DEFAULTS: Final = (own_topics.SETTINGS, own_topics.STATE, own_topics.AUDIT)
+_SHOWING_DEFAULTS: Final = (own_topics.SETTINGS, own_topics.AUDIT)
 
 OnChecked = Callable[[MirroredTopic, Problem | None], None]
 """Called after each check of a topic, with a warning if a wrong setting may have cost records."""

@@ -138,7 +138,7 @@ async def test_what_is_left_out_reaches_readiness_and_status_on_every_node(regio
 
     topic = {"from": "east", "to": "west", "topic": "b.orders", "reason": "its name"}
     for node in regions.targets:
-        monkeypatch.setattr(node.mirror, "left_out", lambda: [topic])
+        monkeypatch.setattr(node.mirror.status, "left_out", lambda: [topic])
     for node in regions.nodes:
         readiness = await answer(node, "/mirror/readiness", lambda r: r["left_out"])
         assert readiness["verdict"] == "at risk"
