@@ -3,6 +3,7 @@
 The seed fixes the steps. Timing, and so what the mirror has seen before each step, varies.
 """
 
+import contextlib
 import itertools
 import random
 import sys
@@ -10,9 +11,12 @@ import time
 from collections import Counter
 from http import HTTPStatus
 
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import OffsetSpec
+
 from tests.harness.mirror_regions import SOURCE, RefusedError, until_status
 from tests.harness.oracles.mirror import Oracle, require
-from tests.harness.polling import PATIENCE_S, polls
+from tests.harness.polling import PATIENCE_S, eventually, polls
 from tests.harness.stock import unless_deleted
 from tests.soak.mirror_faults.cases import COMPACT_AT_ONCE, fail_over
 
@@ -103,11 +107,18 @@ class Sequence:
 
     def create(self):
         self.source.create(self.topic, self.partitions)
+        eventually(self._have_leaders_started, "the new topic's leaders")
         self.write()
         self.regions.mirror("add", self.topic, **self.rule)
         self.regions.source.ask("/mirror/groups", {"group": self.group, "home": SOURCE})
         self.consume()
         self.oracle.until_equal()
+
+    def _have_leaders_started(self):
+        """Until then a batch is refused, and librdkafka may send the next one before its retry."""
+        with contextlib.suppress(KafkaException):
+            return self.source.offsets(self.topic, OffsetSpec.latest())
+        return False
 
     def write(self):
         codec = self.random.choice(("none", "gzip", "snappy", "lz4", "zstd"))
