@@ -725,8 +725,8 @@ class Log(Protocol):
     async def restore_commit(self, tp: TopicPartition, end: int, id_prefix: str) -> bool:
         """Write the lost marker of records before `end` that the caller knows were committed.
 
-        Fences their writer. Returns False, without a commit, if anything follows the records or
-        their transactional id does not begin with `id_prefix`.
+        Fences their writer, unless it is an open one of this log. Returns False, without a commit,
+        if anything follows the records or their transactional id does not begin with `id_prefix`.
         """
         ...
 

@@ -60,6 +60,9 @@ class Connections:
     Args:
         settings: aiokafka's connection settings.
         on_broken: Called when a connection fails: leaders may be changing.
+
+    Attributes:
+        break_count: How often that has happened.
     """
 
     def __init__(self, settings: Mapping[str, Any], on_broken: Callable[[], None]) -> None:
@@ -69,6 +72,7 @@ class Connections:
             "max_idle_ms": settings.get("connections_max_idle_ms", IDLE_MS),
             **{name: value for name, value in settings.items() if name.startswith(_SETTINGS)},
         }
+        self.break_count = 0
         self._on_broken = on_broken
         self._open: dict[tuple[Address, Lane], Connection] = {}
         self._opening: dict[tuple[Address, Lane], asyncio.Future[Connection]] = {}
@@ -143,7 +147,7 @@ class Connections:
         except ssl.SSLError:
             raise
         except OSError as error:
-            self._on_broken()
+            self._note_break()
             raise errors.KafkaConnectionError(
                 f"cannot connect to {address[0]}:{address[1]} ({str(error) or 'no answer'})"
             ) from error
@@ -152,4 +156,8 @@ class Connections:
 
     def _on_close(self, _connection: Connection, reason: CloseReason | None) -> None:
         if reason in (CloseReason.CONNECTION_BROKEN, CloseReason.CONNECTION_TIMEOUT):
-            self._on_broken()
+            self._note_break()
+
+    def _note_break(self) -> None:
+        self.break_count += 1
+        self._on_broken()

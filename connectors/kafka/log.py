@@ -111,6 +111,7 @@ class KafkaLog:
         self._readers = ClusterPool(self._client)
         weakref.finalize(self, self._readers.abandon)
         self._size_limits: dict[str, SizeLimit] = {}  # by writer name: they outlive a failed one
+        self._writers = weakref.WeakSet[KafkaWriter]()
         self._starting = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -168,12 +169,14 @@ class KafkaLog:
             except BaseException:
                 await producer.close()
                 raise
-        return KafkaWriter(
+        writer = KafkaWriter(
             producer,
             self._append_timeout_s,
             self._size_limits.setdefault(name, SizeLimit()),
             codec_id=codec_id_of(self._client),
         )
+        self._writers.add(writer)
+        return writer
 
     async def open_batches(self) -> KafkaBatchReader:
         """See `Log`."""
@@ -283,7 +286,7 @@ class KafkaLog:
         with mapped(f"restore the commit marker of {tp[0]}/{tp[1]}"):
             try:
                 async with asyncio.timeout(self._transaction_timeout_ms / 1_000):
-                    return await restore_commit(producer, tp, end, id_prefix)
+                    return await restore_commit(producer, self._writers, tp, end, id_prefix)
             finally:
                 await producer.close()
 

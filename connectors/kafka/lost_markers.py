@@ -5,6 +5,8 @@ The coordinator counts the transaction as complete, so it stays open in that par
 A marker ends whatever its producer id has open there, so an empty transaction supplies it.
 """
 
+from collections.abc import Iterable
+
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import FAILURES
 from connectors.kafka.error_codes import raise_for
@@ -12,18 +14,28 @@ from connectors.kafka.offsets import all_or_raise, partition_offsets
 from connectors.kafka.protocol import ListTransactions
 from connectors.kafka.receipts import read_uncommitted
 from connectors.kafka.transactions import Transactions
+from connectors.kafka.writer import KafkaWriter
 from connectors.log import TopicPartition, TransactionalProducer
 from connectors.record_batch import read_header
 
 
 async def restore_commit(
-    producer: Transactions, tp: TopicPartition, end: int, id_prefix: str
+    producer: Transactions,
+    writers: Iterable[KafkaWriter],
+    tp: TopicPartition,
+    end: int,
+    id_prefix: str,
 ) -> bool:
-    """See `Log`; `producer` is not started yet."""
+    """See `Log`; `producer` is not started yet, and `writers` are those of this process."""
     cluster = producer.cluster
     if not await _is_open_up_to(cluster, tp, end):
         return False
     producer_id = read_header(await read_uncommitted(cluster, tp, end - 1, 1)).producer_id
+    for writer in [*writers]:
+        # Fencing it would abort its open transaction, and with it others that lack their marker.
+        if writer.is_open_as(producer_id, id_prefix):
+            await writer.commit_nothing(tp)
+            return True
     transactional_id = await _transactional_id(cluster, producer_id)
     if transactional_id is None or not transactional_id.startswith(id_prefix):
         return False

@@ -9,6 +9,10 @@ leader, or too few in-sync replicas, its transactional id can do nothing else: e
 A request that got no answer may still arrive, and Kafka would count it towards the transaction
 that is open then: a late EndTxn commits half of it (KIP-890). So after such a request, the next
 transaction begins with a new producer epoch.
+
+A broker that restarts during a commit may complete it without writing its markers. The next marker
+then ends those records too, and an abort would lose them. So after a broken connection, a partition
+of the last commit gets an empty transaction before it gets new records.
 """
 
 import asyncio
@@ -71,6 +75,8 @@ class Transactions:
         self._needs_new_epoch = False
         self._added: Collection[TopicPartition] = ()
         self._watched: Collection[TopicPartition] = ()
+        self._breaks_before_commit = 0  # `Connections.break_count` when the last one was sent
+        self._perhaps_unmarked: set[TopicPartition] = set()
 
     @property
     def producer_id(self) -> int:
@@ -107,8 +113,14 @@ class Transactions:
         await self._coordinate(
             AddPartitionsToTxnRequest(self.name, *self._identity, topics), _check_added
         )
+        if self.cluster.connections.break_count != self._breaks_before_commit:
+            self._perhaps_unmarked.update(self._added)
         self._added = [*partitions]
         self._watched = () if is_patient else self._added
+        if not self._perhaps_unmarked.isdisjoint(partitions):
+            self._perhaps_unmarked.difference_update(partitions)
+            await self.end(commit=True)
+            await self.begin(partitions, is_patient=is_patient)
 
     async def write(
         self,
@@ -148,6 +160,7 @@ class Transactions:
             LogUnavailableError: A repeated request waits for the marker of a partition that takes
                 no writes. Whether the transaction is committed is unknown then.
         """
+        self._breaks_before_commit = self.cluster.connections.break_count
         await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
 
     def check_watched(self) -> None:

@@ -180,10 +180,8 @@ class KafkaWriter:
             await self._producer.write(checkpoints, lane=Lane.CHECKPOINTS)
             return results
 
-        task = shared_task(self._transact({*topic_ids, *checkpoint_tps}, write, checkpoint_parts))
-        self._copying.add(task)
-        task.add_done_callback(self._copying.discard)
-        return await asyncio.shield(task)
+        partitions = {*topic_ids, *checkpoint_tps}
+        return await self._shielded(self._transact(partitions, write, checkpoint_parts))
 
     async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
         """See `AtomicWriter`."""
@@ -209,6 +207,16 @@ class KafkaWriter:
         self._is_patient = False
         return offset
 
+    def is_open_as(self, producer_id: int, id_prefix: str) -> bool:
+        """Tell whether it still writes, with this producer id and such a transactional id."""
+        is_open = self._failure is None and not self._is_closed
+        is_named = self._name.startswith(id_prefix)
+        return is_open and is_named and self._producer.producer_id == producer_id
+
+    async def commit_nothing(self, tp: TopicPartition) -> None:
+        """Write a commit marker to a partition; see `lost_markers`."""
+        await self._shielded(self._transact([tp], lambda: asyncio.sleep(0), ()))
+
     async def close(self) -> None:
         """See `FencedWriter`."""
         if self._is_closed:
@@ -221,6 +229,13 @@ class KafkaWriter:
             await asyncio.wait(tasks)
         with mapped(f"close {self._name}"):
             await self._producer.close()
+
+    async def _shielded(self, transaction: Awaitable[_T]) -> _T:
+        """Let a transaction go on if its caller is cancelled; `close` waits for it."""
+        task = shared_task(transaction)
+        self._copying.add(task)
+        task.add_done_callback(self._copying.discard)
+        return await asyncio.shield(task)
 
     async def _batch_parts(self, appends: Sequence[Append]) -> list[_Part]:
         """Ask Kafka, in one request, only about the partitions that are not known well enough."""

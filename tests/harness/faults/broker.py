@@ -1,7 +1,8 @@
 """A broker behind the fault proxy: clients that come by the proxy meet its faults."""
 
 from connectors.embedded.host import LOOPBACK, free_port
-from connectors.embedded.settings import front
+from connectors.embedded.settings import DATA_NAME, front
+from connectors.record_batch import split_batches
 from tests.harness.faults.kafka_proxy import KafkaProxy
 from tests.harness.regions import new_broker, pinned_link
 
@@ -33,3 +34,14 @@ class FrontedBroker:
     async def stop(self):
         for server in filter(None, (self.proxy, self.broker)):
             await server.stop()
+
+    def segment(self, topic):
+        return max((self.folder / DATA_NAME / f"{topic}-0").glob("*.log"))
+
+    def lose_last_batch(self, topic):
+        """Leave a stopped broker with the log of a replica that was one batch behind."""
+        segment = self.segment(topic)
+        batches = [batch for _, batch in split_batches(segment.read_bytes())]
+        segment.write_bytes(b"".join(batches[:-1]))
+        for derived in (*segment.parent.glob("*index"), *segment.parent.glob("*.snapshot")):
+            derived.unlink()

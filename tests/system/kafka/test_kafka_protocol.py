@@ -8,15 +8,16 @@ import pytest
 
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.quotas import PRODUCE
-from connectors.log import EpochOffset, PartitionOffsets, TopicSpec
+from connectors.log import Append, EpochOffset, PartitionOffsets, TopicSpec
 from connectors.record_batch import ZSTD, rebuilt
-from schemas.errors import LogUnavailableError, NoLeaderError
+from schemas.errors import LogError, LogUnavailableError, NoLeaderError
 from tests.harness.clusters import new_topic, values
 from tests.harness.copying import copy, in_batches, source_records, stored
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.faults.kafka_proxy import Action, Api
 from tests.harness.kafka import unique_topic
 from tests.harness.regions import running
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
 
@@ -136,3 +137,39 @@ async def test_all_clients_find_a_broker_that_returns_at_another_address(site, l
     assert [(fetched.to_offset, fetched.error) for fetched in await reader.read()] == [(2, None)]
     await reader.close()
     await writer.close()
+
+
+async def test_a_lost_commit_marker_is_replaced_before_an_abort_can_take_its_place(site, log):
+    """One writer's next transaction is aborted; the other one is idle, and must not be fenced."""
+    aborted, idle = topics = [await new_topic(log, 2) for _ in range(2)]
+    writers = {topic: await log.open_writer(f"marker-{topic}") for topic in topics}
+    first, second = in_batches(source_records(2), 1)
+    for topic, writer in writers.items():
+        await copy(writer, topic, [first])
+
+    async def has_markers():
+        return all([(await log.end_offsets(topic))[0] == 2 for topic in topics])
+
+    def give_up(_):
+        raise LogError("no checkpoint")
+
+    await until(has_markers, 30, "the markers")
+    await site.stop()
+    for topic in topics:
+        site.lose_last_batch(topic)
+    await site.start()
+
+    with pytest.raises(LogError, match="no checkpoint"):
+        await writers[aborted].append_some([Append(aborted, 0, (), [second])], [], give_up)
+    successor = await log.open_writer(f"marker-{aborted}")
+    assert await log.restore_commit((idle, 0), 1, "marker-")
+    await copy(writers[idle], idle, [second])
+    for writer in (successor, *writers.values()):
+        await writer.close()
+
+    async def committed_values(topic):
+        records = (await asyncio.to_thread(StockKafka(site.direct_bootstrap).read, topic))[0]
+        return [record.value for record in records.values()]
+
+    assert await committed_values(aborted) == [b"0"]
+    assert await committed_values(idle) == [b"0", b"1"]

@@ -10,8 +10,7 @@ from confluent_kafka.admin import ScramCredentialInfo, ScramMechanism, UserScram
 
 from connectors.embedded.java import find_java
 from connectors.embedded.launch import fetched_jars
-from connectors.embedded.settings import DATA_NAME, tool_command
-from connectors.record_batch import split_batches
+from connectors.embedded.settings import tool_command
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.mirror_regions import RegionPair, until_status
 from tests.harness.oracles.mirror import named_cause
@@ -58,17 +57,6 @@ class MovingKafka(FrontedBroker):
         admin = StockKafka(self.direct_bootstrap).admin
         change = UserScramCredentialUpsertion("node", info, password.encode())
         admin.alter_user_scram_credentials([change])["node"].result(TIMEOUT_S)
-
-    def segment(self, topic):
-        return max((self.folder / DATA_NAME / f"{topic}-0").glob("*.log"))
-
-    def lose_last_batch(self, topic):
-        """Leave a stopped broker with the log of a replica that was one batch behind."""
-        segment = self.segment(topic)
-        batches = [batch for _, batch in split_batches(segment.read_bytes())]
-        segment.write_bytes(b"".join(batches[:-1]))
-        for derived in (*segment.parent.glob("*index"), *segment.parent.glob("*.snapshot")):
-            derived.unlink()
 
 
 @pytest.fixture(scope="module")
