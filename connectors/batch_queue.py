@@ -9,26 +9,22 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from connectors.errors import RecordRefusedError, UnreadableBatchError
+from connectors.kernel.layout import CODEC_MASK, LENGTH, LENGTH_AT, LENGTH_END, Offsets
+from connectors.kernel.selection import kernel
 from connectors.log import EpochOffset, TopicPartition, Written
 from connectors.record_batch import (
-    CODEC_MASK,
     HEADER_BYTES,
-    BatchHeader,
-    RawRecord,
-    can_share_batch,
+    JOINED_BYTES,
+    SMALL_BYTES,
+    SMALL_EXPANDED_BYTES,
     compressed,
-    compressed_together,
-    raw_records,
+    joined,
     read_header,
-    renumbered,
     split_at,
+    verified,
 )
 
-# A batch with more of either is worth its own round trip, and stays closed.
-SMALL_BYTES: Final = 16_384
-SMALL_RECORDS: Final = 100
-JOINED_BYTES: Final = 262_144  # before compression
-_RECORD_PREFIX_BYTES: Final = 21  # at most: length, attributes, time and offset
+_SMALL_WHEN_OPEN: Final = (SMALL_EXPANDED_BYTES,) * 5  # by codec; it is compressed anyway
 
 
 class BatchQueue:
@@ -118,27 +114,26 @@ class BatchQueue:
     def _joined(self) -> bytes | None:
         """Join the small batches at the front, if there are several."""
         room = min(JOINED_BYTES, self._bytes_max // 2)  # compression may add a little
-        headers: list[BatchHeader] = []
-        records: list[RawRecord] = []
-        for batch in self._rest:
-            header = read_header(batch)
-            is_small = len(batch) <= SMALL_BYTES and header.record_count <= SMALL_RECORDS
-            if not is_small or len(records) + header.record_count > self._records_max:
-                break
-            try:
-                more = raw_records(batch, room)
-            except UnreadableBatchError:  # it goes alone, and unopened
-                break
-            room -= sum(len(record.body) + _RECORD_PREFIX_BYTES for record in more)
-            if room < 0 or not can_share_batch(more):
-                break
-            headers.append(header)
-            records += more
-        if len(headers) <= 1:
+        counts: list[int] = []
+        small = _leading_small(self._rest, self._records_max, counts)
+        batch, taken, _ = joined(small, room, Offsets.RENUMBERED)
+        if not batch:
             return None
-        self._offered = [header.record_count for header in headers]
-        # Producers leave a batch uncompressed if it is too small to gain, so codecs alternate.
-        return renumbered(records, max(headers, key=lambda header: header.attributes & CODEC_MASK))
+        self._offered = counts[:taken]
+        return batch
+
+
+def _leading_small(
+    batches: Iterable[bytes], records_max: int, counts: list[int]
+) -> Iterator[bytes]:
+    """Yield them verified, and note their record counts."""
+    for batch in batches:
+        count = read_header(batch).record_count
+        records_max -= count
+        if records_max < 0 or len(batch) > max(SMALL_BYTES):
+            return
+        counts.append(count)
+        yield verified(batch)
 
 
 def compress_joining(expanded_batches: Sequence[bytes]) -> Iterator[bytes]:
@@ -150,32 +145,32 @@ def compress_joining(expanded_batches: Sequence[bytes]) -> Iterator[bytes]:
     Raises:
         LogError: As `compressed`.
     """
-    runs: list[list[bytes]] = []
-    previous, room = None, 0
-    for batch in expanded_batches:
-        header = read_header(batch) if len(batch) >= HEADER_BYTES else None
-        if header and not _is_worth_joining(header):
-            header = None
-        room -= len(batch)
-        if header and previous and room >= 0 and _continues(previous, header):
-            runs[-1].append(batch)
-        else:
-            runs.append([batch])
-            room = JOINED_BYTES - len(batch)
-        previous = header
-    for run in runs:
-        joined = compressed_together(run) if len(run) > 1 else None
-        yield from map(compressed, run) if joined is None else (joined,)
+    at = 0
+    while at < len(expanded_batches):
+        alike = _leading_alike(expanded_batches, at)
+        plain, taken, _ = kernel.join(
+            alike, _unchanged, _SMALL_WHEN_OPEN, JOINED_BYTES, Offsets.KEPT
+        )
+        yield compressed(plain or expanded_batches[at])
+        at += taken or 1
 
 
-def _is_worth_joining(header: BatchHeader) -> bool:
-    is_compressed = bool(header.attributes & CODEC_MASK)  # else its own checksum still covers it
-    return is_compressed and not header.has_gaps and 0 < header.record_count <= SMALL_RECORDS
+def _leading_alike(expanded_batches: Sequence[bytes], start: int) -> Iterator[bytes]:
+    """Yield small batches of one codec from `start` on, with the length that they have now.
+
+    Those without a codec stay as they are: their own checksum still covers them.
+    """
+    first_codec = None
+    for at in range(start, len(expanded_batches)):
+        batch = expanded_batches[at]
+        is_small = HEADER_BYTES <= len(batch) <= SMALL_EXPANDED_BYTES
+        codec = read_header(batch).attributes & CODEC_MASK if is_small else 0
+        first_codec = first_codec or codec
+        if not codec or codec != first_codec:
+            return
+        length = LENGTH.pack(len(batch) - LENGTH_END)
+        yield b"".join((batch[:LENGTH_AT], length, memoryview(batch)[LENGTH_END:]))
 
 
-def _continues(previous: BatchHeader, header: BatchHeader) -> bool:
-    return (
-        header.base_offset == previous.next_offset
-        and header.leader_epoch == previous.leader_epoch
-        and header.attributes == previous.attributes
-    )
+def _unchanged(_codec_id: int, records: bytes) -> bytes:
+    return records

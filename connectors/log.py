@@ -607,8 +607,8 @@ class Log(Protocol):
         """
         ...
 
-    async def open_batches(self) -> BatchReader:
-        """Open a reader of whole batches.
+    async def open_batches(self, *, is_joining: bool = True) -> BatchReader:
+        """Open a reader of whole batches; if `is_joining`, it may make one of small ones.
 
         Raises:
             LogUnavailableError: No broker answered.

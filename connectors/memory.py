@@ -87,7 +87,7 @@ class MemoryLog:
         """See `Log`; no name is ever blocked."""
         return MemoryWriter(self, self._cluster, name)
 
-    async def open_batches(self) -> "MemoryBatchReader":
+    async def open_batches(self, *, is_joining: bool = True) -> "MemoryBatchReader":  # noqa: ARG002
         """See `Log`."""
         return MemoryBatchReader(self._cluster)
 

@@ -1,112 +1,63 @@
-"""Kafka's record batches (format v2) as bytes: cut, checked and readdressed without being opened.
+"""Kafka's record batches (format v2) as bytes: checked, joined, cut and readdressed.
 
 The header has 61 bytes. Producing a batch again changes a few of its fields; the checksum is
 updated from these alone, so the checksum that the first producer made still covers the records,
 and the cost does not grow with the batch.
 
-Some batches cannot be produced as they are, and are rebuilt record by record: those with gaps that
-compaction left, those that begin before the wanted offset, and those that carry the broker's append
-time, which a topic with `CreateTime` refuses. A rebuilt batch gets a new checksum, so the old one
-is always verified first.
+The kernel rewrites the records of small batches, which are joined, and of those that cannot be
+produced as they are: with gaps that compaction left, beginning before the wanted offset, or with
+the broker's append time, which a topic with `CreateTime` refuses. A rewritten batch gets a new
+checksum, so the old one is always verified first.
 """
 
 import struct
-import threading
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-import zstandard
-from aiokafka import codec
 from aiokafka.errors import CorruptRecordException
 from aiokafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
-from aiokafka.record.util import calc_crc32c, decode_varint, encode_varint
+from aiokafka.record.util import decode_varint
 
-from connectors.crc import crc_of_difference
+from connectors.compression import ENCODERS
+from connectors.compression import ZSTD as ZSTD  # noqa: PLC0414
 from connectors.decompression import decompress
 from connectors.errors import CorruptBatchError, UnreadableBatchError
+from connectors.kernel.layout import (
+    APPEND_TIME,
+    CHECKED_AT,
+    CODEC_MASK,
+    CRC,
+    CRC_AT,
+    DELETE_HORIZON,
+    FAR,
+    HEADER,
+    LENGTH,
+    LENGTH_AT,
+    LENGTH_END,
+    MAGIC,
+    TRANSACTIONAL,
+    Buffer,
+    Offsets,
+    unpack_header,
+)
+from connectors.kernel.layout import HEADER_BYTES as HEADER_BYTES  # noqa: PLC0414
+from connectors.kernel.layout import BatchHeader as BatchHeader  # noqa: PLC0414
+from connectors.kernel.reference import assemble, parse_records
+from connectors.kernel.selection import kernel
 from connectors.log import LogRecord, NewRecord
 from schemas.errors import LogError
 
-_HEADER: Final = struct.Struct(">qiibIhiqqqhii")
-HEADER_BYTES: Final = _HEADER.size
+EXPANDED_BYTES_MAX: Final = 128 << 20  # of the records of a batch that is opened
+JOINED_BYTES: Final = 999_000  # before compression; within Kafka's default max.message.bytes
+# By codec (none, gzip, snappy, lz4, zstd), the largest batch that is joined with others. Writing it
+# again takes about as long as sending it alone, 100 µs; that time follows the compressed size.
+SMALL_BYTES: Final = (64 << 10, 1 << 10, 20 << 10, 20 << 10, 8 << 10)
+SMALL_EXPANDED_BYTES: Final = 256 << 10
+
 _LEADING: Final = struct.Struct(">qiibIh")  # the fields up to the attributes
 _PRODUCER: Final = struct.Struct(">qhi")
 _PRODUCER_AT: Final = 43
-_LENGTH_AT: Final = 8
-_LENGTH_END: Final = 12  # what the length field does not count
-_LENGTH: Final = struct.Struct(">i")
-_CRC: Final = struct.Struct(">I")
-_CRC_AT: Final = 17
-_CHECKED_AT: Final = 21  # the checksum covers all from here on
-_MAGIC: Final = 2
 _NO_TIMESTAMP: Final = -1
-_TIME_MAX: Final = 1 << 62
-
-EXPANDED_BYTES_MAX: Final = 128 << 20  # of the records of a batch that is opened
-CODEC_MASK: Final = 0x07
-ZSTD: Final = 4
-_APPEND_TIME: Final = 0x08
-_TRANSACTIONAL: Final = 0x10
-_CONTROL: Final = 0x20
-_DELETE_HORIZON: Final = 0x40
-
-
-class _Zstd(threading.local):
-    """One compressor a thread: to make one for each batch takes longer than to compress small ones.
-
-    Level 1 makes whole batches of JSON documents no larger than level 3, Kafka's own choice.
-    """
-
-    def __init__(self) -> None:
-        self._compressor = zstandard.ZstdCompressor(level=1)
-
-    def encode(self, records: bytes) -> bytes:
-        return self._compressor.compress(records)
-
-
-_ENCODERS: Final[dict[int, Callable[[bytes], bytes]]] = {
-    1: codec.gzip_encode,
-    2: codec.snappy_encode,
-    3: codec.lz4_encode,
-    ZSTD: _Zstd().encode,
-}
-
-
-class BatchHeader(NamedTuple):
-    """The fields of a record batch, in their order."""
-
-    base_offset: int
-    length: int
-    leader_epoch: int
-    magic: int
-    crc: int
-    attributes: int
-    last_offset_delta: int
-    first_time_ms: int
-    last_time_ms: int
-    producer_id: int
-    producer_epoch: int
-    base_sequence: int
-    record_count: int
-
-    @property
-    def has_gaps(self) -> bool:
-        """Whether compaction has removed records of it."""
-        return self.record_count != self.last_offset_delta + 1
-
-    @property
-    def next_offset(self) -> int:
-        """Offset behind the batch."""
-        return self.base_offset + self.last_offset_delta + 1
-
-
-class RawRecord(NamedTuple):
-    """A record whose key, value and headers stay encoded, so that rebuilding cannot alter them."""
-
-    offset: int
-    time_ms: int
-    body: bytes
 
 
 class Scan(NamedTuple):
@@ -123,146 +74,179 @@ class Scan(NamedTuple):
     error: LogError | None = None
 
 
-def read_header(batch: bytes | bytearray | memoryview) -> BatchHeader:
+def read_header(batch: Buffer) -> BatchHeader:
     """Read a batch's header.
 
     Raises:
         LogError: It is of an older format than v2.
     """
-    header = tuple.__new__(BatchHeader, _HEADER.unpack_from(batch))  # half the constructor's time
-    if header.magic != _MAGIC:
+    header = unpack_header(batch)
+    if header.magic != MAGIC:
         raise LogError(
-            f"a record batch of format v{header.magic}; v{_MAGIC} is needed: copy the topic once "
+            f"a record batch of format v{header.magic}; v{MAGIC} is needed: copy the topic once "
             "with a current producer"
         )
     return header
 
 
-def split_batches(data: bytes) -> Iterator[tuple[BatchHeader, bytes]]:
+def split_batches(data: Buffer) -> Iterator[tuple[BatchHeader, bytes]]:
     """Yield the whole batches of a fetch; the last one may be cut off, and is left out."""
     at = 0
     while at + HEADER_BYTES <= len(data):
         header = read_header(memoryview(data)[at : at + HEADER_BYTES])
-        end = at + max(_LENGTH_END + header.length, HEADER_BYTES)  # the length may be damaged
+        end = at + header.size_bytes
         if end > len(data):
             return
-        yield header, data[at:end]
+        yield header, bytes(data[at:end])
         at = end
 
 
-def first_batch_bytes(data: bytes) -> int:
+def first_batch_bytes(data: Buffer) -> int:
     """Return how many bytes the first batch of a fetch has, of which only a part may be here."""
     return (
-        int(_LENGTH_END + _LENGTH.unpack_from(data, _LENGTH_AT)[0])
-        if len(data) >= _LENGTH_END
-        else 0
+        int(LENGTH_END + LENGTH.unpack_from(data, LENGTH_AT)[0]) if len(data) >= LENGTH_END else 0
     )
 
 
-def committed_batches(
-    data: bytes, from_offset: int, aborted: Iterable[tuple[int, int]]
-) -> tuple[list[bytes], int]:
-    """Return the batches of a fetch that can be produced again, and the offset behind them.
+def scan_fetch(
+    data: Buffer,
+    from_offset: int,
+    aborted: Iterable[tuple[int, int]],
+    *,
+    is_for_producing: bool = True,
+    joined_bytes: int = JOINED_BYTES,
+) -> Scan:
+    """Return the committed batches of a fetch; they are copies, so its buffer can be used again.
 
     Args:
         data: What the broker returned.
         from_offset: First offset wanted.
         aborted: (producer id, first offset) of the aborted transactions in `data`.
-
-    Raises:
-        LogError: A batch is corrupt, or of an old format.
+        is_for_producing: If not, no batch is rewritten, and the first may begin too early.
+        joined_bytes: Small batches with contiguous offsets are joined up to this size before
+            compression. Their records keep their offsets.
     """
-    scan = scan_fetch(data, from_offset, aborted)
-    if scan.error is not None:
-        raise scan.error
-    return scan.batches, scan.next_offset
-
-
-def scan_fetch(
-    data: bytes,
-    from_offset: int,
-    aborted: Iterable[tuple[int, int]],
-    *,
-    is_for_producing: bool = True,
-) -> Scan:
-    """As `committed_batches`, but keep what precedes an error.
-
-    Unless `is_for_producing`, no batch is rebuilt, and the first may begin before `from_offset`.
-    """
-    waiting = sorted(aborted, key=lambda one: one[1])
-    is_aborted: set[int] = set()
+    view, waiting = memoryview(data), tuple(sorted(aborted, key=lambda pair: pair[1]))
+    ranges, next_offset, epoch, damaged_at, previous_end = kernel.scan(view, from_offset, waiting)
     batches: list[bytes] = []
-    next_offset, leader_epoch = from_offset, None
+    error: LogError | None = None
+    at = 0
     try:
-        for header, batch in _intact_batches(data, from_offset):
-            while waiting and waiting[0][1] < header.next_offset:
-                is_aborted.add(waiting.pop(0)[0])
-            is_dropped = header.attributes & _TRANSACTIONAL and header.producer_id in is_aborted
-            if header.attributes & _CONTROL:
-                is_aborted.discard(header.producer_id)
-            elif header.next_offset > from_offset and header.record_count and not is_dropped:
-                batches += _portable(header, batch, from_offset) if is_for_producing else [batch]
-            next_offset = max(next_offset, header.next_offset)
-            leader_epoch = header.leader_epoch if header.leader_epoch >= 0 else None
+        for start, end in ranges:
+            at = start
+            while at < end:
+                if is_for_producing:
+                    batch, size = _portable(view[at:end], from_offset, joined_bytes)
+                else:
+                    size = unpack_header(view, at).size_bytes
+                    batch = bytes(view[at : at + size])
+                if batch:
+                    batches.append(batch)
+                at += size
+    except CorruptBatchError as malformed:
+        error = malformed
+        _, next_offset, epoch, _, _ = kernel.scan(view[:at], from_offset, ())
+    if error is None and damaged_at >= 0:
+        error = _damage(view[damaged_at:], from_offset, previous_end)
+    return Scan(batches, next_offset, epoch if epoch >= 0 else None, error)
+
+
+def _damage(data: memoryview, from_offset: int, previous_end: int) -> LogError:
+    """Say what is wrong with the first batch."""
+    try:
+        header = read_header(data)
     except LogError as error:
-        return Scan(batches, next_offset, leader_epoch, error)
-    return Scan(batches, next_offset, leader_epoch)
+        return error
+    first = header.base_offset if previous_end <= header.base_offset < FAR else previous_end
+    # Either count may be the damaged field. Skipping by the smaller one loses no more.
+    count = min(header.record_count, header.last_offset_delta + 1)
+    offset = max(first, from_offset)
+    is_intact = header.crc == kernel.crc32c(data[CHECKED_AT : header.size_bytes])
+    cause = "its offset is out of order" if is_intact else "its CRC is wrong"
+    return CorruptBatchError(offset, max(offset + 1, first + count), cause)
 
 
-def _intact_batches(data: bytes, from_offset: int) -> Iterator[tuple[BatchHeader, bytes]]:
-    """As `split_batches`, but raise `CorruptBatchError` at the first damaged one."""
-    previous_end = 0
-    for header, batch in split_batches(data):
-        # The checksum does not cover the base offset.
-        is_in_order = previous_end <= header.base_offset
-        is_intact = _has_valid_crc(header, batch)
-        if not (is_in_order and is_intact):
-            first = header.base_offset if is_in_order else previous_end
-            # Either count may be the damaged field. Skipping by the smaller one loses no more.
-            count = min(header.record_count, header.last_offset_delta + 1)
-            offset = max(first, from_offset)
-            cause = "its offset is out of order" if is_intact else "its CRC is wrong"
-            raise CorruptBatchError(offset, max(offset + 1, first + count), cause)
-        previous_end = header.next_offset
-        yield header, batch
-
-
-def _has_valid_crc(header: BatchHeader, batch: bytes) -> bool:
-    return bool(header.crc == calc_crc32c(memoryview(batch)[_CHECKED_AT:]))
-
-
-def _portable(header: BatchHeader, batch: bytes, from_offset: int) -> list[bytes]:
-    """Return a batch as `readdressed` takes it: mostly itself.
+def _portable(checked: memoryview, from_offset: int, joined_bytes: int) -> tuple[bytes, int]:
+    """Return the first batch or batches as one that can be produced, and the size that they had.
 
     One with gaps is rebuilt here, too, so that it has about its final size when limits are checked.
     """
-    if not (
-        header.has_gaps or header.base_offset < from_offset or header.attributes & _APPEND_TIME
-    ):
-        return [batch]
-    records = [record for record in raw_records(batch) if record.offset >= from_offset]
-    return [_assemble(records, header, header.next_offset)] if records else []
+    header = unpack_header(checked)
+    size, is_whole = header.size_bytes, header.base_offset >= from_offset
+    if is_whole and size < min(len(checked), joined_bytes):
+        batch, _, taken_bytes = joined([checked], joined_bytes, Offsets.KEPT)
+        if batch:
+            return batch, taken_bytes
+    batch = bytes(checked[:size])
+    if header.has_gaps or not is_whole or header.attributes & APPEND_TIME:
+        plain = _cut(expanded(batch), 0, FAR, Offsets.KEPT_WITH_END, from_offset)
+        batch = plain and compressed(plain)
+    return batch, size
+
+
+def joined(checked: Iterable[Buffer], bytes_max: int, offsets: Offsets) -> tuple[bytes, int, int]:
+    """As the kernel's `join`, for small batches whose checksums were verified."""
+    plain, count, size = kernel.join(checked, _expand_small, SMALL_BYTES, bytes_max, offsets)
+    return plain and compressed(plain), count, size
+
+
+def _expand_small(codec_id: int, payload: bytes) -> bytes | None:
+    return decompress(codec_id, payload, SMALL_EXPANDED_BYTES)
+
+
+def verified(batch: bytes) -> bytes:
+    """Return a batch; raises `CorruptBatchError` if its checksum is wrong."""
+    header = read_header(batch)
+    if header.crc != kernel.crc32c(memoryview(batch)[CHECKED_AT:]):
+        raise CorruptBatchError(header.base_offset, header.next_offset)
+    return batch
+
+
+def _cut(
+    plain: bytes, start: int, stop: int, offsets: Offsets = Offsets.KEPT, from_offset: int = -FAR
+) -> bytes:
+    """As the kernel's `cut`, but raise `CorruptBatchError`."""
+    try:
+        return kernel.cut(plain, start, stop, from_offset, offsets)
+    except ValueError as error:
+        header = read_header(plain)
+        raise CorruptBatchError(header.base_offset, header.next_offset, str(error)) from error
 
 
 def pieces(batch: bytes, bytes_max: int) -> Iterator[bytes]:
     """Yield a batch, halved until each piece is small enough or cannot be split."""
-    header = read_header(batch)
-    if len(batch) <= bytes_max or header.record_count == 1:
+    if len(batch) <= bytes_max or read_header(batch).record_count <= 1:
         yield batch
         return
     try:
-        halves = split_at(batch, header.record_count // 2)
+        plain = expanded(verified(batch))
     except UnreadableBatchError:
         yield batch
         return
-    for half in halves:
-        yield from pieces(half, bytes_max)
+    yield from _halved(plain, bytes_max, bytes_max * len(plain) // len(batch))
+
+
+def _halved(plain: bytes, bytes_max: int, plain_bytes_max: int) -> Iterator[bytes]:
+    """Compress only the pieces that are likely to fit."""
+    middle = read_header(plain).record_count // 2
+    for half in filter(None, (_cut(plain, 0, middle), _cut(plain, middle, FAR))):
+        if read_header(half).record_count == 1:
+            yield compressed(half)
+        elif len(half) <= plain_bytes_max and len(piece := compressed(half)) <= bytes_max:
+            yield piece
+        else:
+            yield from _halved(half, bytes_max, plain_bytes_max)
 
 
 def split_at(batch: bytes, index: int) -> tuple[bytes, bytes]:
-    """Split a batch before one of its records, which must not be the first."""
-    header, records = read_header(batch), raw_records(batch)
-    return _assemble(records[:index], header), _assemble(records[index:], header)
+    """Split a batch before one of its records, which must not be the first.
+
+    Raises:
+        CorruptBatchError: Its checksum is wrong, or its records are malformed.
+        UnreadableBatchError: As `expanded`.
+    """
+    plain = expanded(verified(batch))
+    return compressed(_cut(plain, 0, index)), compressed(_cut(plain, index, FAR))
 
 
 def rebuilt(
@@ -271,78 +255,9 @@ def rebuilt(
     """Make one batch of records that keep their offsets; it covers [first, next_offset)."""
     plain = build_batch(records)
     header = read_header(plain)._replace(attributes=codec_id, leader_epoch=leader_epoch)
-    pairs = zip(records, raw_records(plain), strict=True)
-    return _assemble(
-        [raw._replace(offset=record.offset) for record, raw in pairs], header, next_offset
-    )
-
-
-def renumbered(records: Sequence[RawRecord], like: BatchHeader) -> bytes:
-    """Make one batch of records with offsets from 0 on, in the codec of another batch."""
-    numbered = [RawRecord(n, time_ms, body) for n, (_, time_ms, body) in enumerate(records)]
-    return _assemble(numbered, like)
-
-
-def raw_records(batch: bytes, bytes_max: int = EXPANDED_BYTES_MAX) -> list[RawRecord]:
-    """Return the records of a batch, with the times that a consumer sees.
-
-    Raises:
-        CorruptBatchError: Its checksum is wrong, or its records are malformed.
-        UnreadableBatchError: As `expanded`.
-    """
-    header = read_header(batch)
-    if not _has_valid_crc(header, batch):
-        raise CorruptBatchError(header.base_offset, header.next_offset)
-    try:
-        return _parse_records(header, expanded(batch, bytes_max))
-    except (ValueError, CorruptRecordException) as error:
-        raise CorruptBatchError(header.base_offset, header.next_offset, str(error)) from error
-
-
-def _parse_records(header: BatchHeader, plain: bytes) -> list[RawRecord]:
-    size, end, previous_delta, records = len(plain), HEADER_BYTES, -1, []
-    plain += bytes(8)  # aiokafka's varint decoder checks no bounds; a zero byte stops it
-    has_append_time = header.attributes & _APPEND_TIME
-    for _ in range(header.record_count):
-        length, start = decode_varint(plain, end)
-        end = start + length
-        time_delta, at = decode_varint(plain, start + 1)  # the first byte is unused
-        offset_delta, at = decode_varint(plain, at)
-        if not (at < end <= size and previous_delta < offset_delta <= header.last_offset_delta):
-            raise ValueError("a record's length or offset is impossible")
-        previous_delta = offset_delta
-        time_ms = header.last_time_ms if has_append_time else header.first_time_ms + time_delta
-        records.append(RawRecord(header.base_offset + offset_delta, time_ms, plain[at:end]))
-    if end != size:
-        raise ValueError("it holds more records than it counts")
-    return records
-
-
-def _assemble(
-    records: Sequence[RawRecord], like: BatchHeader, next_offset: int | None = None
-) -> bytes:
-    """Make a batch with the codec and leader epoch of another one."""
-    base_offset, first_time_ms, _ = records[0]
-    header = like._replace(
-        base_offset=base_offset,
-        attributes=like.attributes & CODEC_MASK,
-        last_offset_delta=(next_offset or records[-1].offset + 1) - 1 - base_offset,
-        first_time_ms=first_time_ms,
-        last_time_ms=max(record.time_ms for record in records),
-        producer_id=-1,
-        producer_epoch=-1,
-        base_sequence=-1,
-        record_count=len(records),
-    )
-    plain = bytearray(_HEADER.pack(*header))
-    for offset, time_ms, body in records:
-        prefix = bytearray(1)
-        encode_varint(time_ms - first_time_ms, prefix.append)
-        encode_varint(offset - base_offset, prefix.append)
-        encode_varint(len(prefix) + len(body), plain.append)
-        plain += prefix
-        plain += body
-    return compressed(bytes(plain)) if header.attributes else sealed(bytes(plain))
+    pairs = zip(records, parse_records(header, plain[HEADER_BYTES:]), strict=True)
+    placed = [raw._replace(offset=record.offset) for record, raw in pairs]
+    return compressed(assemble(placed, header, next_offset or None))
 
 
 def read_records(batch: bytes) -> list[LogRecord]:
@@ -373,7 +288,7 @@ def _without_codec(batch: bytes) -> bytes:
     """Decompress a batch for aiokafka, which would do so without a limit."""
     header = read_header(batch)
     uncompressed = header._replace(attributes=header.attributes & ~CODEC_MASK)
-    return _HEADER.pack(*uncompressed) + memoryview(expanded(batch))[HEADER_BYTES:]
+    return HEADER.pack(*uncompressed) + memoryview(expanded(batch))[HEADER_BYTES:]
 
 
 def build_batch(
@@ -381,7 +296,7 @@ def build_batch(
 ) -> bytes:
     """Make one batch of records; those without a time get the present one."""
     builder = DefaultRecordBatchBuilder(
-        magic=_MAGIC,
+        magic=MAGIC,
         compression_type=codec_id,
         is_transactional=0,
         producer_id=-1,
@@ -395,11 +310,13 @@ def build_batch(
     batch = bytes(builder.build())
     if records and records[0].record_time_ms == _NO_TIMESTAMP:
         # aiokafka takes a leading -1 for "no record yet", and gives it a later record's time.
+        header = read_header(batch)
+        pairs = zip(records, parse_records(header, expanded(batch)[HEADER_BYTES:]), strict=True)
         corrected = [
             raw._replace(time_ms=_NO_TIMESTAMP) if record.record_time_ms == _NO_TIMESTAMP else raw
-            for record, raw in zip(records, raw_records(batch), strict=True)
+            for record, raw in pairs
         ]
-        return _assemble(corrected, read_header(batch))
+        return compressed(assemble(corrected, header))
     return batch
 
 
@@ -412,7 +329,7 @@ def expanded(batch: bytes, bytes_max: int = EXPANDED_BYTES_MAX) -> bytes:
     header = read_header(batch)
     if not header.attributes & CODEC_MASK:
         return batch
-    plain = decompress(header.attributes & CODEC_MASK, batch[HEADER_BYTES:], bytes_max)
+    plain = decompress(header.attributes & CODEC_MASK, memoryview(batch)[HEADER_BYTES:], bytes_max)
     if plain is None:
         raise UnreadableBatchError(header.base_offset, header.next_offset, bytes_max)
     return batch[:HEADER_BYTES] + plain
@@ -429,32 +346,14 @@ def compressed(batch: bytes) -> bytes:
     named = read_header(batch).attributes & CODEC_MASK
     if not named:
         return batch
-    if named not in _ENCODERS:
+    if named not in ENCODERS:
         raise LogError(f"a record batch with codec {named}")
-    return sealed(batch[:HEADER_BYTES] + _ENCODERS[named](batch[HEADER_BYTES:]))
+    return kernel.seal(batch[:HEADER_BYTES], ENCODERS[named](memoryview(batch)[HEADER_BYTES:]))
 
 
-def compressed_together(batches: Sequence[bytes]) -> bytes | None:
-    """Make one batch of consecutive expanded ones; None if their records do not allow that."""
-    headers = [*map(read_header, batches)]
-    try:
-        records = [*chain.from_iterable(map(_parse_records, headers, batches))]
-    except (ValueError, CorruptRecordException):
-        return None
-    return _assemble(records, headers[0]) if can_share_batch(records) else None
-
-
-def can_share_batch(records: Iterable[RawRecord]) -> bool:
-    """Tell whether the differences of their timestamps are sure to fit into a record."""
-    return all(-_TIME_MAX < record.time_ms < _TIME_MAX for record in records)
-
-
-def sealed(batch: bytes) -> bytes:
+def sealed(batch: Buffer) -> bytes:
     """Return a batch that was changed with the length and checksum that it has now."""
-    whole = bytearray(batch)
-    _LENGTH.pack_into(whole, _LENGTH_AT, len(whole) - _LENGTH_END)
-    _CRC.pack_into(whole, _CRC_AT, calc_crc32c(memoryview(whole)[_CHECKED_AT:]))
-    return bytes(whole)
+    return kernel.seal(batch[:HEADER_BYTES], memoryview(batch)[HEADER_BYTES:])
 
 
 def _record_bodies(plain: bytearray) -> Iterator[int]:
@@ -496,17 +395,24 @@ def header_values(plain: bytearray) -> Iterator[tuple[bytes, int, int, list[int]
 
 
 def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> bytes:
-    """Return a batch as this transactional producer sends it."""
+    """As `readdressed_parts`, in one piece."""
+    return b"".join(readdressed_parts(batch, producer_id, epoch, sequence))
+
+
+def readdressed_parts(
+    batch: bytes, producer_id: int, epoch: int, sequence: int
+) -> tuple[bytes, memoryview]:
+    """Return the header and the records of a batch as this transactional producer sends it."""
     header = read_header(batch)
     if header.has_gaps:  # Kafka takes none; until here its records keep the source's offsets
-        batch = renumbered(raw_records(batch), header)
+        batch = compressed(_cut(expanded(verified(batch)), 0, FAR, Offsets.RENUMBERED))
         header = read_header(batch)
-    attributes = (header.attributes | _TRANSACTIONAL) & ~_DELETE_HORIZON
+    attributes = (header.attributes | TRANSACTIONAL) & ~DELETE_HORIZON
     head = bytearray(batch[:HEADER_BYTES])
-    _LEADING.pack_into(head, 0, 0, header.length, -1, _MAGIC, header.crc, attributes)
+    _LEADING.pack_into(head, 0, 0, header.length, -1, MAGIC, header.crc, attributes)
     _PRODUCER.pack_into(head, _PRODUCER_AT, producer_id, epoch, sequence)
-    changed = int.from_bytes(head[_CHECKED_AT:]) ^ int.from_bytes(batch[_CHECKED_AT:HEADER_BYTES])
-    difference = changed.to_bytes(HEADER_BYTES - _CHECKED_AT)
-    crc = header.crc ^ crc_of_difference(difference, len(batch) - HEADER_BYTES)
-    _CRC.pack_into(head, _CRC_AT, crc)
-    return b"".join((head, memoryview(batch)[HEADER_BYTES:]))
+    changed = int.from_bytes(head[CHECKED_AT:]) ^ int.from_bytes(batch[CHECKED_AT:HEADER_BYTES])
+    difference = changed.to_bytes(HEADER_BYTES - CHECKED_AT)
+    crc = header.crc ^ kernel.crc_of_difference(difference, len(batch) - HEADER_BYTES)
+    CRC.pack_into(head, CRC_AT, crc)
+    return bytes(head), memoryview(batch)[HEADER_BYTES:]

@@ -32,7 +32,7 @@ from connectors.kafka.fetch import PartitionData, PartitionFetch
 from connectors.kafka.fetch_session import SESSION_ERRORS, FetchSession, Key
 from connectors.kafka.offsets import outdated_leader
 from connectors.log import FetchedBatches, ReadStatus, TopicPartition
-from connectors.record_batch import first_batch_bytes, scan_fetch
+from connectors.record_batch import JOINED_BYTES, first_batch_bytes, scan_fetch
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
 
 SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
@@ -57,12 +57,14 @@ class ReaderOptions(NamedTuple):
         partition_bytes: Of one partition in a response, if not `FETCH_BYTES`.
         missing_s: After how long a partition that Kafka does not know counts as deleted.
         is_for_producing: Whether to rebuild the batches that Kafka would not accept as they are.
+        joined_bytes: Up to which size small batches are then joined.
     """
 
     wait_ms: int = 500
     partition_bytes: int | None = None
     missing_s: float = 3.0
     is_for_producing: bool = True
+    joined_bytes: int = JOINED_BYTES
 
 
 @dataclass(slots=True)
@@ -373,7 +375,11 @@ class KafkaBatchReader:
             return
         self._followed[tp] = self._followed.pop(tp)  # the others come first in the next fetch
         scan = scan_fetch(
-            data.records, at, data.aborted, is_for_producing=self._options.is_for_producing
+            data.records,
+            at,
+            data.aborted,
+            is_for_producing=self._options.is_for_producing,
+            joined_bytes=self._options.joined_bytes,
         )
         error = scan.error
         if scan.next_offset > at:

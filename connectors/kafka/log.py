@@ -178,11 +178,12 @@ class KafkaLog:
         self._writers.add(writer)
         return writer
 
-    async def open_batches(self) -> KafkaBatchReader:
+    async def open_batches(self, *, is_joining: bool = True) -> KafkaBatchReader:
         """See `Log`."""
         with mapped("connect"):
             await self._cluster.refresh([])
-        reader = KafkaBatchReader(self._client, pool=self._readers)
+        options = ReaderOptions() if is_joining else ReaderOptions(joined_bytes=0)
+        reader = KafkaBatchReader(self._client, options, pool=self._readers)
         reader.start()
         return reader
 

@@ -70,7 +70,7 @@ def through_window(batches):
         (batch_of([2, 3], epoch=2), 2),
         (batch_of([2, 3], codec=1), 2),
         (batch_of([2, 3], time_ms=-(1 << 63) + 1), 2),
-        (batch_of(range(2, 200)), 2),
+        (batch_of(range(2, 5_000)), 2),
     ],
     ids=["next", "marker", "gap", "epoch", "codec", "time", "large"],
 )

@@ -124,7 +124,7 @@ class Inspector:
         topic, partition, offset, end = range_
         if end is None or offset >= end:
             return
-        reader = await self._log.open_batches()
+        reader = await self._log.open_batches(is_joining=False)
         try:
             reader.follow(topic, partition, offset)
             while offset < end:

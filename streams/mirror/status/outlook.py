@@ -129,7 +129,7 @@ class MirrorOutlook:
             return math.inf
         backlog.oldest = {at: oldest for at, oldest in backlog.oldest.items() if at in lags}
         if unread := lags.keys() - backlog.oldest.keys():
-            reader = await self._log.open_batches()
+            reader = await self._log.open_batches(is_joining=False)
             try:
                 for position in unread:
                     backlog.oldest[position] = await _read_oldest(reader, topic, *position)

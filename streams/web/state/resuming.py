@@ -169,7 +169,10 @@ class TopicWatch:
             LogError, EventError: The topic cannot be read for now.
         """
         yield self._progress(is_caught_up=False)
-        reader, topic_id = await self._watches.log.open_batches(), self._goal.topic_id
+        reader, topic_id = (
+            await self._watches.log.open_batches(is_joining=False),
+            self._goal.topic_id,
+        )
         try:
             for partition, (offset, epoch) in enumerate(self._position.cursors):
                 reader.follow(MERGED, partition, offset, topic_id=topic_id, leader_epoch=epoch)

@@ -33,8 +33,9 @@ from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS, TRANSACTI
 from connectors.kafka.protocol import Produce, by_topic
 from connectors.kafka.transactions import Transactions
 from connectors.kafka.writer import KafkaWriter, SizeLimit
+from connectors.kernel.layout import HEADER
 from connectors.log import LogRecord, NewRecord
-from connectors.record_batch import _HEADER, build_batch, read_header, read_records, sealed
+from connectors.record_batch import build_batch, read_header, read_records, sealed
 
 CODES = {explain(broker_error(code)): code for code in {*errors.kafka_errors, *CORRECTED}}
 ADDRESS = ("127.0.0.1", 1)
@@ -418,4 +419,4 @@ def _stored_batch(records, header, epoch_at):
             attributes=header.attributes & (_TRANSACTIONAL | _CONTROL),
             **{name: getattr(header, name) for name in kept},
         )
-    return sealed(_HEADER.pack(*stored) + batch[_HEADER.size :])
+    return sealed(HEADER.pack(*stored) + batch[HEADER.size :])

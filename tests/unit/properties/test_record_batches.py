@@ -8,6 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connectors import record_batch as batches
+from connectors.kernel.reference import parse_records
 from connectors.log import LogRecord
 from schemas.errors import LogError
 
@@ -84,5 +85,7 @@ def test_malformed_records_under_a_valid_crc_are_an_error_of_the_scan(codec):
         scan = batches.scan_fetch(batches.sealed(bytes(damaged)), 1, [])
 
         error_count += scan.error is not None
-        assert all(len(batches.raw_records(batch)) <= len(records) for batch in scan.batches)
+        for batch in map(batches.expanded, scan.batches):
+            header, plain = batches.read_header(batch), batch[batches.HEADER_BYTES :]
+            assert len(parse_records(header, plain)) <= len(records)
     assert error_count > 0
