@@ -57,6 +57,7 @@ class BatchQueue:
         self._bytes_max = min(limit_bytes, preferred_bytes or limit_bytes)
         self._records_max = 1 << 31
         self._offered: list[int] = []  # the record count of each batch in the last offer
+        self._in_flight: deque[list[tuple[bytes, int]]] = deque()  # each offer's batches, counted
 
     @property
     def has_more(self) -> bool:
@@ -70,7 +71,10 @@ class BatchQueue:
         return count > self._records_max or (count > 1 and len(self._rest[0]) > self._bytes_max)
 
     def offer(self) -> bytes | None:
-        """Return the batch to send next, or None if it cannot be made small enough."""
+        """Return the batch that follows the offers in flight; None if none can be made.
+
+        Only without offers in flight is that a refusal, since an earlier record may be refused too.
+        """
         while self.must_split:
             count = read_header(self._rest[0]).record_count
             index = self._records_max if count > self._records_max else count // 2
@@ -78,7 +82,8 @@ class BatchQueue:
                 head, self._rest[0] = split_at(self._rest[0], index)
             except UnreadableBatchError as error:
                 cause = f"its batch has to be split, but {error}"
-                self.refused = RecordRefusedError(*self._tp, error.offset, cause)
+                if not self._in_flight:
+                    self.refused = RecordRefusedError(*self._tp, error.offset, cause)
                 return None
             self._rest.appendleft(head)
         first = self._rest[0]
@@ -87,29 +92,40 @@ class BatchQueue:
             cause = (
                 f"it has {len(first):,} bytes, and max.message.bytes allows {self._limit_bytes:,}"
             )
-            self.refuse(cause, is_too_large=True)
+            if not self._in_flight:
+                self._refuse_first(cause, is_too_large=True)
             return None
-        return (self._joined() if len(self._rest) > 1 else None) or first
+        batch = (self._joined() if len(self._rest) > 1 else None) or first
+        self._in_flight.append([(self._rest.popleft(), count) for count in self._offered])
+        return batch
 
     def accept(self, base_offset: int) -> None:
-        """Note where the last offer was written."""
-        for count in self._offered:
-            self._written.append(self._rest.popleft())
+        """Note where the oldest offer in flight was written."""
+        for batch, count in self._in_flight.popleft():
+            self._written.append(batch)
             self.offsets.append(base_offset)
             base_offset += count
 
     def refuse(self, cause: str, index: int | None = None, *, is_too_large: bool = False) -> None:
-        """Offer fewer records until the refused one stands alone; Kafka may name its `index`."""
-        count = sum(self._offered)
+        """Take back all offers in flight, of which the oldest was refused.
+
+        It offers fewer records until the refused one stands alone; Kafka may name its `index`.
+        """
+        count = sum(count for _, count in self._in_flight[0])
+        while self._in_flight:
+            self._rest.extendleft(batch for batch, _ in reversed(self._in_flight.pop()))
         if count > 1:
             self._records_max = count // 2 if index is None else max(1, min(index, count - 1))
         else:
-            offset = read_header(self._rest[0]).base_offset
-            self.refused = RecordRefusedError(*self._tp, offset, cause, is_too_large=is_too_large)
+            self._refuse_first(cause, is_too_large=is_too_large)
 
     def result(self, end: EpochOffset | None) -> Written:
         """Return how far it got."""
         return Written(self._written, self.offsets, [*self._rest], end, self.refused)
+
+    def _refuse_first(self, cause: str, *, is_too_large: bool) -> None:
+        offset = read_header(self._rest[0]).base_offset
+        self.refused = RecordRefusedError(*self._tp, offset, cause, is_too_large=is_too_large)
 
     def _joined(self) -> bytes | None:
         """Join the small batches at the front, if there are several."""

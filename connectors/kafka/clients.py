@@ -12,6 +12,7 @@ import contextlib
 import copy
 import math
 import time
+import weakref
 from collections.abc import Awaitable, Callable
 from functools import partial
 from types import FunctionType, SimpleNamespace
@@ -24,10 +25,13 @@ from aiokafka.conn import AIOKafkaConnection, CloseReason, create_conn
 from aiokafka.consumer.fetcher import Fetcher
 from aiokafka.producer.sender import Sender, SendProduceReqHandler
 from aiokafka.protocol.metadata import MetadataRequest
+from aiokafka.util import wait_for
 
 from connectors.kafka.credentials import RotatingContext, RotatingPassword
 from connectors.kafka.error_codes import error_class
+from connectors.kafka.frames import FrameReceiver
 from connectors.kafka.kerberos import KerberosExchange, KerberosLogin
+from connectors.kafka.protocol import Produce
 from connectors.kafka.tokens import OAuthExchange, Tokens
 
 FETCH_WAIT_MS: Final = 1_000
@@ -95,6 +99,20 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             self.close(reason=CloseReason.IDLE_DROP)
         return bool(super().connected())
 
+    def receive_in_place(self) -> None:
+        """Copy no response from now on; call it after the login, before the first request."""
+        connection, reader = weakref.ref(self), self._reader  # a dropped one must still close
+
+        def on_frame(frame: bytes) -> None:
+            try:
+                if (self_ := connection()) is not None and self_._reader is not None:
+                    self_._handle_frame(frame)
+            except Exception as error:  # noqa: BLE001 - aiokafka's reading task reports it
+                reader.set_exception(error)
+
+        if reader is not None:  # else the broker has closed it already
+            self._writer.transport.set_protocol(FrameReceiver(self._protocol, on_frame))
+
     def send(self, request: Any, expect_response: bool = True) -> Any:  # noqa: FBT001, FBT002 - aiokafka's signature
         """Send a request, and return what awaits its response."""
         if isinstance(request, MetadataRequest):
@@ -102,6 +120,8 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             # deleted would come back, and ours would be there with one partition.
             request._allow_auto_topic_creation = False  # aiokafka has no setting
         try:
+            if isinstance(request, Produce) and self._writer is not None:
+                return self._send_in_parts(request.prepare(self._versions))
             return super().send(request, expect_response=expect_response)
         except NotImplementedError:  # a `RuntimeError`, too: the broker is too old for a request
             raise
@@ -112,6 +132,16 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             raise errors.KafkaConnectionError(
                 f"Connection at {self.host}:{self.port} broken: {error}"
             ) from error
+
+    def _send_in_parts(self, request: Produce) -> Awaitable[Any]:
+        """As aiokafka's `send`, which would copy the records three times."""
+        correlation_id = self._next_correlation_id()
+        header = request.build_request_header(correlation_id, self._client_id).encode()
+        size = len(header) + sum(map(len, request.parts))
+        self._writer.writelines([size.to_bytes(4) + header, *request.parts])
+        response = self._loop.create_future()
+        self._requests.append((correlation_id, request, response))
+        return wait_for(response, self._request_timeout)  # type: ignore[no-any-return]
 
 
 open_connection: Callable[..., Awaitable[Connection]] = using(

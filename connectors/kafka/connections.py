@@ -151,6 +151,8 @@ class Connections:
             raise errors.KafkaConnectionError(
                 f"cannot connect to {address[0]}:{address[1]} ({str(error) or 'no answer'})"
             ) from error
+        if lane is Lane.RECORDS:
+            connection.receive_in_place()
         self._open[address, lane] = connection
         return connection
 

@@ -27,6 +27,7 @@ READ_UNCOMMITTED: Final = 0
 READ_COMMITTED: Final = 1
 CONSUMER: Final = -1  # as a replica id
 _ALL_ACKS: Final = -1
+_UNCOPIED_BYTES_MIN: Final = 16_384  # under TLS, each part of a request is a record of its own
 _TEXT: Final = String("utf-8")
 _COMPACT_TEXT: Final = CompactString("utf-8")
 _T = TypeVar("_T")
@@ -75,6 +76,12 @@ class Produce(FixedRequest):
     """Version 8 says which record was refused, and why (KIP-467).
 
     It is encoded by hand because aiokafka copies each batch once for each level of nesting.
+
+    Args:
+        batches: The header and the records of each partition's batch.
+
+    Attributes:
+        parts: Its bytes.
     """
 
     API_KEY, API_VERSION = 0, 8
@@ -88,21 +95,28 @@ class Produce(FixedRequest):
     )
 
     def __init__(
-        self, transactional_id: str, timeout_ms: int, batches: Mapping[TopicPartition, bytes]
+        self,
+        transactional_id: str,
+        timeout_ms: int,
+        batches: Mapping[TopicPartition, tuple[bytes, memoryview]],
     ) -> None:
-        topics = by_topic({tp: (tp[1], batch) for tp, batch in batches.items()})
-        self._parts = [
+        topics = by_topic({tp: (tp[1], *batch) for tp, batch in batches.items()})
+        self.parts: list[bytes | memoryview] = []
+        small: list[bytes | memoryview] = [
             _TEXT.encode(transactional_id),
             struct.pack(">hii", _ALL_ACKS, timeout_ms, len(topics)),
         ]
         for topic, partitions in topics:
-            self._parts += (_TEXT.encode(topic), struct.pack(">i", len(partitions)))
-            for partition, batch in partitions:
-                self._parts += (struct.pack(">ii", partition, len(batch)), batch)
-
-    def encode(self) -> bytes:
-        """Return its bytes."""
-        return b"".join(self._parts)
+            small += (_TEXT.encode(topic), len(partitions).to_bytes(4))
+            for partition, header, records in partitions:
+                small += (struct.pack(">ii", partition, len(header) + len(records)), header)
+                if len(records) < _UNCOPIED_BYTES_MIN:
+                    small.append(records)
+                else:
+                    self.parts += (b"".join(small), records)
+                    small = []
+        if small:
+            self.parts.append(b"".join(small))
 
 
 class ListOffsets(FixedRequest):

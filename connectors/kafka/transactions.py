@@ -13,12 +13,15 @@ transaction begins with a new producer epoch.
 A broker that restarts during a commit may complete it without writing its markers. The next marker
 then ends those records too, and an abort would lose them. So after a broken connection, a partition
 of the last commit gets an empty transaction before it gets new records.
+
+Several batches of a partition may be in flight; the broker keeps their order by sequence numbers.
+It checks these only for a producer that it knows, so a partition's first batch goes alone.
 """
 
 import asyncio
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import structlog
 from aiokafka import errors
@@ -26,24 +29,37 @@ from aiokafka.client import CoordinationType
 from aiokafka.protocol.transaction import AddPartitionsToTxnRequest, EndTxnRequest
 
 from connectors.batch_queue import BatchQueue
-from connectors.errors import for_partition
-from connectors.kafka.cluster import RETRY_S, Cluster
+from connectors.kafka.cluster import RETRY_S, Cluster, Leader
 from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_cancel
 from connectors.kafka.error_codes import broker_error, explain
-from connectors.kafka.errors import is_record_refusal, is_too_large, is_transient, log_error
+from connectors.kafka.errors import is_too_large, is_transient
 from connectors.kafka.partitions import Partitions
+from connectors.kafka.producer_errors import (
+    ProduceRow,
+    Refusal,
+    judge_failure,
+    partition_error,
+    raise_for_producer,
+)
 from connectors.kafka.protocol import InitProducerId, Produce, by_topic
 from connectors.kafka.receipts import Receipt
 from connectors.log import TopicPartition
-from connectors.record_batch import read_header, readdressed
-from schemas.errors import LogUnavailableError
+from connectors.record_batch import BatchHeader, read_header, readdressed_parts
 
 log = structlog.get_logger(__name__)
 
 MARKERS_S: Final = 0.002  # the markers of a transaction take about so long on a broker nearby
 BLOCKED_S: Final = 2.0  # for an id's last transaction to end, if there is a spare id
+IN_FLIGHT_MAX: Final = 5  # batches of a partition: a broker recognizes no older duplicate
+ROUND_SHARE: Final = 0.05  # of the transaction timeout, for all requests that are in flight at once
 _SEQUENCES: Final = 1 << 31
-_FENCED: Final = frozenset({"INVALID_PRODUCER_EPOCH", "PRODUCER_FENCED"})
+
+
+class _Offer(NamedTuple):
+    """A batch as it is sent, and sent again."""
+
+    header: BatchHeader
+    parts: tuple[bytes, memoryview]
 
 
 class Transactions:
@@ -73,6 +89,7 @@ class Transactions:
         self._identity = (-1, -1)  # producer id and epoch
         self._sequences = Counter[TopicPartition]()
         self._needs_new_epoch = False
+        self._in_flight_max = 1
         self._added: Collection[TopicPartition] = ()
         self._watched: Collection[TopicPartition] = ()
         self._breaks_before_commit = 0  # `Connections.break_count` when the last one was sent
@@ -144,10 +161,14 @@ class Transactions:
             due = {tp: q for tp, q in queues.items() if q.has_more and not (is_late and q.offsets)}
             if not due:
                 return
-            refusals = await self._write_round(due, lane)
+            offers, began_s = await self._offers(due), loop.time()
+            request_count = max(map(len, offers.values()), default=0)
+            refusals = await self._write_round(offers, due, lane)
+            if lane is Lane.RECORDS and request_count:
+                self._note_speed((loop.time() - began_s) / request_count)
             for tp, (error, index) in refusals.items():
                 if deadline_s is None:
-                    raise _partition_error(tp, error)
+                    raise partition_error(tp, error)
                 due[tp].refuse(explain(error), index, is_too_large=is_too_large(error))
             for queue in due.values():
                 if queue.refused and deadline_s is None:
@@ -185,7 +206,7 @@ class Transactions:
     async def _coordinate(
         self,
         request: Any,
-        check: Callable[[Any], None] = lambda response: _raise_for(response.error_code),
+        check: Callable[[Any], None] = lambda response: raise_for_producer(response.error_code),
         *,
         has_spare: bool = False,
     ) -> Any:
@@ -219,52 +240,93 @@ class Transactions:
             self._needs_new_epoch = True
             raise
 
-    async def _write_round(
-        self, queues: Mapping[TopicPartition, BatchQueue], lane: Lane
-    ) -> dict[TopicPartition, tuple[Exception, int | None]]:
-        """Write one batch to each partition; returns refusals, with the record's index if known."""
-        batches, refusals, is_repeat = await self._offers(queues), {}, False
-        while batches:
-            by_broker, _ = self.cluster.by_leader(batches)
-            responses = await gather_or_cancel(
-                self._produce(address, {tp: batches[tp] for tp in leaders}, lane)
-                for address, leaders in by_broker.items()
-            )
-            for leaders, rows in zip(by_broker.values(), responses, strict=True):
-                for tp, (code, offset, _, _, record_errors, message) in rows.items():
-                    if not code:
-                        header = read_header(batches.pop(tp))._replace(base_offset=offset)
-                        self.receipts.setdefault(tp, []).append(Receipt(header, leaders[tp]))
-                        self._sequences[tp] += header.record_count
-                        queues[tp].accept(offset)
-                        continue
-                    index, detail = record_errors[0] if record_errors else (None, None)
-                    error = _broker_error(code, detail or message)
-                    if is_record_refusal(error):
-                        if is_repeat:
-                            raise _doubtful_refusal(tp, error)
-                        refusals[tp] = (error, index)
-                        del batches[tp]
-                    elif not is_transient(error):
-                        raise _partition_error(tp, error)
-            if batches:
-                is_repeat = True
-                await self._back_off(batches)
-        return refusals
+    def _note_speed(self, request_s: float) -> None:
+        """Requests in flight cannot be held back when time runs out, or a quota strikes."""
+        count = ROUND_SHARE * self.timeout_ms / 1_000 / max(request_s, MARKERS_S)
+        has_quota = self.cluster.connections.throttled_until_s > 0
+        self._in_flight_max = 1 if has_quota else max(1, min(IN_FLIGHT_MAX, int(count)))
 
     async def _offers(
         self, queues: Mapping[TopicPartition, BatchQueue]
-    ) -> dict[TopicPartition, bytes]:
-        batches = {}
+    ) -> dict[TopicPartition, deque[_Offer]]:
+        offers: dict[TopicPartition, deque[_Offer]] = {}
         for tp, queue in queues.items():
-            if batch := await asyncio.to_thread(queue.offer) if queue.must_split else queue.offer():
-                batches[tp] = readdressed(batch, *self._identity, self._sequences[tp] % _SEQUENCES)
+            sequence = self._sequences[tp]
+            for _ in range(self._in_flight_max if sequence else 1):
+                batch = await asyncio.to_thread(queue.offer) if queue.must_split else queue.offer()
+                if batch is None:
+                    break
+                parts = readdressed_parts(batch, *self._identity, sequence % _SEQUENCES)
+                header = read_header(parts[0])
+                offers.setdefault(tp, deque()).append(_Offer(header, parts))
+                sequence += header.record_count
                 self.largest_batch_bytes = max(self.largest_batch_bytes, len(batch))
-        return batches
+                if not queue.has_more:
+                    break
+        return offers
+
+    async def _write_round(
+        self,
+        offers: dict[TopicPartition, deque[_Offer]],
+        queues: Mapping[TopicPartition, BatchQueue],
+        lane: Lane,
+    ) -> dict[TopicPartition, Refusal]:
+        """Send offers until each partition has taken all of its own, or has refused one."""
+        refusals, is_repeat = {}, False
+        while offers:
+            by_broker, _ = self.cluster.by_leader(offers)
+            responses = await gather_or_cancel(
+                self._produce_all(address, {tp: offers[tp] for tp in leaders}, lane)
+                for address, leaders in by_broker.items()
+            )
+            for leaders, by_request in zip(by_broker.values(), responses, strict=True):
+                for tp, leader in leaders.items():
+                    rows = [response.get(tp) for response in by_request[: len(offers[tp])]]
+                    count = self._accept(tp, leader, offers[tp], rows, queues[tp])
+                    if offers[tp] and (
+                        refusal := judge_failure(tp, rows, count, is_repeat=is_repeat)
+                    ):
+                        refusals[tp] = refusal
+                    if not offers[tp] or tp in refusals:
+                        del offers[tp]
+            if offers:
+                is_repeat = True
+                await self._back_off(offers)
+        return refusals
+
+    def _accept(
+        self,
+        tp: TopicPartition,
+        leader: Leader,
+        offers: deque[_Offer],
+        rows: Sequence[ProduceRow | None],
+        queue: BatchQueue,
+    ) -> int:
+        """Remove the leading offers that were written; returns how many."""
+        for count, row in enumerate(rows):
+            if row is None or row[0]:
+                return count
+            header = BatchHeader._make((row[1], *offers.popleft().header[1:]))
+            self.receipts.setdefault(tp, []).append(Receipt(header, leader))
+            self._sequences[tp] += header.record_count
+            queue.accept(header.base_offset)
+        return len(rows)
+
+    async def _produce_all(
+        self, address: Address, offers: Mapping[TopicPartition, Sequence[_Offer]], lane: Lane
+    ) -> list[dict[TopicPartition, ProduceRow]]:
+        """Send all at once; a request carries one batch of each partition."""
+        return await gather_or_cancel(
+            self._produce(address, {tp: o[n].parts for tp, o in offers.items() if n < len(o)}, lane)
+            for n in range(max(map(len, offers.values())))
+        )
 
     async def _produce(
-        self, address: Address, batches: Mapping[TopicPartition, bytes], lane: Lane
-    ) -> dict[TopicPartition, Any]:
+        self,
+        address: Address,
+        batches: Mapping[TopicPartition, tuple[bytes, memoryview]],
+        lane: Lane,
+    ) -> dict[TopicPartition, ProduceRow]:
         """Return the response for each partition; nothing if the request has to be repeated."""
         try:
             response = await self._send(address, Produce(self.name, self.timeout_ms, batches), lane)
@@ -285,38 +347,5 @@ def _check_added(response: Any) -> None:
     failed = [((topic, p), code) for topic, rows in response.errors for p, code in rows if code]
     for tp, code in sorted(failed, key=lambda row: row[1] == errors.OperationNotAttempted.errno):
         if code == errors.TopicAuthorizationFailedError.errno:
-            raise _partition_error(tp, broker_error(code, "WRITE is not allowed"))
-        _raise_for(code)
-
-
-def _broker_error(code: int, detail: str | None = None) -> Exception:
-    error = broker_error(code, detail)
-    failure: Exception = errors.ProducerFenced() if error.message in _FENCED else error
-    return failure
-
-
-def _raise_for(code: int) -> None:
-    if code:
-        raise _broker_error(code)
-
-
-def _doubtful_refusal(tp: TopicPartition, error: Exception) -> LogUnavailableError:
-    """Fail the transaction, because it may hold the refused batch; the next one settles that.
-
-    A broker validates a batch before it looks for a duplicate, and the topic's settings or the
-    clock may have changed since the first attempt. Even NOT_LEADER can follow an append.
-    """
-    text = f"write to {tp[0]}/{tp[1]}: a retried Produce request was refused: {explain(error)}"
-    return for_partition(LogUnavailableError(text), tp)
-
-
-def _partition_error(tp: TopicPartition, error: Exception) -> Exception:
-    of_producer = (
-        errors.ProducerFenced,
-        errors.InvalidTxnState,
-        errors.InvalidProducerIdMapping,
-        errors.TransactionalIdAuthorizationFailed,
-    )
-    if type(error) in of_producer:
-        return error
-    return for_partition(log_error(f"write to {tp[0]}/{tp[1]}", error), tp)
+            raise partition_error(tp, broker_error(code, "WRITE is not allowed"))
+        raise_for_producer(code)

@@ -153,7 +153,7 @@ class MirrorConfig(Section):
         100, ge=0, le=10_000, description="wait for more after a small fetch, like linger.ms"
     )
     commit_ms: int = Field(
-        100, ge=0, le=10_000, description="least time between transactions at the target"
+        50, ge=0, le=10_000, description="least time between small transactions at the target"
     )
     schema_registry: SchemaRegistryConfig = SchemaRegistryConfig()
 

@@ -26,7 +26,8 @@ from tests.harness.repository import ROOT, text_of
 THEIRS = {
     AIOKafkaConnection: "connect connected send authenticator_oauth authenticator_gssapi _loop"
     " _do_sasl_handshake _requests _ssl_context _sasl_plain_password _sasl_oauth_token_provider"
-    " _sasl_kerberos_service_name",
+    " _sasl_kerberos_service_name _reader _writer _protocol _handle_frame _versions _client_id"
+    " _next_correlation_id _request_timeout",
     AIOKafkaClient: "bootstrap force_metadata_update _get_conn _metadata_update _conns _sync_task"
     " _md_update_fut",
     ClusterMetadata: "_brokers",
@@ -54,7 +55,7 @@ THEIRS = {
 }
 # The files that reach into them, each with its own private names.
 OURS = {
-    "connectors/kafka/clients.py": "_replace_at_s",
+    "connectors/kafka/clients.py": "_replace_at_s _send_in_parts",
     "connectors/kafka/faust_transport.py": "",
     "connectors/kafka/producers.py": "_give_up _end_waiting",
     "streams/faust_driver.py": "_has_room _unpack_or_mark",

@@ -13,6 +13,7 @@ from connectors.memory import MemoryCluster
 from connectors.record_batch import build_batch
 from schemas.errors import (
     LogError,
+    LogUnavailableError,
     NoLeaderError,
     OutcomeUnknownError,
     RecordTooLargeError,
@@ -22,7 +23,13 @@ from tests.harness.simulated.broker import CODES, FakeBroker
 
 IDS = ("first", "second", "third")
 COUNT = 200  # too many records for a batch to be joined
-BATCH = build_batch([NewRecord(None, os.urandom(500), (), 1) for _ in range(COUNT)])
+
+
+def batch_of(number):
+    return build_batch([NewRecord(b"%d" % number, os.urandom(500), (), 1) for _ in range(COUNT)])
+
+
+BATCH = batch_of(0)
 
 
 @pytest.fixture
@@ -207,3 +214,51 @@ async def test_a_refusal_of_a_repeated_batch_is_not_blamed_on_a_record(broker):
     broker.produce_errors = ["REQUEST_TIMED_OUT", "INVALID_RECORD"]
     with pytest.raises(LogError, match="INVALID_RECORD"):
         await drain(broker, [BATCH])
+
+
+async def test_five_batches_are_in_flight_once_the_broker_knows_the_producer(broker, writer):
+    in_flight, most = 0, []
+
+    async def send(address, request, lane):
+        nonlocal in_flight
+        in_flight += 1
+        most.append(in_flight)
+        try:
+            return await FakeBroker.send(broker, address, request, lane)
+        finally:
+            in_flight -= 1
+
+    broker.send, broker.bytes_per_s = send, len(BATCH) / 0.01
+    offsets = await write(writer, 8)
+
+    assert offsets == sequences(broker) == [n * COUNT for n in range(8)]
+    assert max(most) == 5
+
+
+@pytest.mark.parametrize("name", ["NOT_LEADER_OR_FOLLOWER", "MESSAGE_TOO_LARGE"])
+async def test_batches_behind_a_failed_one_are_written_once_and_in_order(broker, writer, name):
+    batches = [batch_of(n) for n in range(5)]
+    await write(writer)
+    broker.produce_errors = [name]
+
+    (written,) = await writer.append_some([Append("orders", 0, (), batches)], [], lambda _: [])
+
+    assert (written.rest, written.refused) == ([], None)
+    keys = [record.key for record in broker.cluster.read_uncommitted(("orders", 0))][COUNT:]
+    assert keys == [b"%d" % n for n in range(5) for _ in range(COUNT)]
+
+
+async def test_a_refusal_before_an_unanswered_batch_fails_the_transaction(broker, writer):
+    """That batch may arrive once the refused one's halves are written, and go unnoticed."""
+
+    async def send(address, request, lane):
+        response = await FakeBroker.send(broker, address, request, lane)
+        is_produce = type(request).__name__ == "Produce"
+        if is_produce and response.topics[0][1][0][1] == CODES["OUT_OF_ORDER_SEQUENCE_NUMBER"]:
+            raise errors.KafkaConnectionError
+        return response
+
+    await write(writer)
+    broker.send, broker.produce_errors = send, ["MESSAGE_TOO_LARGE"]
+    with pytest.raises(LogUnavailableError, match="MESSAGE_TOO_LARGE"):
+        await writer.append_some([Append("orders", 0, (), [BATCH] * 2)], [], lambda _: [])

@@ -2,7 +2,7 @@
 
 import asyncio
 import json
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -15,12 +15,13 @@ from schemas.errors import DwcpError, LogError, first_error
 from schemas.registry import Record
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
+from streams.mirror.protocol.units import Range
 from streams.mirror.rules.rules import Rules
 from streams.mirror.source.session import MirrorSource
+from streams.mirror.source.shipper import LocalTarget
 from streams.mirror.target.upstream import Upstream
 from streams.mirror.topics.mark_store import MarkStore
 from streams.settings_topic import SettingsView
-from transport.amst.traffic import Traffic
 
 log = structlog.get_logger(__name__)
 
@@ -98,7 +99,6 @@ async def take_from_kafka(
     marks, regions = direct or (MarkStore(SettingsView(log_), Rules()), peers)
     settings = replace(
         mirror.source_settings(),
-        has_window=False,
         regions=regions,
         marks=marks,
         groups=None,
@@ -112,11 +112,11 @@ async def take_from_kafka(
     def send(answer: Record) -> None:
         upstreams[0].on_answer(answer)
 
-    def submit(traffic: Traffic, unit: bytes) -> None:
-        upstreams[0].on_unit(traffic, unit)
+    def take(ranges: Sequence[Range]) -> None:
+        upstreams[0].on_ranges(ranges)
 
     local_source = MirrorSource(
-        settings, log_, mirror.settings.region, {}, (send, submit), node.capabilities
+        settings, log_, mirror.settings.region, {}, (send, LocalTarget(take)), node.capabilities
     )
     try:
         async with asyncio.TaskGroup() as tasks:

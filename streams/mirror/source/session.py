@@ -32,15 +32,15 @@ from streams.mirror.source.catalog import Catalog
 from streams.mirror.source.chains import Federation, chain_refusal, merged_refusal
 from streams.mirror.source.lag import Lag
 from streams.mirror.source.lag_reporter import LagReporter
-from streams.mirror.source.shipper import Flight, Shipper, Shipping
+from streams.mirror.source.shipper import Flight, Outlet, Shipper, Shipping
 from streams.mirror.topics.mark_store import MarkStore
 from streams.residency import Residency
 from transport.amst.traffic import Traffic
 
 REPORT_S: Final = 1.0
 
-Link = tuple[Callable[[Record], None], Callable[[Traffic, bytes], None]]
-"""Sends a `MirrorAnswer`; queues a unit of a class of traffic."""
+Link = tuple[Callable[[Record], None], Outlet]
+"""Sends a `MirrorAnswer`; takes the batches."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +97,7 @@ class MirrorSource:
         self._settings = settings
         self._log = log_
         self._target = target
-        self._send, self._submit = link
+        self._send, self._outlet = link
         self._capabilities = capabilities
         self._catalog = Catalog(
             log_, settings.marks, settings.regions, self._problem, self._on_listing
@@ -195,7 +195,7 @@ class MirrorSource:
             if self._shipper is None:
                 reader, on_failure = await self._log.open_batches(), self._failures.put_nowait
                 self._shipper = Shipper(
-                    self._settings, self._capabilities, reader, self._submit, on_failure
+                    self._settings, self._capabilities, reader, self._outlet, on_failure
                 )
                 self._tasks.create_task(self._shipper.run())
         except LogError as error:

@@ -5,7 +5,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from connectors.log import BatchReader, FetchedBatches, TopicPartition
 from streams.mirror.model.pacing import flush_intervals
@@ -47,6 +47,16 @@ class Shipping:
     controller: EncodingController | None = field(default=None, kw_only=True)
 
 
+class LocalTarget(NamedTuple):
+    """A target in this process, which takes ranges without units."""
+
+    take: Callable[[Sequence[Range]], None]
+
+
+Outlet = Callable[[Traffic, bytes], None] | LocalTarget
+"""Queues a unit of a class of traffic, unless the target is local."""
+
+
 @dataclass(slots=True)
 class Flight:
     """One partition that is being shipped.
@@ -72,7 +82,6 @@ class Shipper:
     """The data path of one session.
 
     Args:
-        submit: Queues a unit of a class of traffic.
         on_failure: Called with the last fetch and the request id of a partition that cannot go on.
 
     Attributes:
@@ -84,7 +93,7 @@ class Shipper:
         settings: Shipping,
         capabilities: frozenset[str],
         reader: BatchReader,
-        submit: Callable[[Traffic, bytes], None],
+        outlet: Outlet,
         on_failure: Callable[[tuple[FetchedBatches, int]], None],
     ) -> None:
         self.reader = reader
@@ -92,7 +101,7 @@ class Shipper:
         self.shipped_bytes = 0
         self._settings = settings
         self._capabilities = capabilities
-        self._submit = submit
+        self._outlet = outlet
         self._on_failure = on_failure
         self._paused: dict[TopicPartition, None] = {}
         self._paid_until_s: dict[str, float] = {}  # by topic: what was sent of it takes so long
@@ -109,7 +118,10 @@ class Shipper:
         if announce:
             empty = Range(*tp, flight.request_id, offset, offset, (), leader_epoch=epoch)
             flight.sent.append((offset, 0))
-            self._submit(flight.traffic, raw_unit([empty], self._capabilities))
+            if isinstance(self._outlet, LocalTarget):
+                self._outlet.take([empty])
+            else:
+                self._outlet(flight.traffic, raw_unit([empty], self._capabilities))
         leader_epoch = None if epoch == NO_EPOCH else epoch
         self.reader.follow(*tp, offset, topic_id=topic_id, leader_epoch=leader_epoch)
         flight.fetching_since_s = now_s()
@@ -144,8 +156,8 @@ class Shipper:
     async def run(self) -> None:
         """Ship until cancelled."""
         while True:
+            asked_s = now_s()  # records also gather while a distant broker answers
             fetches = await self.reader.read()
-            read_s = now_s()
             failed = [(fetch, self.flights.get(fetch[:2])) for fetch in fetches if fetch.error]
             for traffic, ranges in self._ranges(fetches).items():
                 for group in _groups(await self._fitted(ranges)):
@@ -157,7 +169,7 @@ class Shipper:
                     self._report_failure(fetch[:2], flight)
             size = sum(len(batch) for fetch in fetches for batch in fetch.batches)
             pause_s = self._settings.flush_s * flush_intervals(len(fetches), size)
-            await asyncio.sleep(read_s + pause_s - now_s())
+            await asyncio.sleep(asked_s + pause_s - now_s())
 
     def _report_failure(self, tp: TopicPartition, flight: Flight) -> None:
         """A message overtakes units, and the target drops the ranges of a failed request."""
@@ -211,6 +223,9 @@ class Shipper:
         self._pause(traffic, ranges)
         writer, size = self._writers[traffic], sum(part.size_bytes for part in ranges)
         self.shipped_bytes += size
+        if isinstance(self._outlet, LocalTarget):
+            self._outlet.take(ranges)
+            return
         controller, mode, began_ns = self._settings.controller, None, time.monotonic_ns()
         if controller is not None:
             controller.note_in_flight(self._in_flight[traffic])
@@ -221,7 +236,7 @@ class Shipper:
             unit = writer.write(ranges, mode)
         if controller is not None and controller.mode == mode:
             controller.note(size, len(unit), time.monotonic_ns() - began_ns)
-        self._submit(traffic, unit)
+        self._outlet(traffic, unit)
 
     def _is_full(self, tp: TopicPartition) -> bool:
         flight, window = self.flights[tp], self._settings.window_bytes

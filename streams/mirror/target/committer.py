@@ -61,7 +61,7 @@ class Committer:
         store: Returns the store of the present assignment.
         checks: Of the mirror partitions.
         router: Tells the source of requests and commits.
-        commit_s: Least time between two transactions, unless the first was full.
+        commit_s: Least time between two transactions, unless the first was large.
         read_rules: Waits for the rules that any node has stored by now.
     """
 
@@ -148,7 +148,7 @@ class Committer:
             await self._write(partitions)
         taken = [partition for partitions in groups.values() for partition in partitions]
         self._schedule_writing(taken)
-        return commit_intervals(len(taken), COMMIT_BYTES - room) if taken and room > 0 else 0
+        return commit_intervals(COMMIT_BYTES - room) if taken else 0
 
     async def _write(self, partitions: Sequence[Partition]) -> None:
         """Commit the next range of each partition with its position, and the maps that are due.

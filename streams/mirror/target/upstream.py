@@ -1,7 +1,7 @@
 """The target's end of one connection to a source: a link session, or the source's Kafka."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
@@ -152,7 +152,11 @@ class Upstream:
         Raises:
             ProtocolError: It is damaged, or leaves a hole.
         """
-        for part in self._readers[traffic].read(unit):
+        self.on_ranges(self._readers[traffic].read(unit))
+
+    def on_ranges(self, ranges: Iterable[Range]) -> None:
+        """Take ranges; raises `ProtocolError` if one leaves a hole."""
+        for part in ranges:
             partition = self._task.partitions.get((part.topic, part.partition))
             if partition is None or not partition.receive(part, wall_ms()):
                 continue

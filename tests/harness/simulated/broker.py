@@ -107,7 +107,8 @@ class FakeBroker:
         self.request_timeout_s = REQUEST_TIMEOUT_MS / 1_000
         self.throttle_s = self.throttled_until_s = 0.0
         self.produced = []
-        self._last_arrival_s = 0.0
+        self.break_count = 0
+        self._last_arrival_s = self._line_free_s = 0.0
         self._size_limits = defaultdict(SizeLimit)
         self._transactions = {}
         self._producers = defaultdict(partial(defaultdict, _Producer))  # by partition and id
@@ -165,13 +166,16 @@ class FakeBroker:
             if name in self.unanswered or self._happens(0.05):
                 self.unanswered.discard(name)
                 self.on_unanswered()
+                self.break_count += 1
                 settle(answer.set_exception, errors.KafkaConnectionError("the answer is lost"))
             else:
                 settle(answer.set_result, response)
 
         delay_s = self.dice.random() * 0.2 * self.failures
         if isinstance(request, Produce):
-            delay_s += len(request.encode()) / self.bytes_per_s
+            self._line_free_s = max(self._line_free_s, loop.time())
+            self._line_free_s += sum(map(len, request.parts)) / self.bytes_per_s
+            delay_s += self._line_free_s - loop.time()
         if self._happens(self.produce_stalls if isinstance(request, Produce) else 0.02):
             delay_s += self.dice.uniform(0, 13)  # some outlast the request and the transaction
             if self.dice.random() < 0.2:  # so that its repetition overtakes it
@@ -307,13 +311,14 @@ class FakeBroker:
             self.cluster.open_transactions.pop(tp, None)
 
     def _produce(self, request):
-        decoded = ProduceRequest_v7.decode(request.encode())
+        decoded = ProduceRequest_v7.decode(b"".join(request.parts))
         transaction, rows = self._transactions[decoded.transactional_id], {}
         for topic, batches in decoded.topics:
             for number, batch in batches:
                 code, offset = _attempt(partial(self._append, transaction, (topic, number), batch))
                 rows[topic, number] = (number, code, offset, -1, 0, [], None)
-        self.throttled_until_s = asyncio.get_running_loop().time() + self.throttle_s
+        if self.throttle_s:
+            self.throttled_until_s = asyncio.get_running_loop().time() + self.throttle_s
         return SimpleNamespace(topics=by_topic(rows))
 
     def _append(self, transaction, tp, batch):
