@@ -19,6 +19,7 @@ from connectors.record_batch import (
     SMALL_EXPANDED_BYTES,
     compressed,
     joined,
+    pieces,
     read_header,
     split_at,
     verified,
@@ -76,16 +77,15 @@ class BatchQueue:
         Only without offers in flight is that a refusal, since an earlier record may be refused too.
         """
         while self.must_split:
-            count = read_header(self._rest[0]).record_count
-            index = self._records_max if count > self._records_max else count // 2
             try:
-                head, self._rest[0] = split_at(self._rest[0], index)
+                split = self._split(self._rest[0])
             except UnreadableBatchError as error:
                 cause = f"its batch has to be split, but {error}"
                 if not self._in_flight:
                     self.refused = RecordRefusedError(*self._tp, error.offset, cause)
                 return None
-            self._rest.appendleft(head)
+            self._rest.popleft()
+            self._rest.extendleft(reversed(split))
         first = self._rest[0]
         self._offered = [read_header(first).record_count]
         if len(first) > self._limit_bytes:
@@ -122,6 +122,12 @@ class BatchQueue:
     def result(self, end: EpochOffset | None) -> Written:
         """Return how far it got."""
         return Written(self._written, self.offsets, [*self._rest], end, self.refused)
+
+    def _split(self, batch: bytes) -> Sequence[bytes]:
+        if read_header(batch).record_count > self._records_max:
+            return split_at(batch, self._records_max)
+        split = [*pieces(batch, self._bytes_max)]
+        return split if len(split) > 1 else split_at(batch, 1)  # which raises why it is whole
 
     def _refuse_first(self, cause: str, *, is_too_large: bool) -> None:
         offset = read_header(self._rest[0]).base_offset

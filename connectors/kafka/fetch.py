@@ -5,7 +5,7 @@ It is encoded by hand because it may name thousands of partitions, many times a 
 
 import struct
 from collections.abc import Iterable
-from io import BytesIO
+from io import SEEK_CUR, BytesIO
 from typing import Final, NamedTuple, Self
 
 from aiokafka.protocol.types import TaggedFields, UnsignedVarInt32
@@ -41,6 +41,7 @@ class PartitionData(NamedTuple):
 
     Attributes:
         aborted: (producer id, first offset) of the aborted transactions in `records`.
+        records: A view keeps the whole response in memory.
         diverging: Set if the leader lacks `last_epoch`, or has less of it than was read: the end
             of that epoch, or of the last one before it.
     """
@@ -49,7 +50,7 @@ class PartitionData(NamedTuple):
     high_watermark: int
     last_stable_offset: int
     aborted: list[tuple[int, int]]
-    records: bytes
+    records: bytes | memoryview
     diverging: EpochOffset | None
 
 
@@ -65,11 +66,11 @@ class FetchResponse(NamedTuple):
     def decode(cls, data: BytesIO) -> Self:
         """Read a response."""
         throttle_time_ms, error_code, session_id = _RESPONSE.unpack(data.read(_RESPONSE.size))
-        partitions = {}
+        partitions, whole = {}, memoryview(data.getvalue())
         for _ in range(_length(data)):
             topic_id = data.read(16).hex()
             for _ in range(_length(data)):
-                partition, content = _decode_partition(data)
+                partition, content = _decode_partition(data, whole)
                 partitions[topic_id, partition] = content
             TaggedFields.decode(data)
         return cls(throttle_time_ms, error_code, partitions, session_id)
@@ -117,7 +118,7 @@ def _by_id(topics: dict[str, list[bytes]]) -> list[bytes]:
     return parts
 
 
-def _decode_partition(data: BytesIO) -> tuple[int, PartitionData]:
+def _decode_partition(data: BytesIO, whole: memoryview) -> tuple[int, PartitionData]:
     fixed = data.read(_RESPONSE_PARTITION.size)
     partition, code, high_watermark, stable, _ = _RESPONSE_PARTITION.unpack(fixed)
     aborted = []
@@ -125,7 +126,9 @@ def _decode_partition(data: BytesIO) -> tuple[int, PartitionData]:
         aborted.append(_ABORTED.unpack(data.read(_ABORTED.size)))
         TaggedFields.decode(data)
     data.read(4)  # the preferred replica: only leaders are read
-    records = data.read(_length(data))
+    size = _length(data)
+    end = data.seek(size, SEEK_CUR)
+    records = whole[end - size : end]
     tagged = TaggedFields.decode(data).get(_DIVERGING_EPOCH_TAG)
     diverging = EpochOffset(*reversed(_DIVERGING_EPOCH.unpack_from(tagged))) if tagged else None
     return partition, PartitionData(code, high_watermark, stable, aborted, records, diverging)

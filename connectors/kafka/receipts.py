@@ -113,7 +113,7 @@ async def read_uncommitted(
     _, data = (await _fetch(cluster, {tp: offset}, bytes_max, READ_UNCOMMITTED, before_retry))[tp]
     if data.error_code:
         raise leader_error(tp, broker_error(data.error_code, f"fetch from offset {offset}"))
-    return data.records
+    return bytes(data.records)
 
 
 async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> set[bytes]:
