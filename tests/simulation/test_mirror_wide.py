@@ -5,6 +5,7 @@ from structlog.testing import capture_logs
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
+from dwcp.config.mirror import MirrorConfig
 from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.target.committer import SUSPECT_GROUPS
@@ -107,8 +108,13 @@ async def test_a_culprit_that_kafka_does_not_name_is_found_in_few_transactions(p
     assert lacking(pair, "a") == []
 
 
-async def test_thin_traffic_over_many_partitions_is_committed_less_often(pair, transactions):
-    await mirror_wide(pair)
+async def test_thin_traffic_over_many_partitions_is_committed_less_often(mirrors, transactions):
+    pair, defaults = mirrors, MirrorConfig()
+    pair.is_linked_back = False
+    pair.source = pair.start("east", flush_s=defaults.flush_ms / 1_000)
+    pair.target = pair.start("west", commit_s=defaults.commit_ms / 1_000)
+    pair.connect()
+    await mirror_wide(pair, 2 * WIDE)
     transactions.clear()
 
     for _ in range(20):

@@ -4,14 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from connectors.log import TopicInfo
+from connectors.log import NewRecord, TopicInfo
+from connectors.record_batch import build_batch
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.source_topic import SourceTopic
 from streams.mirror.positions.decision import Decision
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.messages import SourceReport
 from streams.mirror.rules.rule import Rule
-from streams.mirror.target.evidence import Evidence
+from streams.mirror.target.evidence import Evidence, Totals
 from streams.mirror.target.partition import Partition, Phase, Transitions
 from streams.mirror.target.partition_status import Surroundings, is_up, status_of
 from streams.mirror.topics.topic import MirroredTopic
@@ -110,3 +111,8 @@ def test_a_search_that_finds_no_seam_keeps_the_request_id():
     partition.begin_at(None, NOW_S)
 
     assert (partition.is_due(NOW_S), partition.request_id) == (True, request_id)
+
+
+def test_the_latency_of_a_joined_batch_counts_from_the_middle_of_its_timestamps():
+    batch = build_batch([NewRecord(None, b"", (), time_ms) for time_ms in (1_000, 2_000, 3_000)])
+    assert Totals().plus([batch], 5_000).latency_sum_ms == 4_000 + 3_000 + 2_000

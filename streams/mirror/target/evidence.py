@@ -129,9 +129,12 @@ class Totals(NamedTuple):
         records, size_bytes, timed_records, latency_sum_ms = self
         for header in map(read_header, batches):
             records += header.record_count
-            if header.last_time_ms >= 0:  # a batch's latest timestamp stands for all its records
+            first_ms, last_ms = header.first_time_ms, header.last_time_ms
+            if last_ms >= 0:
+                # A joined batch may span seconds. After compaction, the first may be no record's.
+                mean_ms = (first_ms + last_ms) // 2 if 0 <= first_ms < last_ms else last_ms
                 timed_records += header.record_count
-                latency_sum_ms += header.record_count * max(0, now_ms - header.last_time_ms)
+                latency_sum_ms += header.record_count * max(0, now_ms - mean_ms)
         return Totals(records, size_bytes + sum(map(len, batches)), timed_records, latency_sum_ms)
 
 
