@@ -25,7 +25,11 @@ $(VENV)/.runtime: pyproject.toml requirements.lock
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c requirements.lock --editable .
 	@touch $@
 
-$(VENV)/.dev: $(VENV)/.runtime
+# pip hides what the build says, and need not run again when only the C has changed.
+$(VENV)/.kernel: $(VENV)/.runtime connectors/kernel/compiled.c
+	@! $(BIN)/python -m connectors.kernel.compiler || touch $@
+
+$(VENV)/.dev: $(VENV)/.runtime | $(VENV)/.kernel
 	@echo "installing test tools into $(VENV) ..."
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c requirements.lock --editable '.[dev]'
 	@# gssapi is built from source, quickest without optimising; its tests skip if it is missing.
@@ -39,7 +43,7 @@ lock: $(VENV)/.dev ## Install the newest versions that pyproject.toml allows, an
 	$(BIN)/python -m pip install --upgrade --upgrade-strategy eager --editable '.[dev]'
 	$(BIN)/python -m pip freeze --exclude-editable | grep -v ^certifi > requirements.lock # authorities: always the newest
 
-demo: $(VENV)/.runtime ## Three regions on this machine: replicate state, mirror a topic, check both.
+demo: $(VENV)/.kernel ## Three regions on this machine: replicate state, mirror a topic, check both.
 	@$(BIN)/dwcp demo $(ARGS)
 
 warm-up: $(VENV)/.dev ## Fetch Kafka and archive its classes once, so that brokers start faster.
@@ -118,6 +122,9 @@ fuzz: $(VENV)/.dev ## Damage encoded units: ARGS="--count 10000000 --jobs 2 --js
 
 fuzz-frames: $(VENV)/.dev ## Hostile frames against the link parsers: ARGS="--count 10000000 --json".
 	@$(BIN)/python -m tests.soak.fuzz.frames $(ARGS)
+
+fuzz-kernel: $(VENV)/.dev ## Damaged batches against the compiled kernel, under sanitizers: ARGS="--count 1000000".
+	@$(BIN)/python -m tests.soak.fuzz.kernel $(ARGS)
 
 bench: $(VENV)/.dev ## Profile the cost of one state change.
 	@$(BIN)/python -m benchmarks.change_cost $(ARGS)

@@ -51,7 +51,7 @@ EXPANDED_BYTES_MAX: Final = 128 << 20  # of the records of a batch that is opene
 JOINED_BYTES: Final = 999_000  # before compression; within Kafka's default max.message.bytes
 # By codec (none, gzip, snappy, lz4, zstd), the largest batch that is joined with others. Writing it
 # again takes about as long as sending it alone, 100 µs; that time follows the compressed size.
-SMALL_BYTES: Final = (64 << 10, 1 << 10, 20 << 10, 20 << 10, 8 << 10)
+SMALL_BYTES: Final = (64 << 10, 1 << 10, 20 << 10, 20 << 10, 6 << 10)
 SMALL_EXPANDED_BYTES: Final = 256 << 10
 
 _LEADING: Final = struct.Struct(">qiibIh")  # the fields up to the attributes

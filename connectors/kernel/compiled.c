@@ -46,8 +46,8 @@ static u32 behind_zeros(u32 state, u64 count) {
 static u32 update_by_tables(u32 state, const u8 *at, size_t size) {
     for (; size >= 8; at += 8, size -= 8) {
         u32 next = 0;
-        for (int n = 0; n < 4; n++)
-            next ^= byte_tables[7 - n][at[n] ^ (u8)(state >> 8 * n)] ^ byte_tables[3 - n][at[4 + n]];
+        for (int n = 0; n < 4; n++, state >>= 8)
+            next ^= byte_tables[7 - n][at[n] ^ (u8)state] ^ byte_tables[3 - n][at[4 + n]];
         state = next;
     }
     while (size--) state = state >> 8 ^ byte_tables[0][(u8)state ^ *at++];
@@ -111,7 +111,8 @@ static void prepare_crc(void) {
     for (int n = 1; n < 63; n++) zero_powers[n] = multiply(zero_powers[n - 1], zero_powers[n - 1]);
     for (u32 byte = 0; byte < 256; byte++) {
         for (int n = 0; n < 8; n++) byte_tables[n][byte] = behind_zeros(byte, n + 1);
-        for (int n = 0; n < 4; n++) stripe_tables[n][byte] = behind_zeros(byte << 8 * n, STRIPE_BYTES);
+        for (int n = 0; n < 4; n++)
+            stripe_tables[n][byte] = behind_zeros(byte << 8 * n, STRIPE_BYTES);
     }
 #ifdef CRC_TARGET
     if (HAS_INSTRUCTION) update = update_by_instruction;
@@ -130,7 +131,10 @@ typedef struct {
     const u8 *records, *records_end;
 } Batch;
 
-static inline u32 get32(const u8 *at) { return (u32)at[0] << 24 | at[1] << 16 | at[2] << 8 | at[3]; }
+static inline u32 get32(const u8 *at) {
+    return (u32)at[0] << 24 | at[1] << 16 | at[2] << 8 | at[3];
+}
+
 static inline i64 get64(const u8 *at) { return (i64)((u64)get32(at) << 32 | get32(at + 4)); }
 static inline bool is_near(i64 value) { return -FAR < value && value < FAR; }
 
@@ -285,7 +289,8 @@ static PyObject *cut(PyObject *module, PyObject *args) {
     Py_buffer plain;
     long long start, stop, from_offset;
     int offsets;
-    if (!PyArg_ParseTuple(args, "y*LLLi", &plain, &start, &stop, &from_offset, &offsets)) return NULL;
+    if (!PyArg_ParseTuple(args, "y*LLLi", &plain, &start, &stop, &from_offset, &offsets))
+        return NULL;
     PyObject *result;
     if (plain.len < HEADER_BYTES) {
         result = value_error("it has no header");
@@ -338,7 +343,8 @@ static bool take(Run *run, Batch batch) {
                                                 (Py_ssize_t)(batch.size - HEADER_BYTES));
         char *records;
         Py_ssize_t size;
-        if (!hold(run, plain) || plain == Py_None || PyBytes_AsStringAndSize(plain, &records, &size))
+        if (!hold(run, plain) || plain == Py_None ||
+            PyBytes_AsStringAndSize(plain, &records, &size))
             return false;
         batch.records = (const u8 *)records;
         batch.records_end = batch.records + size;
@@ -525,7 +531,8 @@ static PyMethodDef functions[] = {
     {NULL, NULL, 0, NULL},
 };
 
-static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "compiled", .m_methods = functions};
+static PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT, .m_name = "compiled", .m_methods = functions};
 
 PyMODINIT_FUNC PyInit_compiled(void) {
     prepare_crc();

@@ -20,6 +20,13 @@ SOURCE: Final = Path(__file__).with_name("compiled.c")
 class CompilerError(Exception):
     """There is no C compiler, or it failed."""
 
+    def __str__(self) -> str:
+        return (
+            "The kernel for record batches was not compiled, so it runs in Python, and mirroring "
+            "takes several times the CPU. Install a C compiler and Python's headers, then DWCP "
+            f"again. The cause: {super().__str__()}"
+        )
+
 
 def library_name() -> str:
     """Return the file name of the library that belongs to this source."""
@@ -57,4 +64,4 @@ if __name__ == "__main__":
     try:
         compile_kernel(SOURCE.parent)
     except CompilerError as failure:
-        sys.exit(f"the kernel for record batches was not compiled: {failure}")
+        sys.exit(str(failure))

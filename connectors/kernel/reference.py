@@ -177,8 +177,8 @@ def join(
 
 
 def _batches_in(buffers: Iterable[Buffer]) -> Iterator[tuple[BatchHeader, memoryview]]:
-    for view in map(memoryview, buffers):
-        at = 0
+    for buffer in buffers:
+        view, at = memoryview(buffer), 0
         while at < len(view):
             if len(view) - at < HEADER_BYTES:
                 return
@@ -224,7 +224,7 @@ def parse_records(header: BatchHeader, plain: Buffer) -> list[RawRecord]:
             length, start = decode_varint(padded, end)
             time_delta, at = decode_varint(padded, start + 1)  # the first byte is unused
             offset_delta, at = decode_varint(padded, at)
-        except CorruptRecordException:
+        except (CorruptRecordException, ValueError):
             raise ValueError(_IMPOSSIBLE) from None
         end = start + length
         if not (at < end <= size and previous_delta < offset_delta <= header.last_offset_delta):

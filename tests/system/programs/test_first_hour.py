@@ -21,7 +21,9 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from connectors.kernel.compiler import library_name
 from dwcp.client.http import post_json
+from tests.harness.kernels import HAS_COMPILER
 from tests.harness.markdown import fenced, transcript
 from tests.harness.repository import PACKAGES, ROOT, name_of, shipped_files
 from tests.harness.stock import StockKafka
@@ -168,7 +170,8 @@ def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
     with zipfile.ZipFile(wheels[0]) as wheel:
         names = {name for name in wheel.namelist() if ".dist-info/" not in name}
 
-    assert names == {*map(name_of, shipped_files())}
+    library = [f"connectors/kernel/{library_name()}"] * HAS_COMPILER
+    assert names == {*map(name_of, shipped_files()), *library}
 
 
 def test_the_benchmarks_of_the_first_release_run(stranger):

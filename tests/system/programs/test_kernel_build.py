@@ -1,0 +1,69 @@
+"""The kernel is built, chosen and safe; without a compiler, DWCP runs in Python."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from connectors.kernel.compiler import SOURCE, library_name
+from tests.harness.kernels import needs_compiler
+from tests.harness.repository import ROOT
+
+SHOW = ("-c", "from connectors.kernel.selection import KERNEL_NAME; print(KERNEL_NAME)")
+
+
+def python(folder, *words, **variables):
+    environment = os.environ | {"DWCP_KERNEL": "", "PYTHONPATH": str(folder)} | variables
+    command = [sys.executable, *words]
+    return subprocess.run(
+        command, cwd=folder, env=environment, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.fixture
+def clone(tmp_path):
+    ignored = shutil.ignore_patterns("*.so", "__pycache__")
+    shutil.copytree(SOURCE.parent, tmp_path / "connectors" / "kernel", ignore=ignored)
+    (tmp_path / "connectors" / "__init__.py").touch()
+    return tmp_path
+
+
+@needs_compiler
+def test_a_library_is_used_until_its_source_changes(clone):
+    assert python(clone, "-m", "connectors.kernel.compiler").returncode == 0
+    assert python(clone, *SHOW).stdout == "compiled\n"
+    assert python(clone, *SHOW, DWCP_KERNEL="python").stdout == "python\n"
+
+    with (clone / SOURCE.relative_to(ROOT)).open("a") as source:
+        source.write("\n")
+
+    assert python(clone, *SHOW).stdout == "python\n"
+    assert "install DWCP again" in python(clone, *SHOW, DWCP_KERNEL="compiled").stderr
+
+
+def test_a_library_of_another_platform_is_passed_over(clone):
+    (clone / "connectors" / "kernel" / library_name()).write_bytes(b"not for this processor")
+
+    assert python(clone, *SHOW).stdout == "python\n"
+
+
+def test_an_unknown_kernel_is_refused(clone):
+    assert "DWCP_KERNEL is 'c': set it to" in python(clone, *SHOW, DWCP_KERNEL="c").stderr
+
+
+def test_without_a_compiler_the_wheel_is_pure_and_the_build_says_so(tmp_path):
+    done = python(ROOT, "-m", "build", "--wheel", "--outdir", tmp_path, CC=str(tmp_path / "none"))
+
+    assert [path.name.split("-", 2)[2] for path in tmp_path.iterdir()] == ["py3-none-any.whl"]
+    assert "runs in Python" in done.stdout + done.stderr
+
+
+@needs_compiler
+@pytest.mark.skipif(sys.platform != "linux", reason="the sanitizer is loaded by LD_PRELOAD")
+@pytest.mark.parametrize("options", [(), ("--crc-by-tables",)], ids=["instruction", "tables"])
+def test_the_sanitizers_find_nothing(options):
+    done = python(ROOT, "-m", "tests.soak.fuzz.kernel", "--count", "200", *options)
+
+    assert (done.returncode, done.stdout) == (0, "the kernels agree on 200 fetches\n"), done.stderr
