@@ -215,6 +215,7 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
     }
     groups = not_synced_groups(answers)
     overrides = {row["text"]: row for answer in answers for row in answer.get("overrides", ())}
+    kernels = dict(pair for answer in answers for pair in answer.get("batch_kernel", {}).items())
     if as_json:
         emit_json(
             {
@@ -224,12 +225,15 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
                 "left_out": [*left_out.values()],
                 "groups_not_synced": groups,
                 "overrides": [*overrides.values()],
+                "batch_kernel": kernels,
             }
         )
     else:
         _show_status(rows, residency, is_complete=not silent)
         show_left_out(left_out.values(), groups)
         _show_warnings({"warnings": [*overrides]})
+        for region, kernel in kernels.items():
+            console.print(f"batch kernel in {region}: {kernel}", style="dim")
     report_silent(silent)
     if check and not is_well(rows, left_out.values(), groups):
         raise SystemExit(FAILED)

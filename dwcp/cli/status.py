@@ -53,6 +53,8 @@ def _show(nodes: list[dict[str, Any]]) -> None:
             console.print(f"  {problem}", style="red")
         for doubt in _doubts(node):
             console.print(f"  {doubt}", style="yellow")
+        if kernel := node.get("batch_kernel"):
+            console.print(f"  batch kernel: {kernel}", style="dim")
         if node["modules"].get("state", {}).get("health") != "off":
             console.print(_node_table(node))
         if node["links_out"]:

@@ -12,6 +12,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 
 import dwcp
 from connectors.kafka.log import KafkaLog
+from connectors.kernel.selection import KERNEL_NAME
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
@@ -117,6 +118,7 @@ class RegionNode:
             "region": config.region,
             "node": config.node_name,
             "version": dwcp.__version__,
+            "batch_kernel": KERNEL_NAME.value,
             "is_ready": self.is_ready,
             "uptime_s": round(time.monotonic() - self._began, 1),
             "kafka": self._bootstrap,

@@ -24,6 +24,7 @@ from typing import Any
 
 from aiohttp import web
 
+from connectors.kernel.selection import KERNEL_NAME
 from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows, legacy_row
@@ -58,6 +59,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
             "topics": _joined(request, mirror, others),
             "rules": _rules(mirror, region),
             "residency": {region: kept},
+            "batch_kernel": {region: KERNEL_NAME.value},
             "left_out": mirror.status.left_out(),
             "overrides": [
                 {

@@ -152,6 +152,15 @@ def test_mirror_status_fails_a_check_only_when_asked(monkeypatch, answer, exit_c
         assert checked.exit_code == exit_code
 
 
+def test_both_status_commands_name_the_batch_kernel(monkeypatch):
+    node = STATUS | {"batch_kernel": "python"}
+    residency = {"east": {"topics": {}, "key_spaces": {}}}
+    mirror = {"topics": [UP], "residency": residency, "batch_kernel": {"east": "python"}}
+
+    assert "batch kernel: python" in run(monkeypatch, "status", node, "status").output
+    assert "in east: python" in run(monkeypatch, "mirror", mirror, "mirror", "status").output
+
+
 @pytest.mark.parametrize(
     ("answer", "exit_code"),
     [

@@ -14,6 +14,7 @@ from confluent_kafka.admin import OffsetSpec
 
 from connectors.embedded.host import free_port
 from connectors.kafka.log import KafkaLog
+from connectors.kernel.selection import KERNEL_NAME
 from dwcp.config.region import parse_config
 from dwcp.node.preparation import prepare_topics
 from schemas.errors import TopicMismatchError
@@ -118,6 +119,8 @@ def test_both_directions_with_a_failover_and_a_failback(two_clusters):
         run.until(lambda: unread(a, "events") == [b"a2"], "the group's offset back in A")
         assert dwcp("mirror", "failback", "billing", "--to", "A")["exact"]
         rows = dwcp("mirror", "status")["topics"]
+        assert run.get("/status")["batch_kernel"] == KERNEL_NAME
+        assert set(dwcp("mirror", "status")["batch_kernel"].values()) == {KERNEL_NAME}
     assert {row["target"]: row["state"] for row in rows} == {"A.events": "up", "B.events": "up"}
 
 
