@@ -17,6 +17,7 @@ from connectors.record_batch import (
     JOINED_BYTES,
     SMALL_BYTES,
     SMALL_EXPANDED_BYTES,
+    SMALL_RECORDS,
     compressed,
     joined,
     pieces,
@@ -152,7 +153,7 @@ def _leading_small(
     for batch in batches:
         count = read_header(batch).record_count
         records_max -= count
-        if records_max < 0 or len(batch) > max(SMALL_BYTES):
+        if records_max < 0 or count > SMALL_RECORDS or len(batch) > max(SMALL_BYTES):
             return
         counts.append(count)
         yield verified(batch)
@@ -185,10 +186,12 @@ def _leading_alike(expanded_batches: Sequence[bytes], start: int) -> Iterator[by
     first_codec = None
     for at in range(start, len(expanded_batches)):
         batch = expanded_batches[at]
-        is_small = HEADER_BYTES <= len(batch) <= SMALL_EXPANDED_BYTES
-        codec = read_header(batch).attributes & CODEC_MASK if is_small else 0
+        if not HEADER_BYTES <= len(batch) <= SMALL_EXPANDED_BYTES:
+            return
+        header = read_header(batch)
+        codec = header.attributes & CODEC_MASK
         first_codec = first_codec or codec
-        if not codec or codec != first_codec:
+        if not codec or codec != first_codec or header.record_count > SMALL_RECORDS:
             return
         length = LENGTH.pack(len(batch) - LENGTH_END)
         yield b"".join((batch[:LENGTH_AT], length, memoryview(batch)[LENGTH_END:]))

@@ -43,7 +43,7 @@ from connectors.kernel.layout import (
 from connectors.kernel.layout import HEADER_BYTES as HEADER_BYTES  # noqa: PLC0414
 from connectors.kernel.layout import BatchHeader as BatchHeader  # noqa: PLC0414
 from connectors.kernel.reference import assemble, parse_records
-from connectors.kernel.selection import kernel
+from connectors.kernel.selection import KERNEL_NAME, KernelName, kernel
 from connectors.log import LogRecord, NewRecord
 from schemas.errors import LogError
 
@@ -53,6 +53,7 @@ JOINED_BYTES: Final = 999_000  # before compression; within Kafka's default max.
 # again takes about as long as sending it alone, 100 µs; that time follows the compressed size.
 SMALL_BYTES: Final = (64 << 10, 1 << 10, 20 << 10, 20 << 10, 6 << 10)
 SMALL_EXPANDED_BYTES: Final = 256 << 10
+SMALL_RECORDS: Final = 32 if KERNEL_NAME == KernelName.PYTHON else FAR  # there, each record costs
 
 _LEADING: Final = struct.Struct(">qiibIh")  # the fields up to the attributes
 _PRODUCER: Final = struct.Struct(">qhi")
@@ -173,7 +174,7 @@ def _portable(checked: memoryview, from_offset: int, joined_bytes: int) -> tuple
     """
     header = unpack_header(checked)
     size, is_whole = header.size_bytes, header.base_offset >= from_offset
-    if is_whole and size < min(len(checked), joined_bytes):
+    if is_whole and header.record_count <= SMALL_RECORDS and size < min(len(checked), joined_bytes):
         batch, _, taken_bytes = joined([checked], joined_bytes, Offsets.KEPT)
         if batch:
             return batch, taken_bytes

@@ -125,6 +125,14 @@ def test_a_joined_batch_has_at_most_the_size_that_is_asked_for():
     assert scan_fetch(data, 0, (), is_for_producing=False).batches == source
 
 
+def test_only_the_compiled_kernel_joins_batches_of_many_records():
+    data = batch_of(range(50), value=b"") + batch_of(range(50, 100), value=b"")
+
+    count = len(scan_fetch(data, 0, ()).batches)
+
+    assert count == {"compiled": 1, "python": 2}[selection.KERNEL_NAME]
+
+
 @pytest.mark.usefixtures("kernel")
 def test_a_scan_ends_before_a_batch_that_cannot_be_rebuilt():
     first, malformed = batch_of([0]), sealed(batch_of([1, 3], epoch=2) + b"\0")
