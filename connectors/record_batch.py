@@ -395,11 +395,6 @@ def header_values(plain: bytearray) -> Iterator[tuple[bytes, int, int, list[int]
                 at += size
 
 
-def readdressed(batch: bytes, producer_id: int, epoch: int, sequence: int) -> bytes:
-    """As `readdressed_parts`, in one piece."""
-    return b"".join(readdressed_parts(batch, producer_id, epoch, sequence))
-
-
 def readdressed_parts(
     batch: bytes, producer_id: int, epoch: int, sequence: int
 ) -> tuple[bytes, memoryview]:

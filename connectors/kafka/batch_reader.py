@@ -31,6 +31,7 @@ from connectors.kafka.errors import leader_error
 from connectors.kafka.fetch import PartitionData, PartitionFetch
 from connectors.kafka.fetch_session import SESSION_ERRORS, FetchSession, Key
 from connectors.kafka.offsets import outdated_leader
+from connectors.kernel.selection import KERNEL_NAME, KernelName
 from connectors.log import FetchedBatches, ReadStatus, TopicPartition
 from connectors.record_batch import JOINED_BYTES, first_batch_bytes, scan_fetch
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
@@ -39,7 +40,8 @@ SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked
 SMALL_BYTES: Final = 256 << 10  # after a larger response, the next fetch is sent before it is read
 RESPONSE_BYTES_MIN: Final = 65_536
 FETCH_BYTES: Final = 1 << 20  # of one partition; one larger batch still passes
-RESPONSE_BYTES: Final = 16 << 20
+# A response is scanned at once; in Python, 16 MiB of tiny batches would hold the loop for seconds.
+RESPONSE_BYTES: Final = (16 if KERNEL_NAME is KernelName.COMPILED else 4) << 20
 RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
 WAITING_BYTES_MAX: Final = 32 << 20  # of all results that wait to be read
 RETRY_S: Final = 0.2

@@ -15,7 +15,7 @@ from connectors.record_batch import (
     pieces,
     read_header,
     read_records,
-    readdressed,
+    readdressed_parts,
     rebuilt,
     scan_fetch,
     sealed,
@@ -52,7 +52,7 @@ def test_all_records_before_a_refused_one_are_written_unchanged(shapes, limit, b
     while queue.has_more:
         offer = queue.offer()
         assert len(offer) <= limit
-        records = read_records(readdressed(offer, 1, 1, 0))
+        records = read_records(b"".join(readdressed_parts(offer, 1, 1, 0)))
         keys = [record.key for record in records]
         if None in keys and broker != "accepts":
             queue.refuse("no key", None if broker == "refuses" else keys.index(None))

@@ -67,7 +67,7 @@ def test_recompressing_splitting_and_readdressing_keep_the_records(written, byte
     batch, records = written[0]
 
     pieces = batches.pieces(batches.compressed(batches.expanded(batch)), bytes_max)
-    sent = [batches.readdressed(piece, 7, 1, 0) for piece in pieces]
+    sent = [b"".join(batches.readdressed_parts(piece, 7, 1, 0)) for piece in pieces]
 
     assert [batches.sealed(piece) for piece in sent] == sent
     assert [record[1:] for record in records_of(sent)] == [record[1:] for record in records]
