@@ -159,7 +159,7 @@ bench-verify: $(VENV)/.dev ## Bytes to find and repair one value in 100,000 enti
 bench-move: $(VENV)/.dev ## Moving a disk image beside rsync and a plain copy: ARGS="--mib 512 --json".
 	@$(BIN)/python -m benchmarks.move $(ARGS)
 
-bench-mm2: $(VENV)/.dev ## Copying topics, beside MirrorMaker 2: ARGS="copy --json".
+bench-mm2: $(VENV)/.dev ## Copying topics, beside MirrorMaker 2: ARGS="shapes --json".
 	@$(BIN)/python -m benchmarks.mm2 $(ARGS)
 
 bench-failover: $(VENV)/.dev ## Consumers change region, beside MirrorMaker 2: ARGS="--only DWCP --json".

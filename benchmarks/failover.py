@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from benchmarks.mm2 import start_mm2
+from benchmarks.mm2.replicators import start_mm2
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from dwcp.demo.cluster import ClusterSettings, DemoCluster

@@ -24,8 +24,9 @@ from typing import Final
 
 import psutil
 
-from benchmarks import mm2
-from benchmarks.mm2 import Row, Site
+from benchmarks.mm2 import replicators as mm2
+from benchmarks.mm2.meter import Meter
+from benchmarks.mm2.site import Row, Site
 from benchmarks.wide_traffic import PER_TOPIC, PREFIX, RATE, Traffic
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.embedded.process import GuardedProcess
@@ -39,7 +40,7 @@ SIZES: Final = (30, 300, 3_000)
 COPY_MAX_S: Final = 300.0
 POLL_S: Final = 0.2
 POLLED_TOPICS: Final = 10  # at a time, so that waiting costs the broker little
-MM2: Final = mm2.MM2 | {
+MM2: Final = mm2.WAN_SETTINGS | {
     "SOURCE->b.topics": "wide-.*",
     "SOURCE->b.groups": "app-.*",
     "b.producer.batch.size": str(16 << 10),  # it allocates one for each partition
@@ -168,11 +169,11 @@ class Turn:
         await asyncio.sleep(seconds)
         pids = [process.pid for process in self._replicator.processes]
         _say(f"{phase}: pids {' '.join(map(str, pids))}")
-        turn = mm2.Turn("", pids, self._site.kafka_pids, "", "")
+        turn = Meter(pids, self._site.kafka_pids)
         before, stored = turn.mark(), self._traffic.stored_count
         await asyncio.sleep(seconds)
         after = turn.mark()
-        figures = turn.row("wide", before, after)
+        figures = turn.row(before, after)
         figures["cores"] = round((after["cpu_s"] - before["cpu_s"]) / figures["seconds"], 3)
         figures["records_per_s"] = round((self._traffic.stored_count - stored) / figures["seconds"])
         for name in ("cores", "kafka_cores", "others_cores", "memory_mb", "records_per_s"):
@@ -198,7 +199,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # it polls brokers that are starting
     names = options.only or [*REPLICATORS]
     if "MM2" in names:
-        mm2._mm2_jars()  # noqa: SLF001 - a download must not count as its start
+        mm2.mm2_jars()  # a download must not count as its start
     rows: list[Row] = []
     host = machine(kafka=KAFKA_VERSION, mm2=mm2.MM2_VERSION)
     report = {"machine": host, "mm2": MM2, "rows": rows}

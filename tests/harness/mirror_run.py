@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.mm2 import _mm2_jars, start_mm2
+from benchmarks.mm2.replicators import mm2_jars, start_mm2
 from connectors.embedded.host import free_port
 from connectors.embedded.java import find_java
 from dwcp.client.http import post_json
@@ -138,7 +138,7 @@ class TwoClusters:
     def remote_cluster_utils(self, group, *client_settings):
         """Return the lines of `AskMirrorClient.java` about cluster A, as B knows it."""
         source = Path(__file__).with_name("AskMirrorClient.java")
-        class_path = os.pathsep.join(map(str, (self._folder, *_mm2_jars())))
+        class_path = os.pathsep.join(map(str, (self._folder, *mm2_jars())))
         if not (self._folder / "AskMirrorClient.class").exists():
             compiler = ["javac", "--release", "17", "-proc:none", "-cp", class_path]
             subprocess.run([*compiler, "-d", self._folder, source], check=True)

@@ -1,0 +1,1 @@
+"""DWCP beside MirrorMaker 2: `python -m benchmarks.mm2 --help`."""

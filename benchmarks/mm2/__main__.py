@@ -1,0 +1,146 @@
+"""What does copying a topic cost, with MirrorMaker 2 and with DWCP's mirror?
+
+    python -m benchmarks.mm2 [shapes|wan|live|copy|backlog ...] [--rows FILE] [--json]
+    python -m benchmarks.mm2 wide [--help]
+    python -m benchmarks.mm2 aims FILE... [--json]
+
+They take turns in one run, from Kafka of region `a` into Kafka of region `b`. Every copy is
+compared with its source. The exit code is 1 if a turn failed or a copy is wrong.
+
+shapes: no WAN; warm replicators copy a backlog of each batch shape as fast as it goes. What counts
+is the middle of the copying. Without --only, the linked nodes and MirrorMaker's exactly-once mode
+copy only the shape `default`.
+
+wan: the same for the shape `default` over the emulated WAN: 100 Mbit/s, 100 ms, 0.1 % loss.
+
+live: region `b` is behind the emulated WAN: 20 Mbit/s, 100 ms, 0.1 % loss each way. JSON documents
+come at a steady rate, compressed with zstd. The delay runs from `produce()` to a consumer of
+committed records at `b`. `DWCP state` gets them as changes of `dwcp.state`, and merges them, too.
+
+copy: no WAN; a replicator starts on a full topic. Once random records of 1 KB, once JSON documents
+that their producer compressed with zstd. What counts is the middle of the copying.
+
+backlog: no WAN; one partition with 30,000 batches of one 100-byte record is copied onto three
+brokers, with three replicas. Timed until a consumer has read all of it, from the replicator's start
+and from when the mirror topic appears.
+
+aims: measures nothing; prints the tables and the aims of reports that --rows has written.
+"""
+
+import argparse
+import asyncio
+import json
+import logging
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from benchmarks import wide
+from benchmarks.mm2 import backlogs, full_topics, live
+from benchmarks.mm2.aims import has_failed, judge
+from benchmarks.mm2.programs import go_programs
+from benchmarks.mm2.replicators import LOOPBACK_SETTINGS, MM2_VERSION, NAMES, WAN_SETTINGS, mm2_jars
+from benchmarks.mm2.shapes import SHAPES
+from benchmarks.mm2.site import Row
+from benchmarks.mm2.tables import aims_table, table
+from benchmarks.wan.emulator import why_missing
+from connectors.embedded.jars import KAFKA_VERSION, ensure_jars
+from dwcp.machine import machine
+
+PARTS: Final = {
+    "shapes": backlogs.on_loopback,
+    "wan": backlogs.over_wan,
+    "live": live.run,
+    "copy": full_topics.copy,
+    "backlog": full_topics.backlog,
+}
+
+
+def main(arguments: Sequence[str]) -> None:
+    """Run and report."""
+    if arguments[:1] == ["wide"]:
+        wide.main(arguments[1:])
+    elif arguments[:1] == ["aims"]:
+        _show_reports(arguments[1:])
+    else:
+        _measure(_options(arguments))
+
+
+def _options(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawTextHelpFormatter
+    )
+    parser.add_argument("parts", nargs="*", metavar="|".join(PARTS), help="all if none is named")
+    parser.add_argument("--only", action="append", choices=NAMES, help="may be repeated")
+    parser.add_argument(
+        "--shapes", nargs="+", choices=SHAPES, metavar="SHAPE", help=", ".join(SHAPES)
+    )
+    parser.add_argument("--mb", type=int, help="of record values to copy; default: by shape")
+    parser.add_argument("--seconds", type=float, default=20.0, help="that count, of each rate")
+    parser.add_argument("--rows", type=Path, help="add to the report in this file")
+    parser.add_argument("--keep", type=Path, help="new folder for replicators' logs")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args(arguments)
+    options.parts = options.parts or [*PARTS]
+    if not {*options.parts} <= {*PARTS}:
+        parser.error(f"{' '.join(options.parts)}: choose among {', '.join(PARTS)}")
+    if options.mb is not None and options.mb <= 0:
+        parser.error(f"--mb {options.mb}: give a positive number")
+    if {"live", "wan"} & {*options.parts} and (missing := why_missing()):
+        sys.exit(missing)
+    return options
+
+
+def _measure(options: argparse.Namespace) -> None:
+    logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # it polls brokers that are starting
+    rows = _rows_of(options.rows) if options.rows and options.rows.exists() else []
+    earlier_count = len(rows)
+    host = machine(kafka=KAFKA_VERSION, mm2=MM2_VERSION)
+    report = {"machine": host, "mm2": WAN_SETTINGS, "mm2_shapes": LOOPBACK_SETTINGS, "rows": rows}
+    for fetch in (ensure_jars, mm2_jars, go_programs):  # the WAN's regions reach no registry
+        fetch()
+    try:
+        asyncio.run(_run(report, options))
+    finally:
+        _show(report, as_json=options.json)
+    if any(map(has_failed, rows[earlier_count:])):
+        sys.exit(1)
+
+
+async def _run(report: Row, options: argparse.Namespace) -> None:
+    """Add rows to the report, and write it after each."""
+    began = time.strftime("%FT%T")
+    for part in options.parts:
+        async for row in PARTS[part](options):
+            report["rows"].append(row | {"run": began})
+            if options.rows:
+                options.rows.parent.mkdir(parents=True, exist_ok=True)
+                options.rows.write_text(json.dumps(report | {"aims": judge(report["rows"])}) + "\n")
+
+
+def _show_reports(arguments: Sequence[str]) -> None:
+    parser = argparse.ArgumentParser(description="Print the tables and the aims of saved reports.")
+    parser.add_argument("files", nargs="+", type=Path, metavar="FILE", help="written by --rows")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args(arguments)
+    _show({"rows": [row for path in options.files for row in _rows_of(path)]}, as_json=options.json)
+
+
+def _rows_of(path: Path) -> list[Row]:
+    try:
+        return [*json.loads(path.read_text())["rows"]]
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        sys.exit(f"{path}: {error!r}; name a file that --rows has written")
+
+
+def _show(report: Row, *, as_json: bool) -> None:
+    verdicts = judge(report["rows"])
+    sys.stderr.write("\n".join([*table(report["rows"]), *aims_table(verdicts)]) + "\n")
+    if as_json:
+        sys.stdout.write(json.dumps(report | {"aims": verdicts}) + "\n")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
