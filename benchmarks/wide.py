@@ -3,10 +3,12 @@
 Each turn gets two new brokers, topics of six partitions, and 200 groups that commit every 5 s.
 
 start: from launching the replicator until a committed record is readable in every partition.
-idle, loaded: CPU without records, and with 1,000 a second to random partitions.
-resume: under that load the process at the target is killed; from its restart until every
+loaded: CPU and delay with 1,000 records a second to random partitions, after a warm-up with them.
+idle: then the CPU without records.
+resume: under load the process at the target is killed; from its restart until every
 partition has a record that was written after the kill.
 
+`DWCP` is a linked node in each region, `DWCP run` is `dwcp mirror run` on the file of `MM2`.
 At the end a stock consumer compares every record.
 """
 
@@ -16,17 +18,29 @@ import contextlib
 import json
 import logging
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-import psutil
-
-from benchmarks.mm2 import replicators as mm2
+from benchmarks.mm2.aims import LINKED, has_failed, judge
 from benchmarks.mm2.meter import Meter
-from benchmarks.mm2.site import Row, Site
+from benchmarks.mm2.replicators import (
+    MM2,
+    MM2_VERSION,
+    RUN,
+    WAN_SETTINGS,
+    Job,
+    Replicator,
+    mm2_jars,
+    node_config,
+    start_mirror_run,
+    start_mm2,
+    write_properties,
+)
+from benchmarks.mm2.site import Row, Site, open_site, say
+from benchmarks.mm2.tables import aims_table, wide_table
+from benchmarks.mm2.turns import FAILURES
 from benchmarks.wide_traffic import PER_TOPIC, PREFIX, RATE, Traffic
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.embedded.process import GuardedProcess
@@ -40,7 +54,10 @@ SIZES: Final = (30, 300, 3_000)
 COPY_MAX_S: Final = 300.0
 POLL_S: Final = 0.2
 POLLED_TOPICS: Final = 10  # at a time, so that waiting costs the broker little
-MM2: Final = mm2.WAN_SETTINGS | {
+SETTLE_S: Final = 10.0  # after the load, until the groups' last offsets are committed and synced
+BEFORE_KILL_S: Final = 3.0  # of load
+REPLICATORS: Final = (LINKED, RUN, MM2)
+SETTINGS: Final = WAN_SETTINGS | {
     "SOURCE->b.topics": "wide-.*",
     "SOURCE->b.groups": "app-.*",
     "b.producer.batch.size": str(16 << 10),  # it allocates one for each partition
@@ -70,70 +87,64 @@ class Dwcp:
 
     async def _start(self, region: str, peer: str) -> None:
         topics = [{"from": "a", "topic": "wide-*"}] if region == "b" else []
-        config = {
-            "region": region,
-            "kafka": {"bootstrap": self._bootstraps[region]},
-            "link": {"plain": True},
-            "peers": {peer: self._nodes[peer].link_address},
-            "mirror": {"topics": topics, "groups": {"app-*": "a"}},
-        }
+        config = node_config(region, self._bootstraps[region], {peer: self._nodes[peer]})
+        config["mirror"] = {"topics": topics, "groups": {"app-*": "a"}}
         if not self._nodes[region].is_running:
             await self._nodes[region].start(config)
 
 
-class MirrorMaker:
-    """One process, with the same methods as `Dwcp`."""
+class OneProcess:
+    """MirrorMaker, or `dwcp mirror run` on its file, with the same methods as `Dwcp`."""
 
-    def __init__(self, site: Site, folder: Path) -> None:
+    def __init__(self, site: Site, folder: Path, name: str) -> None:
         self.processes: list[GuardedProcess] = []
-        self._folder = folder
-        self._settings = MM2 | {
-            "SOURCE.bootstrap.servers": site.source.bootstrap,
-            "b.bootstrap.servers": site.target.bootstrap,
-        }
+        self._site, self._folder, self._name = site, folder, name
 
     async def start(self) -> None:
         """Start it, or start it again."""
         folder = self._folder / ("resumed" if self.processes else "started")
         folder.mkdir(parents=True)
-        text = "".join(f"{key}={value}\n" for key, value in self._settings.items())
-        (folder / "mm2.properties").write_text(text.replace("SOURCE", "a"))
-        self.processes = [await mm2.start_mm2(folder, "--clusters", "b")]
-
-
-REPLICATORS: Final[dict[str, type[Dwcp | MirrorMaker]]] = {"DWCP": Dwcp, "MM2": MirrorMaker}
+        write_properties(self._site, Job("a", "wide-*", SETTINGS, folder), {})
+        start = start_mm2 if self._name == MM2 else start_mirror_run
+        self.processes.clear()  # the killed one is no failure of the new one
+        self.processes.append(await start(folder, "--clusters", "b"))
 
 
 class Turn:
     """One replicator at one size; `row` keeps what was measured if a later step fails."""
 
-    def __init__(self, site: Site, replicator: Dwcp | MirrorMaker, partition_count: int) -> None:
+    def __init__(self, site: Site, replicator: Dwcp | OneProcess, partition_count: int) -> None:
         self.row: Row = {}
         self._site = site
         self._replicator = replicator
         self._traffic = Traffic(site.source.bootstrap, site.target.bootstrap, partition_count)
 
-    async def run(self, seconds: float) -> None:
-        """Measure; each CPU window follows a warm-up of the same length."""
+    async def run(self, options: argparse.Namespace) -> None:
+        """Measure; the load comes first, so that it warms a JVM for both windows."""
         traffic, row = self._traffic, self.row
         await asyncio.to_thread(traffic.create)
         with traffic.running():
             await self._start("start", 0)
-            await self._measure("idle", seconds)
             traffic.rate = RATE
             delays_ms, _ = await asyncio.gather(
-                asyncio.to_thread(traffic.delays_ms, seconds, seconds),
-                self._measure("loaded", seconds),
+                asyncio.to_thread(traffic.delays_ms, options.warm_up, options.seconds),
+                self._measure("loaded", options.warm_up, options.seconds),
             )
             for percentile in (50, 99) if delays_ms else ():
                 row[f"p{percentile}_ms"] = round(delays_ms[len(delays_ms) * percentile // 100])
-            await _kill(self._replicator.processes[-1:])
-            await self._start("resume", await asyncio.to_thread(traffic.mark))
+            traffic.rate = 0
+            await self._copied(await asyncio.to_thread(traffic.mark))  # no backlog is left
+            await self._measure("idle", SETTLE_S, options.seconds)
+            if not options.no_resume:
+                traffic.rate = RATE
+                await asyncio.sleep(BEFORE_KILL_S)
+                await _kill(self._replicator.processes[-1:])
+                await self._start("resume", await asyncio.to_thread(traffic.mark))
         await asyncio.to_thread(traffic.mark)
         row |= await asyncio.to_thread(traffic.verify)
 
     async def _start(self, phase: str, since_ms: int) -> None:
-        _say(phase)
+        say(phase)
         began_s, connections = time.monotonic(), _accepted_connections()
         async with asyncio.TaskGroup() as tasks:  # it may copy before it reports that it is ready
             tasks.create_task(self._replicator.start())
@@ -155,6 +166,7 @@ class Turn:
                     if min((await list_offsets(cluster, PREFIX + topic, times)).values()) >= 0:
                         return
                 await asyncio.sleep(POLL_S)
+                Replicator(self._replicator.processes).check()
 
         topics = self._traffic.topics
         try:
@@ -165,29 +177,29 @@ class Turn:
         finally:
             await cluster.close()
 
-    async def _measure(self, phase: str, seconds: float) -> None:
-        await asyncio.sleep(seconds)
+    async def _measure(self, phase: str, skip_s: float, seconds: float) -> None:
+        await asyncio.sleep(skip_s)
         pids = [process.pid for process in self._replicator.processes]
-        _say(f"{phase}: pids {' '.join(map(str, pids))}")
-        turn = Meter(pids, self._site.kafka_pids)
-        before, stored = turn.mark(), self._traffic.stored_count
+        say(f"{phase}: pids {' '.join(map(str, pids))}")
+        meter = Meter(pids, self._site.kafka_pids)
+        before, stored = meter.mark(), self._traffic.stored_count
         await asyncio.sleep(seconds)
-        after = turn.mark()
-        figures = turn.row(before, after)
-        figures["cores"] = round((after["cpu_s"] - before["cpu_s"]) / figures["seconds"], 3)
-        figures["records_per_s"] = round((self._traffic.stored_count - stored) / figures["seconds"])
-        for name in ("cores", "kafka_cores", "others_cores", "memory_mb", "records_per_s"):
-            self.row[f"{phase}_{name}"] = figures[name]
+        figures = meter.row(before, meter.mark())
+        elapsed_s = figures.pop("seconds")
+        figures["records_per_s"] = round((self._traffic.stored_count - stored) / elapsed_s)
+        self.row |= {f"{phase}_{name}": figure for name, figure in figures.items()}
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run and report; exits with 1 if a turn failed or DWCP's copy differs."""
+    """Run and report; exits with 1 if a turn failed or a copy is wrong."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
     parser.add_argument("--only", action="append", choices=REPLICATORS, help="may be repeated")
     parser.add_argument("--partitions", type=int, nargs="+", default=SIZES, help="multiples of 6")
     parser.add_argument("--seconds", type=float, default=15.0, help="of each CPU window")
+    parser.add_argument("--warm-up", type=float, default=20.0, help="seconds of load before them")
+    parser.add_argument("--no-resume", action="store_true", help="leave out the kill")
     parser.add_argument(
         "--rows", type=Path, default=Path("out/wide.json"), help="rewritten after each turn"
     )
@@ -198,54 +210,41 @@ def main(arguments: Sequence[str] | None = None) -> None:
         parser.error(f"--partitions {options.partitions}: give positive multiples of {PER_TOPIC}")
     logging.getLogger("aiokafka").setLevel(logging.CRITICAL)  # it polls brokers that are starting
     names = options.only or [*REPLICATORS]
-    if "MM2" in names:
-        mm2.mm2_jars()  # a download must not count as its start
+    if MM2 in names:
+        mm2_jars()  # a download must not count as its start
     rows: list[Row] = []
-    host = machine(kafka=KAFKA_VERSION, mm2=mm2.MM2_VERSION)
-    report = {"machine": host, "mm2": MM2, "rows": rows}
+    host = machine(kafka=KAFKA_VERSION, mm2=MM2_VERSION)
+    report = {"machine": host, "mm2": SETTINGS, "rows": rows}
     options.rows.parent.mkdir(parents=True, exist_ok=True)
+    began = time.strftime("%FT%T")
     for count in options.partitions:
         for name in names:
-            _say(f"{name}, {count:,} partitions")
-            rows.append(asyncio.run(_turn(name, count, options)))
+            say(f"{name}, {count:,} partitions")
+            rows.append(asyncio.run(_turn(name, count, options)) | {"run": began})
+            report["aims"] = judge(rows)
             options.rows.write_text(json.dumps(report) + "\n")
-    sys.stdout.write((json.dumps(report) if options.json else table(rows)) + "\n")
-    if any(map(_has_failed, rows)):
+    lines = [*wide_table(rows), *aims_table(judge(rows))]
+    sys.stdout.write((json.dumps(report) if options.json else "\n".join(lines)) + "\n")
+    if any(map(has_failed, rows)):
         sys.exit(1)
 
 
-def table(rows: Sequence[Row]) -> str:
-    """Return Markdown with a column for each turn."""
-    names = dict.fromkeys(name for row in rows for name in row)
-    lines = [f"| {name} | {' | '.join(str(row.get(name, '')) for row in rows)} |" for name in names]
-    return "\n".join([lines[0], "|" + "---|" * (len(rows) + 1), *lines[1:]])
-
-
-def _has_failed(row: Row) -> bool:
-    is_exact = not any(row.get(name) for name in ("missing", "repeated", "altered"))
-    return "error" in row or (row["replicator"] == "DWCP" and not is_exact)
-
-
 async def _turn(name: str, partition_count: int, options: argparse.Namespace) -> Row:
-    with tempfile.TemporaryDirectory(prefix="dwcp-wide-") as folder:
-        site = Site(Path(folder), None)
+    async with open_site() as site:
         logs = (options.keep or site.folder).absolute() / f"{name}-{partition_count}"
-        replicator = REPLICATORS[name](site, logs)
+        replicator = Dwcp(site, logs) if name == LINKED else OneProcess(site, logs, name)
+        turn = Turn(site, replicator, partition_count)
         try:
-            await asyncio.gather(site.source.start(), site.target.start())
-            turn = Turn(site, replicator, partition_count)
-            try:
-                await turn.run(options.seconds)
-            except* TimeoutError:
-                turn.row["error"] = "timed out; --keep saves the logs"
-            row = {"replicator": name, "partitions": partition_count, **turn.row}
-            del turn  # its clients would complain about the brokers' end
-            return row
+            await turn.run(options)
+        except* TimeoutError:
+            turn.row["error"] = "timed out; --keep saves the logs"
+        except* FAILURES as errors:
+            turn.row["error"] = f"{errors.exceptions[0]!r}; --keep saves the logs"
         finally:
             await _kill(replicator.processes)
-            for pid in site.kafka_pids:
-                psutil.Process(pid).kill()  # an orderly stop flushes every partition
-            await asyncio.gather(site.source.stop(), site.target.stop())
+        row = {"replicator": name, "partitions": partition_count, **turn.row}
+        del turn  # its clients would complain about the brokers' end
+        return row
 
 
 async def _kill(processes: Sequence[GuardedProcess]) -> None:
@@ -259,10 +258,6 @@ def _accepted_connections() -> int:
     lines = Path("/proc/net/snmp").read_text().splitlines()
     names, values = (line.split() for line in lines if line.startswith("Tcp:"))
     return int(values[names.index("PassiveOpens")])
-
-
-def _say(text: str) -> None:
-    sys.stderr.write(f"{time.strftime('%X')} {text}\n")
 
 
 if __name__ == "__main__":

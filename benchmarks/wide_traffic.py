@@ -18,6 +18,8 @@ from confluent_kafka import (
 )
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from benchmarks.mm2.site import TurnError
+
 PER_TOPIC: Final = 6  # partitions
 GROUPS: Final = 200
 TOPICS_PER_GROUP: Final = 3
@@ -113,7 +115,7 @@ class Traffic:
             if self._producer.flush(TIMEOUT_S):
                 raise TimeoutError("the source's broker takes no records")
             if self._stored != self._sent:
-                raise RuntimeError("the source did not store all records, so the run is invalid")
+                raise TurnError("the source did not store all records, so the run is invalid")
         return now_ms
 
     @contextlib.contextmanager

@@ -11,7 +11,8 @@ shapes: no WAN; warm replicators copy a backlog of each batch shape as fast as i
 is the middle of the copying. Without --only, the linked nodes and MirrorMaker's exactly-once mode
 copy only the shape `default`.
 
-wan: the same for the shape `default` over the emulated WAN: 100 Mbit/s, 100 ms, 0.1 % loss.
+wan: the same for the shape `default` over the emulated WAN: 100 Mbit/s, 100 ms, 0.1 % loss. What
+counts is all from the first bytes on the line.
 
 live: region `b` is behind the emulated WAN: 20 Mbit/s, 100 ms, 0.1 % loss each way. JSON documents
 come at a steady rate, compressed with zstd. The delay runs from `produce()` to a consumer of
@@ -44,7 +45,7 @@ from benchmarks.mm2.programs import go_programs
 from benchmarks.mm2.replicators import LOOPBACK_SETTINGS, MM2_VERSION, NAMES, WAN_SETTINGS, mm2_jars
 from benchmarks.mm2.shapes import SHAPES
 from benchmarks.mm2.site import Row
-from benchmarks.mm2.tables import aims_table, table
+from benchmarks.mm2.tables import aims_table, table, wide_table
 from benchmarks.wan.emulator import why_missing
 from connectors.embedded.jars import KAFKA_VERSION, ensure_jars
 from dwcp.machine import machine
@@ -80,6 +81,7 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--mb", type=int, help="of record values to copy; default: by shape")
     parser.add_argument("--seconds", type=float, default=20.0, help="that count, of each rate")
     parser.add_argument("--rows", type=Path, help="add to the report in this file")
+    parser.add_argument("--source", type=Path, help="folder that keeps the shapes for later runs")
     parser.add_argument("--keep", type=Path, help="new folder for replicators' logs")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
@@ -137,7 +139,8 @@ def _rows_of(path: Path) -> list[Row]:
 
 def _show(report: Row, *, as_json: bool) -> None:
     verdicts = judge(report["rows"])
-    sys.stderr.write("\n".join([*table(report["rows"]), *aims_table(verdicts)]) + "\n")
+    lines = [*table(report["rows"]), *wide_table(report["rows"]), *aims_table(verdicts)]
+    sys.stderr.write("\n".join(lines) + "\n")
     if as_json:
         sys.stdout.write(json.dumps(report | {"aims": verdicts}) + "\n")
 

@@ -1,12 +1,14 @@
 """The parts `shapes` and `wan`: warm replicators copy a backlog of each batch shape.
 
-Each topic is written once, and then hidden by an ACL. A replicator starts on a pattern and copies
-the warm-up topics of one codec. Then the measured topics are revealed to it, one by one.
+Each topic is written once, and hidden by an ACL. A replicator starts on a pattern and copies the
+warm-up topics of one codec. Then the measured topics are revealed to it, one by one.
 """
 
 import argparse
 import asyncio
+import json
 import os
+import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -27,8 +29,8 @@ from benchmarks.mm2.replicators import (
     Replicator,
     running,
 )
-from benchmarks.mm2.shapes import PARTITIONS, SHAPES
-from benchmarks.mm2.site import Row, Site, TurnError, open_site, say
+from benchmarks.mm2.shapes import PARTITIONS, SHAPES, Shape
+from benchmarks.mm2.site import REQUEST_MAX_S, Row, Site, open_site, say
 from benchmarks.mm2.turns import chosen, new_job, progress, reported, watch
 from benchmarks.wan.emulator import LinkShape
 from connectors.embedded.settings import DATA_NAME
@@ -40,6 +42,9 @@ LINE: Final = LinkShape(100, 100, 0.001)
 WAN_MB: Final = 120
 WARM_UP: Final = 0.4  # of the measured topic's size
 WAN_WARM_UP: Final = 0.15  # the line is the limit, and only has to be in use
+PREFIX: Final = "shape-"
+WARM_UP_SUFFIX: Final = "-warm-up"
+ACL_DELAY_S: Final = 0.3  # the controller answers before the broker has applied a change
 REFRESH: Final = {"refresh.topics.interval.seconds": "1"}  # else a new topic waits for 10 minutes
 
 
@@ -48,25 +53,22 @@ class Backlog:
     """The source topics of one shape.
 
     Attributes:
+        topic: What is measured.
         value_bytes: Of the measured topic, uncompressed.
         batches: What the broker stores of it.
     """
 
     shape: str
+    topic: str
     contents: Contents
     value_bytes: int
     batches: Row
     warm_up_count: int
 
     @property
-    def topic(self) -> str:
-        """What is measured."""
-        return f"shape-{self.shape}"
-
-    @property
     def warm_up(self) -> str:
         """What is copied first."""
-        return f"{self.topic}-warm-up"
+        return self.topic + WARM_UP_SUFFIX
 
 
 async def on_loopback(options: argparse.Namespace) -> AsyncIterator[Row]:
@@ -76,7 +78,7 @@ async def on_loopback(options: argparse.Namespace) -> AsyncIterator[Row]:
     plan = {
         shape: names if shape == "default" else everywhere for shape in options.shapes or SHAPES
     }
-    async with open_site(can_hide=True) as site:
+    async with open_site(can_hide=True, source_folder=options.source) as site:
         async for row in _take_turns(site, "shapes", plan, options):
             yield row
 
@@ -84,7 +86,7 @@ async def on_loopback(options: argparse.Namespace) -> AsyncIterator[Row]:
 async def over_wan(options: argparse.Namespace) -> AsyncIterator[Row]:
     """Yield a row for each shape and replicator."""
     plan = dict.fromkeys(options.shapes or ["default"], chosen(options, WAN_REPLICATORS))
-    async with open_site(LINE, can_hide=True) as site:
+    async with open_site(LINE, can_hide=True, source_folder=options.source) as site:
         async for row in _take_turns(site, "wan", plan, options):
             yield row
 
@@ -93,10 +95,11 @@ async def _take_turns(
     site: Site, part: str, plan: Mapping[str, Sequence[str]], options: argparse.Namespace
 ) -> AsyncIterator[Row]:
     """Run one process for each codec and replicator; `plan` has the replicators of each shape."""
+    _clear_source(site)
     for codec in dict.fromkeys(SHAPES[shape].codec for shape in plan if plan[shape]):
         settings = (WAN_SETTINGS if site.wan else LOOPBACK_SETTINGS) | REFRESH | {CODEC: codec}
         backlogs = [
-            await asyncio.to_thread(_write, site, shape, options.mb)
+            await asyncio.to_thread(_backlog, site, shape, options.mb)
             for shape in plan
             if SHAPES[shape].codec == codec
         ]
@@ -105,35 +108,58 @@ async def _take_turns(
         names = dict.fromkeys(name for backlog in backlogs for name in plan[backlog.shape])
         for number, name in enumerate(names):
             site.hide(topics)
-            job = new_job(site, options, f"{part}-{codec}{number}", "shape-*", settings)
+            job = new_job(site, options, f"{part}-{codec}{number}", f"{PREFIX}*", settings)
             its_backlogs = [backlog for backlog in backlogs if name in plan[backlog.shape]]
             for row in await _turn(site, name, job, its_backlogs, part):
                 yield row
             site.delete("b", map(job.copy_of, topics))
-        site.reveal(topics)
-        site.delete("a", topics)
+        site.hide(topics)
 
 
-def _write(site: Site, name: str, size_mb: int | None) -> Backlog:
-    shape, topic = SHAPES[name], f"shape-{name}"
+def _clear_source(site: Site) -> None:
+    """Of what earlier runs have left in the source, hide the backlogs and delete the rest."""
+    site.reveal([None])
+    time.sleep(ACL_DELAY_S)
+    topics = site.admins["a"].list_topics(timeout=REQUEST_MAX_S).topics
+    if backlogs := [topic for topic in topics if topic.startswith(PREFIX)]:
+        site.hide(backlogs)
+    if others := [topic for topic in topics if topic.startswith(("dwcp.", "mm2-"))]:
+        site.delete("a", others)
+
+
+def _backlog(site: Site, name: str, size_mb: int | None) -> Backlog:
+    """Read a shape's topic, after writing it if no earlier run has."""
+    shape = SHAPES[name]
     size_mb = size_mb or (WAN_MB if site.wan else shape.mb)
+    topic = f"{PREFIX}{'wan-' if site.wan else ''}{name}-{size_mb}mb"
     count = size_mb * 1_000_000 // shape.record_bytes
     warm_up_count = round(count * (WAN_WARM_UP if site.wan else WARM_UP))
-    say(f"filling {name}: {size_mb:,} MB")
-    site.create("a", topic, PARTITIONS)
-    site.create("a", f"{topic}-warm-up", PARTITIONS)
-    producer = shapes.producer_of(site, shape)
-    value_bytes = shapes.fill(producer, topic, PARTITIONS, shapes.records(shape, count))
-    # From the end of the pool: a link must not have just seen the values that are measured.
-    warm_up = shapes.records(shape, warm_up_count, first=shapes.POOL - warm_up_count % shapes.POOL)
-    shapes.fill(producer, f"{topic}-warm-up", PARTITIONS, warm_up)
+    site.reveal([topic, topic + WARM_UP_SUFFIX])
+    time.sleep(ACL_DELAY_S)
+    receipt = site.source.data_dir / f"{topic}.json"
+    if not receipt.exists():
+        say(f"filling {name}: {size_mb:,} MB")
+        receipt.write_text(json.dumps(_write(site, topic, shape, count, warm_up_count)))
+    batches = json.loads(receipt.read_text())
+    value_bytes = batches.pop("value_bytes")
+    say(f"{name}: {batches}")
     contents = read_contents(site, "a", topic, count)
     if contents.count != count:
-        raise TurnError(f"the source has {contents.count:,} of {count:,} records of {topic}")
+        raise SystemExit(f"{topic} has {contents.count:,} of {count:,} records; delete {receipt}")
+    return Backlog(name, topic, contents, value_bytes, batches, warm_up_count)
+
+
+def _write(site: Site, topic: str, shape: Shape, count: int, warm_up_count: int) -> Row:
+    warm_up = topic + WARM_UP_SUFFIX
+    site.delete("a", [topic, warm_up])  # of a run that was interrupted
+    site.create("a", topic, PARTITIONS)
+    site.create("a", warm_up, PARTITIONS)
+    value_bytes = shapes.write(site, topic, shape, shapes.records(shape, count))
+    # From the end of the pool: a link must not have just seen the values that are measured.
+    first = shapes.POOL - warm_up_count % shapes.POOL
+    shapes.write(site, warm_up, shape, shapes.records(shape, warm_up_count, first))
     batches = shapes.stored_batches((site.source.data_dir / DATA_NAME).glob(f"{topic}-0/*.log"))
-    batches["record_bytes"] = round(value_bytes / count)
-    say(f"  {batches}")
-    return Backlog(name, contents, value_bytes, batches, warm_up_count)
+    return batches | {"record_bytes": round(value_bytes / count), "value_bytes": value_bytes}
 
 
 async def _turn(

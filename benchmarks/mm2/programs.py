@@ -10,7 +10,7 @@ from connectors.embedded.host import cache_folder
 
 @functools.cache
 def go_programs() -> Path:
-    """Return the folder of `floor` and `digest`."""
+    """Return the folder that has them."""
     go = shutil.which("go")
     if go is None:
         raise SystemExit("go is not on the PATH: install Go, which builds the verifier of copies")

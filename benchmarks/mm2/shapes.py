@@ -3,6 +3,7 @@
 import functools
 import random
 import struct
+import subprocess
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import Final
 
 from confluent_kafka import Producer
 
+from benchmarks.mm2.programs import go_programs
 from benchmarks.mm2.site import Row, Site, TurnError
 
 PARTITIONS: Final = 6
@@ -88,12 +90,37 @@ def records(shape: Shape, count: int, first: int = 0) -> Iterator[tuple[bytes, b
         yield key, _NUMBERED % (number, rest)
 
 
-def producer_of(site: Site, shape: Shape) -> Producer:
-    """Return an idempotent producer that waits for its batches to fill."""
-    batching = {"batch.size": shape.batch_bytes} if shape.batch_bytes else {"batch.num.messages": 1}
-    settings = {"compression.type": shape.codec, "linger.ms": 1_000, "enable.idempotence": True}
+def write(site: Site, topic: str, shape: Shape, pairs: Iterable[tuple[bytes, bytes]]) -> int:
+    """Write keys and values with idempotent producers; returns the bytes of the values."""
+    if not shape.batch_bytes:
+        return _write_singly(site, topic, pairs)
+    settings = {
+        "bootstrap.servers": site.source.bootstrap,
+        "batch.size": shape.batch_bytes,
+        "compression.type": shape.codec,
+        "linger.ms": 1_000,  # so that the batches are full
+        "enable.idempotence": True,
+    }
     with site.inside("a"):
-        return Producer({"bootstrap.servers": site.source.bootstrap, **batching, **settings})
+        producer = Producer(settings)
+    producer.list_topics(topic, FLUSH_MAX_S)  # else it asks for the topic a second later
+    return fill(producer, topic, PARTITIONS, pairs)
+
+
+def _write_singly(site: Site, topic: str, pairs: Iterable[tuple[bytes, bytes]]) -> int:
+    command = [str(go_programs() / "singles"), site.source.bootstrap, topic, str(PARTITIONS)]
+    value_bytes = 0
+    with (
+        site.inside("a"),
+        subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=1 << 16) as writer,
+    ):
+        assert writer.stdin is not None
+        for key, value in pairs:
+            value_bytes += len(value)
+            writer.stdin.write(b"%b %b\n" % (key, value))
+    if writer.returncode:
+        raise TurnError(f"the source's broker does not take the records of {topic}")
+    return value_bytes
 
 
 def fill(

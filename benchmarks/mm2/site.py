@@ -36,6 +36,7 @@ BROKER: Final = {
     "socket.send.buffer.bytes": "-1",
     "socket.receive.buffer.bytes": "-1",
     "log.segment.delete.delay.ms": "0",  # else deleted copies reach the disk during later turns
+    "log.retention.ms": "-1",  # a source may be kept for later runs
 }
 AUTHORIZER: Final = {
     "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
@@ -55,6 +56,7 @@ class Site:
         wan: What lies between the regions; None for loopback.
         is_replicated: Whether the target has three brokers.
         can_hide: Whether the source has the authorizer that `hide` needs.
+        source_folder: For the source's data, if they are to outlive the run.
 
     Attributes:
         source: Kafka of region `a`.
@@ -69,9 +71,10 @@ class Site:
         *,
         is_replicated: bool = False,
         can_hide: bool = False,
+        source_folder: Path | None = None,
     ) -> None:
         self.replication_factor = 3 if is_replicated else 1
-        self.folder = folder
+        self.folder = folder.resolve()
         self.wan = wan
         self.hosts = {"a": A_ADDRESS, "b": B_ADDRESS} if wan else {"a": LOOPBACK, "b": LOOPBACK}
         wide, settings = free_port(), BROKER | (AUTHORIZER if can_hide else {})
@@ -82,7 +85,9 @@ class Site:
                 "advertised.listeners": way,
                 "listener.security.protocol.map": "WAN:PLAINTEXT",
             }
-        self.source = KafkaBroker(folder / "a", port=free_port(), settings=settings)
+        self.source = KafkaBroker(
+            source_folder or folder / "a", port=free_port(), settings=settings
+        )
         self.target = (
             ThreeBrokers(folder / "b")
             if is_replicated
@@ -138,20 +143,20 @@ class Site:
         for created in self.admins["a"].create_acls(denials).values():
             created.result(REQUEST_MAX_S)
 
-    def reveal(self, topics: Iterable[str]) -> None:
-        """Undo `hide`: to a running replicator, a full topic appears."""
+    def reveal(self, topics: Iterable[str | None]) -> None:
+        """Undo `hide`: to a running replicator, a full topic appears. None stands for all."""
         denials = [AclBindingFilter(*_denial(topic)) for topic in topics]
         for deleted in self.admins["a"].delete_acls(denials).values():
             deleted.result(REQUEST_MAX_S)
 
 
-def _denial(topic: str) -> tuple[Any, ...]:
+def _denial(topic: str | None) -> tuple[Any, ...]:
     resource = (ResourceType.TOPIC, topic, ResourcePatternType.LITERAL)
     return (*resource, "User:*", "*", AclOperation.ALL, AclPermissionType.DENY)
 
 
 @contextlib.asynccontextmanager
-async def open_site(line: LinkShape | None = None, **options: bool) -> AsyncIterator[Site]:
+async def open_site(line: LinkShape | None = None, **options: Any) -> AsyncIterator[Site]:
     """Run the brokers of a new `Site` during the block."""
     with (
         tempfile.TemporaryDirectory(prefix="dwcp-mm2-") as folder,
@@ -170,7 +175,7 @@ async def open_site(line: LinkShape | None = None, **options: bool) -> AsyncIter
         finally:
             vars(site).pop("admins", None)  # they would complain about the brokers' end
             for broker in (site.source, site.target):
-                if isinstance(broker, KafkaBroker):
+                if isinstance(broker, KafkaBroker) and broker.data_dir.is_relative_to(site.folder):
                     broker.kill()  # an orderly stop flushes every partition
             await asyncio.gather(site.source.stop(), site.target.stop())
 

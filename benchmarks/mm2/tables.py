@@ -33,16 +33,26 @@ def table(rows: Sequence[Row]) -> list[str]:
             rivals = [] if replicator == MM2 else turns.get((case, MM2), [])
             cells = [_cell(name, same, rivals) for name in names]
             body.append([case, replicator, len(same), *cells, _outcome(same)])
-        lines += markdown([part, "replicator", "n", *names, "copy"], body)
+        lines += _markdown([part, "replicator", "n", *names, "copy"], body)
     return lines
+
+
+def wide_table(rows: Sequence[Row]) -> list[str]:
+    """Return a table with a column for each turn of the wide run."""
+    turns = [row for row in rows if "partitions" in row]
+    names = dict.fromkeys(
+        name for row in turns for name in row if name not in ("replicator", "run")
+    )
+    body = [[name, *(row.get(name) for row in turns)] for name in names]
+    return _markdown(["replicator", *(row["replicator"] for row in turns)], body)
 
 
 def aims_table(verdicts: Sequence[Row]) -> list[str]:
     """Return a line for each verdict."""
-    return markdown(verdicts[0] if verdicts else (), [verdict.values() for verdict in verdicts])
+    return _markdown(verdicts[0] if verdicts else (), [verdict.values() for verdict in verdicts])
 
 
-def markdown(head: Iterable[str], body: Sequence[Iterable[object]]) -> list[str]:
+def _markdown(head: Iterable[str], body: Sequence[Iterable[object]]) -> list[str]:
     """Return the lines of a table after an empty one; none if it has no body."""
     names = [*head]
     lines = [

@@ -17,6 +17,7 @@ from benchmarks.mm2.site import REQUEST_MAX_S, Row, Site, TurnError, say
 from schemas.errors import NodeError
 
 MIDDLE: Final = (0.2, 0.95)  # of a topic: neither start nor end
+LINE_IN_USE_BYTES: Final = 200_000  # more than listings and heartbeats take
 POLL_S: Final = 0.02
 STALL_MAX_S: Final = 60.0
 FAILURES: Final = (
@@ -117,6 +118,7 @@ def watch(site: Site, replicator: Replicator, copy: str, count: int, value_bytes
     """Return the figures of the middle of a copy.
 
     Both ends of the middle lie just after a step of progress, so large steps do not bias it.
+    Over a WAN, all from the first bytes on the line counts: much may have crossed it before a step.
 
     Args:
         site: Where it happens.
@@ -127,14 +129,19 @@ def watch(site: Site, replicator: Replicator, copy: str, count: int, value_bytes
     """
     meter, peak_mb = Meter(replicator.pids, site.kafka_pids), 0
     marks: list[dict[str, float]] = []
+    idle_bytes = site.line_bytes() if site.wan else 0
     for copied in progress(site, replicator, copy, count):
         peak_mb = max(peak_mb, meter.memory_mb())
-        if len(marks) < len(MIDDLE) and copied >= MIDDLE[len(marks)] * count:
-            line_bytes = site.line_bytes() if site.wan else 0
+        line_bytes = site.line_bytes() if site.wan else 0
+        if site.wan:
+            passed = (line_bytes > idle_bytes + LINE_IN_USE_BYTES, copied >= count)
+        else:
+            passed = (copied >= MIDDLE[0] * count, copied >= MIDDLE[1] * count)
+        if len(marks) < len(passed) and passed[len(marks)]:
             marks.append(meter.mark() | {"records": copied, "line_bytes": line_bytes})
-    spent = {name: marks[-1][name] - marks[0][name] for name in marks[0]}
-    if spent["records"] < count / 4:
+    if len(marks) < len(MIDDLE) or marks[1]["records"] - marks[0]["records"] < count / 4:
         raise TurnError("it was too fast to measure; raise --mb")
+    spent = {name: marks[1][name] - marks[0][name] for name in marks[0]}
     size_gb = spent["records"] / count * value_bytes / 1e9
     row = meter.row(*marks) | {
         "memory_mb": peak_mb,
