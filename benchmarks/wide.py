@@ -3,9 +3,8 @@
 Each turn gets two new brokers, topics of six partitions, and 200 groups that commit every 5 s.
 
 start: from launching the replicator until a committed record is readable in every partition.
-loaded: CPU and delay with 1,000 records a second to random partitions, after a warm-up with them.
-idle: then the CPU without records.
-resume: under load the process at the target is killed; from its restart until every
+idle, loaded: CPU without records, and with 1,000 a second to random partitions.
+resume: under that load the process at the target is killed; from its restart until every
 partition has a record that was written after the kill.
 
 `DWCP` is a linked node in each region, `DWCP run` is `dwcp mirror run` on the file of `MM2`.
@@ -54,8 +53,6 @@ SIZES: Final = (30, 300, 3_000)
 COPY_MAX_S: Final = 300.0
 POLL_S: Final = 0.2
 POLLED_TOPICS: Final = 10  # at a time, so that waiting costs the broker little
-SETTLE_S: Final = 10.0  # after the load, until the groups' last offsets are committed and synced
-BEFORE_KILL_S: Final = 3.0  # of load
 REPLICATORS: Final = (LINKED, RUN, MM2)
 SETTINGS: Final = WAN_SETTINGS | {
     "SOURCE->b.topics": "wide-.*",
@@ -120,11 +117,12 @@ class Turn:
         self._traffic = Traffic(site.source.bootstrap, site.target.bootstrap, partition_count)
 
     async def run(self, options: argparse.Namespace) -> None:
-        """Measure; the load comes first, so that it warms a JVM for both windows."""
+        """Measure; each CPU window follows a warm-up."""
         traffic, row = self._traffic, self.row
         await asyncio.to_thread(traffic.create)
         with traffic.running():
             await self._start("start", 0)
+            await self._measure("idle", options.warm_up, options.seconds)
             traffic.rate = RATE
             delays_ms, _ = await asyncio.gather(
                 asyncio.to_thread(traffic.delays_ms, options.warm_up, options.seconds),
@@ -132,12 +130,7 @@ class Turn:
             )
             for percentile in (50, 99) if delays_ms else ():
                 row[f"p{percentile}_ms"] = round(delays_ms[len(delays_ms) * percentile // 100])
-            traffic.rate = 0
-            await self._copied(await asyncio.to_thread(traffic.mark))  # no backlog is left
-            await self._measure("idle", SETTLE_S, options.seconds)
             if not options.no_resume:
-                traffic.rate = RATE
-                await asyncio.sleep(BEFORE_KILL_S)
                 await _kill(self._replicator.processes[-1:])
                 await self._start("resume", await asyncio.to_thread(traffic.mark))
         await asyncio.to_thread(traffic.mark)
@@ -198,7 +191,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--only", action="append", choices=REPLICATORS, help="may be repeated")
     parser.add_argument("--partitions", type=int, nargs="+", default=SIZES, help="multiples of 6")
     parser.add_argument("--seconds", type=float, default=15.0, help="of each CPU window")
-    parser.add_argument("--warm-up", type=float, default=20.0, help="seconds of load before them")
+    parser.add_argument("--warm-up", type=float, default=15.0, help="seconds before each")
     parser.add_argument("--no-resume", action="store_true", help="leave out the kill")
     parser.add_argument(
         "--rows", type=Path, default=Path("out/wide.json"), help="rewritten after each turn"

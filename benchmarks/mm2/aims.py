@@ -93,5 +93,5 @@ def _verdict(aim: Aim, ours: Row, theirs: Row) -> Row:
         "ratio": None if ratio is None else round(ratio, 3),
         "aim": f"{'>=' if is_rate else '<='} {aim.ratio}",
         "verdict": verdict,
-        "is_same_run": bool(theirs) and ours.get("run") == theirs.get("run"),
+        "is_same_run": "run" in ours and ours["run"] == theirs.get("run"),
     }

@@ -69,9 +69,11 @@ def _measure(
         flow = _Flow(ends, topic, pool, row["rate"])
         row.update(_at_rate(site, replicator, flow, seconds))
         sent += flow.sent
+    ends[0].flush(DRAIN_MAX_S)
     if topic != STATE_TOPIC:  # whose changes are merged, not copied
-        ends[0].flush(DRAIN_MAX_S)
-        rows[-1].update(verify(site, read_contents(site, "a", topic, sent), copy))
+        faults = verify(site, read_contents(site, "a", topic, sent), copy)
+        for row in rows:
+            row.update(faults, missing=row["missing"] or faults["missing"])
 
 
 def _changes(pool: Pool) -> Pool:

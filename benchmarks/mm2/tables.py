@@ -12,7 +12,7 @@ from benchmarks.mm2.site import Row
 _COPY: Final = ("records_per_s", "cpu_s_per_gb", "memory_mb")
 FIGURES: Final = {
     "shapes": (*_COPY, "batch_bytes", "seconds", "compiler_cores"),
-    "wan": (*_COPY, "wire_bytes_per_event", "batch_bytes", "seconds"),
+    "wan": (*_COPY, "wire_bytes_per_event", "batch_bytes", "seconds", "compiler_cores"),
     "copy": _COPY,
     "backlog": ("since_start_s", "since_topic_s"),
     "live": ("p50_ms", "p99_ms", "wire_bytes_per_event", "cpu_s_per_1000"),

@@ -15,6 +15,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -28,10 +29,10 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 func main() {
-	bootstrap, topic, folder := os.Args[1], os.Args[2], os.Args[3]
+	seeds, topic, folder := strings.Split(os.Args[1], ","), os.Args[2], os.Args[3]
 	missing, err := strconv.Atoi(os.Args[4])
 	check(err)
-	consumer, err := kgo.NewClient(kgo.SeedBrokers(bootstrap), kgo.ConsumeTopics(topic),
+	consumer, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.ConsumeTopics(topic),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxWait(50*time.Millisecond))
 	check(err)
 	digests, transactional := map[int32][]byte{}, 0
