@@ -11,8 +11,10 @@ import click
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import ERROR, emit_json, json_option, progress_console
 from dwcp.mirrormaker.model import Verdict
+from schemas.errors import ConfigError
 
 if TYPE_CHECKING:
+    from dwcp.config.region import RegionConfig
     from dwcp.mirrormaker.translation import Translation
 
 
@@ -52,6 +54,7 @@ def _file_options(command: Callable[..., None]) -> Callable[..., None]:
 Examples:
   dwcp mirror run mm2.properties
   dwcp mirror run mm2.properties --clusters backup --port 8080
+  dwcp mirror run mm2.properties --workers 4
   dwcp mirror run source.json checkpoint.json heartbeat.json
 
 Exit code 3: a key was refused, or no target cluster can be used."""
@@ -68,6 +71,14 @@ Exit code 3: a key was refused, or no target cluster can be used."""
     type=click.Path(path_type=Path, dir_okay=False),
     help="YAML with further node settings, such as `web`; it overrides FILE.",
 )
+@click.option(
+    "--workers",
+    type=click.IntRange(1, 64),
+    default=1,
+    help="Run and supervise this many processes, on consecutive web ports; one uses one core.",
+)
+@click.option("--worker-index", type=click.IntRange(0), hidden=True)
+@click.option("--worker-port", "worker_ports", type=int, multiple=True, hidden=True)
 @click.option("--log-json", is_flag=True, help="Log JSON lines.")
 @json_option
 def run(
@@ -86,30 +97,60 @@ def run(
     """
     import structlog
 
-    from dwcp.cli.start import start_logs, stop_on_signal
-    from dwcp.mirrormaker.runner import node_configs, read_overrides, run_nodes
+    from dwcp.cli.start import name_worker_in_logs, run_workers, start_logs
+    from dwcp.mirrormaker.runner import node_configs, read_overrides, worker_configs
     from dwcp.mirrormaker.translation import translate
-    from transport.aio import loop
 
-    start_logs(log_json=options["log_json"], as_json=as_json)
-    log = structlog.get_logger(__name__)
+    log_json, config_path = options["log_json"], options["config_path"]
+    start_logs(log_json=log_json, as_json=as_json)
+    if options["workers"] > 1:
+        _require_regular_files([*files, *filter(None, [config_path])])
     translation = translate(files, targets, regions, needs_secrets=True)
     _exit_if_refused(translation, as_json=as_json)
+    overrides = read_overrides(config_path) if config_path else {}
+    if (index := options["worker_index"]) is not None:
+        configs = worker_configs(translation, overrides, options["worker_ports"], index)
+        name_worker_in_logs(index, next(iter(configs.values())).node_name)
+        _run_until_signal(configs, as_json=as_json)
+        return
+    log = structlog.get_logger(__name__)
     for setting in translation.settings:
         if setting.is_warning:
             log.warning("config.warning", key=setting.label, text=setting.note)
     if keys := [setting.label for setting in translation.having(Verdict.NOT_NEEDED)]:
         log.info("config.not_needed", keys=keys, text="`dwcp config import` says why")
-    overrides = read_overrides(options["config_path"]) if options["config_path"] else {}
-    with node_configs(translation, overrides, options["port"]) as configs:
+    with node_configs(translation, overrides, options["port"], options["workers"]) as configs:
         for config in configs.values():
             flows = [f"{source}->{config.region}" for source in config.mirror.sources]
             log.info("mirror.starting", flows=flows, console=config.web_url)
+        if options["workers"] == 1:
+            _run_until_signal(configs, as_json=as_json)
+            return
+        arguments = ["mirror", "run", *(str(path.absolute()) for path in files)]
+        arguments += [f"--config={config_path}"] if config_path else []
+        arguments += [f"--region={alias}={name}" for alias, name in regions.items()]
+        for alias, config in configs.items():
+            arguments += [f"--clusters={alias}", f"--worker-port={config.web.port}"]
+        first_config = next(iter(configs.values()))
+        run_workers(first_config, options["workers"], arguments, log_json=log_json, as_json=as_json)
 
-        async def until_signal() -> list[Any]:
-            return await run_nodes(configs, stop_on_signal())
 
-        statuses = loop.run(until_signal())
+def _require_regular_files(paths: list[Path]) -> None:
+    for path in paths:
+        if str(path) == "-" or (path.exists() and not path.is_file()):
+            remedy = "each worker reads the file again: give a regular file, not a pipe"
+            raise ConfigError("FILE", str(path), remedy)
+
+
+def _run_until_signal(configs: "dict[str, RegionConfig]", *, as_json: bool) -> None:
+    from dwcp.cli.start import stop_on_signal
+    from dwcp.mirrormaker.runner import run_nodes
+    from transport.aio import loop
+
+    async def until_signal() -> list[Any]:
+        return await run_nodes(configs, stop_on_signal())
+
+    statuses = loop.run(until_signal())
     if as_json:
         emit_json({"nodes": statuses})
 

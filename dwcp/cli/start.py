@@ -60,24 +60,20 @@ def start(  # noqa: PLR0913 - one for each option
 
     from dwcp.config.loading import examine  # noqa: PLC0415
     from dwcp.config.region import RegionConfig  # noqa: PLC0415
-    from dwcp.node.logs import name_in_logs  # noqa: PLC0415
-    from dwcp.node.workers import worker_config  # noqa: PLC0415
+    from dwcp.node.workers import check_workers, worker_config  # noqa: PLC0415
     from transport.aio.loop import run  # noqa: PLC0415
 
     report = examine(RegionConfig, config_path, bootstrap)
     config = worker_config(report.accepted(), worker_index or 0)
-    if worker_index is not None:  # all workers write to one stream
-        name_in_logs(worker=worker_index)
-        structlog.get_logger(__name__).info(
-            "worker.started", node=config.node_name, pid=os.getpid()
-        )
+    if worker_index is not None:
+        name_worker_in_logs(worker_index, config.node_name)
     if workers > 1:
         if profile is not None:
             raise click.UsageError("--profile measures one node: leave out --workers")
-        options = [f"--config={config_path}", *(["--log-json"] if log_json else [])]
-        summary = run(_workers_until_signal(config, workers, options))
-        if as_json:
-            emit_json(summary)
+        check_workers(config, workers)
+        # Explicit, because workers inherit the environment variables that set these options.
+        arguments = ["start", f"--config={config_path}", f"--bootstrap={config.kafka.bootstrap}"]
+        run_workers(config, workers, arguments, log_json=log_json, as_json=as_json)
         return
     for text in report.warnings:
         structlog.get_logger(__name__).warning("config.warning", text=text)
@@ -101,25 +97,42 @@ async def _node_until_signal(config: Any) -> dict[str, Any]:
     return node.status()
 
 
-async def _workers_until_signal(config: Any, count: int, options: list[str]) -> dict[str, Any]:
-    from dwcp.node.workers import Worker, check_workers, supervise, worker_config  # noqa: PLC0415
+def run_workers(
+    config: Any, count: int, arguments: list[str], *, log_json: bool, as_json: bool
+) -> None:
+    """Supervise `count` processes of `dwcp ARGUMENTS` until SIGTERM or SIGINT."""
+    from dwcp.node.workers import Worker, supervise, worker_config  # noqa: PLC0415
+    from transport.aio.loop import run  # noqa: PLC0415
 
-    check_workers(config, count)
-    command = [sys.executable, "-P", "-m", "dwcp", "start", *options]
-    # Explicit, because workers inherit the environment variables that set these options.
-    command += ["--workers=1", f"--bootstrap={config.kafka.bootstrap}"]
+    command = [sys.executable, "-P", "-m", "dwcp", *arguments, "--workers=1"]
+    command += ["--log-json"] if log_json else []
     workers = [
         Worker(worker_config(config, index).node_name, [*command, f"--worker-index={index}"])
         for index in range(count)
     ]
-    await supervise(workers, stop_on_signal())
+
+    async def until_signal() -> None:
+        await supervise(workers, stop_on_signal())
+
+    run(until_signal())
     for worker in workers:
         if worker.fatal_exit_code is not None:
             raise click.ClickException(
                 f"worker {worker.node} keeps exiting with code {worker.fatal_exit_code}, "
                 "so all workers were stopped; its error is in the log above"
             )
-    return {"workers": [{"node": worker.node, "restarts": worker.restarts} for worker in workers]}
+    if as_json:
+        emit_json({"workers": [{"node": w.node, "restarts": w.restarts} for w in workers]})
+
+
+def name_worker_in_logs(index: int, node: str) -> None:
+    """Mark this process's log lines, since all workers write to one stream."""
+    import structlog  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    from dwcp.node.logs import name_in_logs  # noqa: PLC0415
+
+    name_in_logs(worker=index)
+    structlog.get_logger(__name__).info("worker.started", node=node, pid=os.getpid())
 
 
 def start_logs(*, log_json: bool, as_json: bool) -> None:

@@ -19,22 +19,37 @@ def _folder() -> Path:
 
 
 @contextlib.contextmanager
-def reserved_port(wanted: int | None) -> Iterator[int]:
-    """Reserve a web port, by default the first free one; raises ConfigError.
+def reserved_port(wanted: int | None, count: int = 1) -> Iterator[int]:
+    """Reserve consecutive web ports, by default the first free ones, and yield the first.
 
     A node binds its port seconds after its start, so a lock keeps other processes from choosing it.
+
+    Raises:
+        ConfigError: Another process has reserved a wanted port.
     """
-    with contextlib.ExitStack() as stack:
-        port = wanted or free_port(FIRST_PORT)
-        with contextlib.suppress(OSError):  # a container's home may be read-only
-            _folder().mkdir(parents=True, exist_ok=True)
-            while (lock := try_lock(_folder() / f"{port}.json")) is None:
-                if wanted:
-                    raise ConfigError("--port", port, "another `dwcp mirror run` uses it")
-                port = free_port(port + 1)
-            stack.callback(os.close, lock)
-            os.ftruncate(lock, 0)
-        yield port
+    first = wanted or free_port(FIRST_PORT)
+    while True:
+        with contextlib.ExitStack() as locks:
+            for port in range(first, first + count):
+                is_free = wanted or port == first or free_port(port) == port
+                if not (is_free and _lock(port, locks)):
+                    break
+            else:
+                yield first
+                return
+        if wanted:
+            raise ConfigError("--port", port, "another `dwcp mirror run` uses it")
+        first = free_port(port + 1)
+
+
+def _lock(port: int, locks: contextlib.ExitStack) -> bool:
+    with contextlib.suppress(OSError):  # a container's home may be read-only
+        _folder().mkdir(parents=True, exist_ok=True)
+        if (lock := try_lock(_folder() / f"{port}.json")) is None:
+            return False
+        locks.callback(os.close, lock)
+        os.ftruncate(lock, 0)
+    return True
 
 
 def announce(port: int, region: str, url: str, aliases: Mapping[str, str]) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from dwcp.inputs.files import read_text, reading
 from dwcp.mirrormaker.processes import announce, reserved_port
 from dwcp.mirrormaker.translation import Translation
 from dwcp.node.region_node import RegionNode
+from dwcp.node.workers import check_workers, worker_config
 from schemas.errors import ConfigError, DwcpError, LogUnavailableError
 from schemas.text.decoding import TextError
 from schemas.text.strict_yaml import parse_yaml
@@ -37,27 +38,61 @@ def read_overrides(path: Path) -> dict[str, Any]:
 
 @contextlib.contextmanager
 def node_configs(
-    translation: Translation, overrides: Mapping[str, Any], first_port: int | None
+    translation: Translation,
+    overrides: Mapping[str, Any],
+    first_port: int | None,
+    worker_count: int = 1,
 ) -> Iterator[dict[str, RegionConfig]]:
-    """Yield each target's configuration, with a port and a name; raises ConfigError."""
-    os.environ.update({name: secret.value for name, secret in translation.secrets.items()})
+    """Yield each target's configuration, with a name and a port for each worker.
+
+    Raises:
+        ConfigError: The overrides or the ports do not fit.
+    """
     with contextlib.ExitStack() as stack:
-        configs = {}
-        for index, (alias, translated) in enumerate(translation.configs.items()):
-            content = _merged(translated, overrides)
+        ports = []
+        for index, content in enumerate(_contents(translation, overrides)):
             config = parse_config(content)
             if index and (config.is_linked or config.web.advertise or "region" in overrides):
                 remedy = "region, link and web.advertise describe one node: choose its target"
                 raise ConfigError("--clusters", None, remedy)
             if "port" in config.web.model_fields_set:
                 first_port = first_port or config.web.port
-            port = stack.enter_context(reserved_port(first_port and first_port + index))
-            defaults = {"node": f"{socket.gethostname()}-{port}"}
-            config = parse_config(_merged(defaults | content, {"web": {"port": port}}))
-            announce(port, config.region, config.web_url, translation.regions)
-            configs[alias] = config
-        urls = {config.region: config.web_url for config in configs.values()}
-        yield {alias: _with_regions(config, urls) for alias, config in configs.items()}
+            wanted_port = first_port and first_port + index * worker_count
+            ports.append(stack.enter_context(reserved_port(wanted_port, worker_count)))
+        configs = worker_configs(translation, overrides, ports, 0)
+        for config in configs.values():
+            if worker_count > 1:
+                check_workers(config, worker_count)
+            for node in (worker_config(config, index) for index in range(worker_count)):
+                announce(node.web.port, node.region, node.web_url, translation.regions)
+        yield configs
+
+
+def worker_configs(
+    translation: Translation, overrides: Mapping[str, Any], ports: Sequence[int], index: int
+) -> dict[str, RegionConfig]:
+    """Return one worker's configuration for each target; raises ConfigError.
+
+    Args:
+        translation: The files.
+        overrides: Node settings on top of them.
+        ports: Each target's first web port, which `node_configs` has reserved.
+        index: The worker's, from 0.
+    """
+    configs = {}
+    contents = _contents(translation, overrides)
+    for alias, content, port in zip(translation.configs, contents, ports, strict=True):
+        defaults = {"node": f"{socket.gethostname()}-{port}"}
+        config = parse_config(_merged(defaults | content, {"web": {"port": port}}))
+        configs[alias] = worker_config(config, index)
+    urls = {config.region: config.web_url for config in configs.values()}
+    return {alias: _with_regions(config, urls) for alias, config in configs.items()}
+
+
+def _contents(translation: Translation, overrides: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return each target's settings, and set the variables from which they take their secrets."""
+    os.environ.update({name: secret.value for name, secret in translation.secrets.items()})
+    return [_merged(translated, overrides) for translated in translation.configs.values()]
 
 
 def _with_regions(config: RegionConfig, urls: Mapping[str, str]) -> RegionConfig:

@@ -48,6 +48,7 @@ class MirrorRun:
 
     def __init__(self, process, port, log_path):
         self.process = process
+        self.port = port
         self.url = f"http://127.0.0.1:{port}"
         self.log_path = log_path
 
@@ -107,7 +108,7 @@ class TwoClusters:
     def mirror_run(self, path, *options, prefix=()):
         """Yield a `MirrorRun` that is ready. Its log is printed if the test fails."""
         port = free_port()
-        while free_port(port + 1) != port + 1:  # for a second target
+        while free_port(port + 1) != port + 1:  # for a second target or worker
             port = free_port()
         log_path = path.with_name(f"dwcp-{port}.log")
         command = [sys.executable, "-m", "dwcp", "mirror", "run", path, f"--port={port}", *options]

@@ -5,9 +5,11 @@ import json
 import os
 import re
 import shutil
+import signal
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
+import psutil
 import pytest
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import OffsetSpec
@@ -20,7 +22,7 @@ from dwcp.node.preparation import prepare_topics
 from schemas.errors import TopicMismatchError
 from streams.mirror.protocol.mirrormaker_records import read_checkpoint
 from streams.topics import TopicSettings, topic_specs
-from tests.harness.mirror_run import IDENTITY, two_clusters
+from tests.harness.mirror_run import IDENTITY, MirrorRun, two_clusters
 from tests.harness.polling import eventually
 from tests.harness.releases import THIRD, unpack_release
 from tests.harness.surface.observed import GETS
@@ -161,7 +163,7 @@ def test_a_reader_outside_its_group_holds_up_a_move_and_leaves_no_lag(two_cluste
         assert lag() == 0
 
 
-def test_processes_share_the_work_and_survive_a_kill(two_clusters):
+def test_workers_share_the_work_and_survive_a_kill(two_clusters):
     a, b = two_clusters.a, two_clusters.b
     a.create("shared", 4)
     path = two_clusters.properties(f"topics = shared\n{IDENTITY}")
@@ -170,16 +172,26 @@ def test_processes_share_the_work_and_survive_a_kill(two_clusters):
         for partition in range(4):
             a.write("shared", [b"%d" % n for n in range(100)], partition)
 
-    def has_copied(run):
-        return any(row["records"] for row in run.get("/status")["copies"])
-
-    with two_clusters.mirror_run(path) as first, two_clusters.mirror_run(path) as second:
+    def has_copied(worker):
         write()
+        return worker.is_ready() and any(row["records"] for row in worker.get("/status")["copies"])
+
+    with two_clusters.mirror_run(path, "--workers=2") as first:
+        second = MirrorRun(first.process, first.port + 1, first.log_path)
         first.until(lambda: has_copied(first) and has_copied(second), "both to copy")
         write()
-        first.process.kill()
+        (pid,) = re.findall(r"worker\.started.* pid=(\d+) worker=0", first.log_path.read_text())
+        os.kill(int(pid), signal.SIGKILL)
         write()
-        second.until(lambda: b.records("shared") == a.records("shared"), "each record once")
+        first.until(lambda: b.records("shared") == a.records("shared"), "each record once")
+        first.until(lambda: has_copied(first), "the restarted worker to copy")
+        first.until(lambda: b.records("shared") == a.records("shared"), "each record once")
+        assert two_clusters.dwcp("mirror", "verify", "shared", "--from", "A", "--to", "B")[
+            "records"
+        ]
+        children = psutil.Process(first.process.pid).children(recursive=True)
+    assert first.process.returncode == 0
+    assert not any(child.is_running() for child in children)
 
 
 @pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")
