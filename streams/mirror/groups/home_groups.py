@@ -130,6 +130,7 @@ class HomeGroups:
         topics = await self._log.inspect_topics(names) if names else {}
         fresh = {}
         for name, (listed_group, result, own_topics) in changed.items():
+            await asyncio.sleep(0)  # many groups would hold up records
             group = await self._group(listed_group, result, topics, whole_slots=whole_slots)
             own = (*(InternalTopic(t, *self._translator.origin_of(t)) for t in own_topics),)
             fresh[name] = group._replace(has_joined=listed_group.has_members, internal_topics=own)

@@ -115,6 +115,7 @@ class GroupCarrier:
         self._region = region
         self._log = log_
         self._translator = translator
+        self._turn = asyncio.Lock()
         self._topics: Topics = {}
         self._targets: dict[Origin, str] = {}
         self._bounds: Bounds = {}
@@ -148,7 +149,9 @@ class GroupCarrier:
         """Translate and commit this node's partitions of a group; raises LogError."""
         owned = [origin for origin in group.positions if self._translator.workload.owns(*origin)]
         partitions = []
-        await asyncio.sleep(0)  # translating seldom waits, and many groups would hold up records
+        # Translating seldom waits. One group for each pass of the event loop lets records pass.
+        async with self._turn:
+            await asyncio.sleep(0)
         for origin in owned:
             home = group.positions[origin]
             target = self._targets.get(origin) or self._target(origin)

@@ -82,6 +82,7 @@ class OffsetMap:
     def __init__(self, spans: Iterable[Sequence[int]] = ()) -> None:
         self.spans = [span if type(span) is Span else Span(*span) for span in spans]
         self.increment_count = 0
+        self._may_have_flags = not all(map(_RECORD_COUNT, self.spans[1:]))  # saves a search
         self._unsaved: list[Span] = []  # from the last stored span on; empty: store it whole
         self._is_current = False  # a stored map may lack the last transactions
 
@@ -94,7 +95,7 @@ class OffsetMap:
     def snapshot(self) -> "OffsetMap":
         """Return the spans as they are now."""
         snapshot = OffsetMap()
-        snapshot.spans = self.spans.copy()
+        snapshot.spans, snapshot._may_have_flags = self.spans.copy(), self._may_have_flags
         return snapshot
 
     def note_saved(self) -> None:
@@ -126,10 +127,9 @@ class OffsetMap:
 
     def unexplained(self, copied_to: int) -> list[Hole]:
         """Return the flagged gaps, and the end of the copy if the map does not reach it."""
-        has_flags = not all(map(_RECORD_COUNT, self.spans[1:]))  # rarely, and asked very often
         holes = [
             Hole(flag.source, after.source, flag.target, after.target)
-            for flag, after in pairwise(self.spans[1:] if has_flags else ())
+            for flag, after in pairwise(self.spans[1:] if self._may_have_flags else ())
             if not flag.record_count
         ]
         last = self.spans[-1] if self.spans else Span(0, 0, 0, 0)
@@ -156,6 +156,7 @@ class OffsetMap:
         self._append(span)
 
     def _append(self, span: Span) -> None:
+        self._may_have_flags |= bool(self.spans) and not span.record_count
         self.spans.append(span)
         if 0 < len(self._unsaved) < SPANS_MAX:
             self._unsaved.append(span)
