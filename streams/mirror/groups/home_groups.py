@@ -257,6 +257,9 @@ class HomeGroups:
 
     async def _answer(self, peer: str, query: Json) -> Json:
         """Report the groups of some patterns, as changes to a report that the peer has."""
+        if not self._is_current:
+            async with self._looking:  # a poll in progress may make a look of our own needless
+                pass
         patterns, share = [*map(str, query["patterns"])], self._share
         if query["is_fresh"] or not self._is_current:
             await self._rounds.join(*patterns)
