@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from connectors.record_batch import JOINED_BYTES
 from schemas.partitioning import partition_of
 from tests.harness.faults.faulty_kafka import FaultyKafka
 from tests.harness.faults.kafka_proxy import Action, Api
@@ -65,10 +66,12 @@ def test_a_late_end_txn_does_not_commit_half_of_the_next_transaction(regions, ta
     with target.proxy.fault(Api.END_TXN, Action.HOLD, oracle.copy) as held:
         regions.source.kafka.write("late", [b"second"])
         oracle.until_equal()
+    # No two of these batches fit into one, so each takes a Produce request.
+    backlog = [value.ljust(JOINED_BYTES // 2) for value in numbered("n", 6)]
     # An open transaction holds the backlog back, so that it arrives all at once.
     with target.proxy.fault(Api.PRODUCE, Action.RELEASE, oracle.copy, skip=2) as released:
         with regions.source.kafka.transaction("late", [b"third"]):
-            regions.source.kafka.write("late", numbered("n", 5_000), 0, {"batch.num.messages": 200})
+            regions.source.kafka.write("late", backlog, 0, {"batch.num.messages": 1})
         oracle.until_equal()
     assert held.hits == released.hits == 1
 
