@@ -39,7 +39,7 @@ def surveyed_groups(
     answers: list[list[dict[str, Any]]], silent: list[str], region: str
 ) -> list[dict[str, Any]]:
     """Join the rows of a region's nodes and add each group's state; `silent` nodes gave none."""
-    rows = joined_groups(answers)
+    rows = joined_groups(answers, region)
     for row in rows:
         if silent:
             row["error"] = f"node {', '.join(silent)} of {region} does not answer"

@@ -5,6 +5,7 @@ from typing import Any
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.offset_sync.reports import move_report, unmatched_rules
 from streams.mirror.rules.patterns import Pattern
+from streams.web.groups import surveyed_groups
 
 
 def test_the_pattern_that_says_most_of_a_group_tells_its_home() -> None:
@@ -50,6 +51,20 @@ def test_what_would_be_skipped_or_repeated_is_a_problem() -> None:
     assert "2 offsets that it has read are not copied" in problems(copied_to=7)[0]
     assert "cannot be carried: no leader" in problems(error="no leader")[0]
     assert "east does not answer" in problems(is_known=False)[0]
+
+
+def test_a_group_that_has_moved_here_for_only_some_nodes_cannot_move_and_says_why():
+    origin = {"region": "east", "topic": "orders", "offset": 9}
+    copy = {"target": "east.orders", "target_offset": 9, "committed": 9, "copied_to": 9}
+    group = {"group": "g", "is_known": True, "members_in": [], "error": ""}
+    carried = origin | copy | {"partition": 0, "skipped": 0, "lag": 0}
+    before = group | {"home": "east", "partitions": [carried], "partition_count": 2}
+    after = group | {"home": "west", "partitions": [origin | {"partition": 1}]}
+
+    (row,) = surveyed_groups([[before], [after]], [], "west")
+    assert "its home is changing" in row["reason"]
+    assert "its home is changing" in move_report([row], "g", "east", "west")["problems"][0]
+    assert surveyed_groups([[after], [before]], [], "west")[0]["state"] == "home"
 
 
 def test_a_list_of_dotted_names_is_not_tried_against_every_group(monkeypatch: Any) -> None:

@@ -239,7 +239,7 @@ def _read_not_copied(partition: Mapping[str, Any]) -> int:
     return 0 if copied_to is None else max(0, partition["offset"] - copied_to)
 
 
-def joined_groups(answers: Iterable[Iterable[dict[str, Any]]]) -> list[dict[str, Any]]:
+def joined_groups(answers: Iterable[Iterable[dict[str, Any]]], region: str) -> list[dict[str, Any]]:
     """Join what several nodes of a region say of the same groups: each knows some partitions."""
     found: dict[str, dict[str, Any]] = {}
     for row in (row for rows in answers for row in rows):
@@ -257,7 +257,11 @@ def joined_groups(answers: Iterable[Iterable[dict[str, Any]]]) -> list[dict[str,
             before["is_stored"] = before.get("is_stored") or row.get("is_stored", False)
         if "internal_topics" in row:
             before["internal_topics"] = _joined_topics(before, row)
-        before["partitions"] += row["partitions"]
+        # Nodes learn of a move one by one, and a group's partitions at its home name no copy.
+        if row["home"] == region != before["home"] and row["partitions"]:
+            before["error"] = before["error"] or "its home is changing: try again"
+        else:
+            before["partitions"] += row["partitions"]
     for row in found.values():
         row["partitions"].sort(key=lambda one: (one["region"], one["topic"], one["partition"]))
     return [found[group] for group in sorted(found)]
