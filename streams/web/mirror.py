@@ -55,11 +55,12 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
     async def show(request: web.Request) -> web.Response:
         kept = mirror.settings.residency.to_json()
         others = await _other_nodes(request, forwarder, KNOWN_S)
+        kernels = {name for other in others for name in other.get("batch_kernel", {}).values()}
         found = {
             "topics": _joined(request, mirror, others),
             "rules": _rules(mirror, region),
             "residency": {region: kept},
-            "batch_kernel": {region: KERNEL_NAME.value},
+            "batch_kernel": {region: ", ".join(sorted({KERNEL_NAME.value, *kernels}))},
             "left_out": mirror.status.left_out(),
             "overrides": [
                 {

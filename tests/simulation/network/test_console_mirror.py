@@ -6,6 +6,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
+from connectors.kernel.selection import KernelName
 from connectors.log import TopicSpec
 from connectors.memory import MemoryGroups, MemoryLog
 from dwcp.cli import main
@@ -142,3 +143,13 @@ async def test_what_is_left_out_reaches_readiness_and_status_on_every_node(regio
     for node in regions.nodes:
         readiness = await answer(node, "/mirror/readiness", lambda r: r["left_out"])
         assert readiness["verdict"] == "at risk"
+
+
+async def test_status_names_the_kernel_of_each_node_of_a_region(regions, monkeypatch):
+    async def ask_mirrors(*_, **__):
+        older = {"topics": []}
+        return [older, *(older | {"batch_kernel": {"west": name}} for name in KernelName)], []
+
+    node = regions.targets[0]
+    monkeypatch.setattr(node.routes.forwarder, "ask_mirrors", ask_mirrors)
+    assert (await get_json(node.url, "/mirror"))["batch_kernel"] == {"west": "compiled, python"}
