@@ -4,7 +4,7 @@ from typing import ClassVar
 
 from pydantic import Field
 
-from dwcp.config.mirror import SchemaRegistryConfig
+from dwcp.config.schema_registry import SchemaRegistryConfig
 
 
 class StateRegistryConfig(SchemaRegistryConfig):
