@@ -8,6 +8,8 @@ The kernel rewrites the records of small batches, which are joined, and of those
 produced as they are: with gaps that compaction left, beginning before the wanted offset, or with
 the broker's append time, which a topic with `CreateTime` refuses. A rewritten batch gets a new
 checksum, so the old one is always verified first.
+
+Messages of older formats become such batches when a fetch is scanned; nothing else meets them.
 """
 
 import struct
@@ -45,6 +47,7 @@ from connectors.kernel.layout import BatchHeader as BatchHeader  # noqa: PLC0414
 from connectors.kernel.reference import assemble, parse_records
 from connectors.kernel.selection import KERNEL_NAME, KernelName, kernel
 from connectors.log import LogRecord, NewRecord
+from connectors.old_formats import convert, entry_end, is_old
 from schemas.errors import LogError
 
 EXPANDED_BYTES_MAX: Final = 128 << 20  # of the records of a batch that is opened
@@ -79,26 +82,24 @@ def read_header(batch: Buffer) -> BatchHeader:
     """Read a batch's header.
 
     Raises:
-        LogError: It is of an older format than v2.
+        LogError: It is not of format v2.
     """
     header = unpack_header(batch)
     if header.magic != MAGIC:
-        raise LogError(
-            f"a record batch of format v{header.magic}; v{MAGIC} is needed: copy the topic once "
-            "with a current producer"
-        )
+        raise LogError(f"a record batch of format v{header.magic}, where v{MAGIC} is expected")
     return header
 
 
 def split_batches(data: Buffer) -> Iterator[tuple[BatchHeader, bytes]]:
-    """Yield the whole batches of a fetch; the last one may be cut off, and is left out."""
+    """Yield the whole batches of a fetch; the last one may be cut off, and is left out.
+
+    So are messages of older formats, which have no producer and are in no transaction.
+    """
     at = 0
-    while at + HEADER_BYTES <= len(data):
-        header = read_header(memoryview(data)[at : at + HEADER_BYTES])
-        end = at + header.size_bytes
-        if end > len(data):
-            return
-        yield header, bytes(data[at:end])
+    while at + HEADER_BYTES <= len(data) and (end := entry_end(data, at)) <= len(data):
+        if not is_old(data, at):
+            batch = bytes(data[at:end])
+            yield read_header(batch), batch
         at = end
 
 
@@ -123,12 +124,23 @@ def scan_fetch(
         data: What the broker returned.
         from_offset: First offset wanted.
         aborted: (producer id, first offset) of the aborted transactions in `data`.
-        is_for_producing: If not, no batch is rewritten, and the first may begin too early.
+        is_for_producing: If not, no v2 batch is rewritten, and the first may begin too early.
         joined_bytes: Small batches with contiguous offsets are joined up to this size before
             compression. Their records keep their offsets.
     """
     view, waiting = memoryview(data), tuple(sorted(aborted, key=lambda pair: pair[1]))
     ranges, next_offset, epoch, damaged_at, previous_end = kernel.scan(view, from_offset, waiting)
+    # The kernel stops at an old message; a short last one is left to the next fetch.
+    if is_old(view, max(damaged_at, 0)):
+        converted, damage = convert(view, from_offset, EXPANDED_BYTES_MAX)
+        scan = scan_fetch(
+            converted,
+            from_offset,
+            waiting,
+            is_for_producing=is_for_producing,
+            joined_bytes=joined_bytes,
+        )
+        return scan._replace(error=scan.error or damage)
     batches: list[bytes] = []
     error: LogError | None = None
     at = 0
@@ -154,16 +166,15 @@ def scan_fetch(
 
 def _damage(data: memoryview, from_offset: int, previous_end: int) -> LogError:
     """Say what is wrong with the first batch."""
-    try:
-        header = read_header(data)
-    except LogError as error:
-        return error
+    header = unpack_header(data)
     first = header.base_offset if previous_end <= header.base_offset < FAR else previous_end
     # Either count may be the damaged field. Skipping by the smaller one loses no more.
     count = min(header.record_count, header.last_offset_delta + 1)
     offset = max(first, from_offset)
     is_intact = header.crc == kernel.crc32c(data[CHECKED_AT : header.size_bytes])
     cause = "its offset is out of order" if is_intact else "its CRC is wrong"
+    if header.magic != MAGIC:
+        cause = f"it names the unknown format v{header.magic}"
     return CorruptBatchError(offset, max(offset + 1, first + count), cause)
 
 
