@@ -41,11 +41,13 @@ _READ: Final = (
     "emit.heartbeats.enabled",
     "emit.checkpoints.enabled",
     "dwcp.on.overrun",
+    "dwcp.topics.without.transactions",
 )
 # What a flow reads from a connector, and what a cluster's connection is made of.
 FLOW_KEY: Final = (
     r"(?:topics|groups|config\.properties)\.(?:exclude|blacklist)|topics|groups"
     r"|replication\.(?:factor|policy\.[\w.]+)|use\.defaults\.from|dwcp\.on\.overrun"
+    r"|dwcp\.topics\.without\.transactions"
     r"|(?:sync\.topic\.(?:acls|configs)|sync\.group\.offsets|emit\.(?:heartbeats|checkpoints))"
     r"\.(?:enabled|interval\.seconds)"
 )
