@@ -407,14 +407,15 @@ def header_values(plain: bytearray) -> Iterator[tuple[bytes, int, int, list[int]
 
 
 def readdressed_parts(
-    batch: bytes, producer_id: int, epoch: int, sequence: int
+    batch: bytes, producer_id: int, epoch: int, sequence: int, *, is_transactional: bool = True
 ) -> tuple[bytes, memoryview]:
-    """Return the header and the records of a batch as this transactional producer sends it."""
+    """Return the header and the records of a batch as this producer sends it."""
     header = read_header(batch)
     if header.has_gaps:  # Kafka takes none; until here its records keep the source's offsets
         batch = compressed(_cut(expanded(verified(batch)), 0, FAR, Offsets.RENUMBERED))
         header = read_header(batch)
-    attributes = (header.attributes | TRANSACTIONAL) & ~DELETE_HORIZON
+    attributes = header.attributes & ~(TRANSACTIONAL | DELETE_HORIZON)
+    attributes |= TRANSACTIONAL if is_transactional else 0
     head = bytearray(batch[:HEADER_BYTES])
     _LEADING.pack_into(head, 0, 0, header.length, -1, MAGIC, header.crc, attributes)
     _PRODUCER.pack_into(head, _PRODUCER_AT, producer_id, epoch, sequence)

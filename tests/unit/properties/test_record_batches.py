@@ -62,13 +62,14 @@ def test_a_flipped_bit_stops_the_scan_before_its_batch(written, data):
     assert records_of(scan.batches) == [record for _, held in written[:index] for record in held]
 
 
-@given(fetches(), st.integers(1, 400))
-def test_recompressing_splitting_and_readdressing_keep_the_records(written, bytes_max):
+@given(fetches(), st.integers(1, 400), st.booleans())
+def test_recompressing_splitting_and_readdressing_keep_the_records(written, bytes_max, flag):
     batch, records = written[0]
 
     pieces = batches.pieces(batches.compressed(batches.expanded(batch)), bytes_max)
-    sent = [b"".join(batches.readdressed_parts(piece, 7, 1, 0)) for piece in pieces]
+    sent = [b"".join(batches.readdressed_parts(p, 7, 1, 0, is_transactional=flag)) for p in pieces]
 
+    assert {bool(batches.read_header(p).attributes & batches.TRANSACTIONAL) for p in sent} == {flag}
     assert [batches.sealed(piece) for piece in sent] == sent
     assert [record[1:] for record in records_of(sent)] == [record[1:] for record in records]
 
