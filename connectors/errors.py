@@ -13,6 +13,16 @@ def for_partition(error: _E, tp: tuple[str, int]) -> _E:
     return error
 
 
+class NoTransactionsError(LogError):
+    """A cluster does not offer transactions."""
+
+    is_retryable = False
+
+    def __init__(self, cause: str, remedy: str = "") -> None:
+        super().__init__(f"this Kafka has no transactions ({cause})" + (remedy and f": {remedy}"))
+        self.cause = cause
+
+
 class OpenTransactionError(LogUnavailableError):
     """After an election, committed records lie beyond the last stable offset."""
 

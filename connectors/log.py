@@ -145,6 +145,7 @@ class Append(NamedTuple):
 
     Attributes:
         topic_id: If given, the append fails rather than write to another topic of this name.
+        is_transactional: See `AtomicWriter.append_some`; the other methods do not look at it.
     """
 
     topic: str
@@ -152,6 +153,7 @@ class Append(NamedTuple):
     records: Sequence[NewRecord] = ()
     batches: Sequence[bytes] = ()
     topic_id: str = ""
+    is_transactional: bool = True
 
     @property
     def size_bytes(self) -> int:
@@ -392,6 +394,10 @@ class AtomicWriter(FencedWriter, Protocol):
         Each partition advances by at least one record, or stops before a record that it refuses.
         Neither a refusal nor running out of time aborts the transaction.
 
+        Appends that are not `is_transactional` are written first, outside the transaction. No
+        marker follows them, and they stay if it fails. The checkpoint is sent only after they are
+        acknowledged. A claim that has fenced the writer by then keeps them from being written.
+
         Args:
             appends: Batches only, and at most one append for each partition.
             checkpoint_tps: Where the checkpoint's records go.
@@ -604,6 +610,16 @@ class Log(Protocol):
 
         Raises:
             LogUnavailableError: No broker answered.
+            NoTransactionsError: The cluster has none.
+        """
+        ...
+
+    async def open_unfenced_writer(self, name: str) -> AtomicWriter:
+        """Open a writer that makes no request about transactions; `name` is for its errors.
+
+        Its appends are idempotent and in order, but not atomic, and it fences nobody by its name.
+        It looks for others' claims before and after it writes. So it stops when it is fenced, but
+        the append that it has begun by then is written. After any error, some of it may be.
         """
         ...
 

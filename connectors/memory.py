@@ -19,7 +19,7 @@ from collections.abc import (
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 
-from connectors.errors import CorruptBatchError, for_partition
+from connectors.errors import CorruptBatchError, NoTransactionsError, for_partition
 from connectors.log import (
     Append,
     Checkpoint,
@@ -85,7 +85,13 @@ class MemoryLog:
 
     async def open_writer(self, name: str, *_spare_names: str) -> "MemoryWriter":
         """See `Log`; no name is ever blocked."""
+        if not self._cluster.has_transactions:
+            raise NoTransactionsError("it lacks InitProducerId")
         return MemoryWriter(self, self._cluster, name)
+
+    async def open_unfenced_writer(self, name: str) -> "MemoryWriter":
+        """See `Log`."""
+        return MemoryWriter(self, self._cluster, name, has_transactions=False)
 
     async def open_batches(self, *, is_joining: bool = True) -> "MemoryBatchReader":  # noqa: ARG002
         """See `Log`."""
@@ -396,13 +402,17 @@ class MemoryWriter:
         log: Where it writes; a log that waits or fails makes its writers wait or fail.
         cluster: The log's cluster.
         name: What at most one writer is called.
+        has_transactions: Otherwise it writes no markers, and only claims fence it.
     """
 
-    def __init__(self, log: MemoryLog, cluster: MemoryCluster, name: str) -> None:
+    def __init__(
+        self, log: MemoryLog, cluster: MemoryCluster, name: str, *, has_transactions: bool = True
+    ) -> None:
+        self._has_transactions = has_transactions
         self._log = log
         self._cluster = cluster
         self._name = name
-        self._epoch = cluster.fence(name)
+        self._epoch = cluster.fence(name) if has_transactions else None
         self._claims: dict[TopicPartition, _Claim] = {}
         self._failure: LogError | None = None
         self._ends: dict[tuple[str, int], EpochOffset] = {}  # by topic id and partition
@@ -426,7 +436,8 @@ class MemoryWriter:
             self._failure = error
             raise
         self._note_end(append, offsets)
-        self._cluster.append(topic, partition, NewRecord(None, None), is_aborted=True)
+        if self._has_transactions:
+            self._cluster.append(topic, partition, NewRecord(None, None), is_aborted=True)
         return offsets
 
     async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
@@ -453,10 +464,11 @@ class MemoryWriter:
                 self._failure = WriterFencedError(f"append by {self._name}: another node took over")
                 raise self._failure
             offsets = [self._cluster.append(one.topic, one.partition, r) for r in records]
-            marker = self._cluster.append(*one[:2], NewRecord(None, None), is_aborted=True)
-            firsts.setdefault(one[:2], marker - len(offsets))
+            if self._has_transactions and one.is_transactional:
+                marker = self._cluster.append(*one[:2], NewRecord(None, None), is_aborted=True)
+                firsts.setdefault(one[:2], marker - len(offsets))
             if claim := self._claims.get(one[:2]):
-                claim.checked_to = marker + 1
+                claim.checked_to = self._cluster.offsets(one.topic)[one.partition][1]
             self._note_end(one, offsets)
             starts = accumulate((read_header(b).record_count for b in one.batches), initial=0)
             found.append(offsets if one.records else [offsets[at] for at in [*starts][:-1]])
@@ -560,7 +572,8 @@ class MemoryWriter:
         return await self._log.append(topic, partition, records)
 
     def _check(self, partitions: Iterable[TopicPartition]) -> None:
-        self._cluster.check_epoch(self._name, self._epoch)
+        if self._epoch is not None:
+            self._cluster.check_epoch(self._name, self._epoch)
         for tp in partitions:
             if claim := self._claims.get(tp):
                 self._cluster.check_epoch(claim.name, claim.epoch)

@@ -74,6 +74,7 @@ class MemoryCluster:
         default_settings: The broker's defaults for topics.
         open_transactions: The first offset of an open transaction, by partition.
         batches_per_transaction: How many batches of a partition `append_some` has time for.
+        has_transactions: Whether it opens fenced writers.
     """
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
@@ -100,6 +101,7 @@ class MemoryCluster:
         self.default_settings = {**_DEFAULTS, **KEPT_AS_SHIPPED}
         self.open_transactions: dict[TopicPartition, int] = {}
         self.batches_per_transaction: int | None = None
+        self.has_transactions = True
 
     def create(self, spec: TopicSpec) -> list[str]:
         """Create a topic, or check the one that is there and return warnings."""

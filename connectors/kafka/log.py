@@ -38,6 +38,7 @@ from connectors.kafka.clients import FETCH_WAIT_MS, Producer
 from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
+from connectors.kafka.idempotence import IdempotentProducer
 from connectors.kafka.lost_markers import producer_at, restore_commit
 from connectors.kafka.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.quotas import quotas, set_quota
@@ -169,14 +170,15 @@ class KafkaLog:
             except BaseException:
                 await producer.close()
                 raise
-        writer = KafkaWriter(
-            producer,
-            self._append_timeout_s,
-            self._size_limits.setdefault(name, SizeLimit()),
-            codec_id=codec_id_of(self._client),
-        )
+        writer = self._writer_over(producer, name)
         self._writers.add(writer)
         return writer
+
+    async def open_unfenced_writer(self, name: str) -> KafkaWriter:
+        """See `Log`."""
+        await self._say_so()
+        producer = IdempotentProducer(Cluster(self._client), self._transaction_timeout_ms)
+        return self._writer_over(producer, name)
 
     async def open_batches(self, *, is_joining: bool = True) -> KafkaBatchReader:
         """See `Log`."""
@@ -386,6 +388,11 @@ class KafkaLog:
                 await stop_producer(producer)
         finally:
             await asyncio.gather(self._cluster.close(), self._readers.close())
+
+    def _writer_over(self, producer: IdempotentProducer, name: str) -> KafkaWriter:
+        size_limit = self._size_limits.setdefault(name, SizeLimit())
+        codec_id = codec_id_of(self._client)
+        return KafkaWriter(producer, self._append_timeout_s, size_limit, codec_id, name)
 
     async def _say_so(self) -> None:
         before_write, KafkaLog.before_write = KafkaLog.before_write, None

@@ -1,4 +1,4 @@
-"""What the errors in a transactional producer's responses mean. Pure."""
+"""What the errors in a producer's responses mean. Pure."""
 
 from collections.abc import Sequence
 from typing import Any, Final

@@ -97,7 +97,7 @@ class WrittenEnds:
         stored = read_header(batch)
         fields = ("base_offset", "producer_id", "producer_epoch", "base_sequence")
         if any(getattr(stored, name) != getattr(sent, name) for name in fields):
-            text = f"the new leader of {tp[0]}/{tp[1]} lacks records of the open transaction"
+            text = f"the new leader of {tp[0]}/{tp[1]} lacks records that were just written"
             raise for_partition(LogUnavailableError(text), tp)
         return stored.leader_epoch
 
@@ -114,6 +114,14 @@ async def read_uncommitted(
     if data.error_code:
         raise leader_error(tp, broker_error(data.error_code, f"fetch from offset {offset}"))
     return bytes(data.records)
+
+
+async def high_watermarks(
+    cluster: Cluster, offsets: Mapping[TopicPartition, int], before_retry: Callable[[], None]
+) -> dict[TopicPartition, int]:
+    """Ask by a fetch from offsets near the ends; one that is out of range is left out."""
+    responses = await _fetch(cluster, offsets, 0, READ_UNCOMMITTED, before_retry)
+    return {tp: data.high_watermark for tp, (_, data) in responses.items() if not data.error_code}
 
 
 async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> set[bytes]:

@@ -2,6 +2,8 @@
 
 A transaction costs the broker three answers and a marker on every partition it touched, whatever
 it holds. So appends that come while one is being committed wait, and go together into the next.
+
+Over an `IdempotentProducer` the same steps run without a transaction; see `open_unfenced_writer`.
 """
 
 import asyncio
@@ -18,9 +20,9 @@ from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, group
 from connectors.kafka.claims import Claim
 from connectors.kafka.connections import Lane, gather_or_cancel, shared_task
 from connectors.kafka.errors import mapped, our_error
+from connectors.kafka.idempotence import IdempotentProducer
 from connectors.kafka.producers import STOP_S
-from connectors.kafka.receipts import WrittenEnds, read_uncommitted
-from connectors.kafka.transactions import Transactions
+from connectors.kafka.receipts import WrittenEnds, high_watermarks, read_uncommitted
 from connectors.log import (
     Append,
     Checkpoint,
@@ -92,26 +94,32 @@ class KafkaWriter:
     """See `AtomicWriter`.
 
     Args:
-        producer: Started.
+        producer: Started, if it is transactional.
         append_timeout_s: How long a transaction goes on trying.
         size_limit: Shared with its predecessors.
         codec_id: Compresses the batches that it builds.
+        name: For its errors, if the producer has no transactional id.
     """
 
     def __init__(
         self,
-        producer: Transactions,
+        producer: IdempotentProducer,
         append_timeout_s: float,
         size_limit: SizeLimit,
         codec_id: int = ZSTD,
+        name: str = "",
     ) -> None:
         self._codec_id = codec_id
         self._size_limit = size_limit
-        self._ends = WrittenEnds(producer.cluster, producer.check_watched)
+        self._ends = WrittenEnds(producer.cluster, self._check_watched)
         self._turn = asyncio.Lock()  # one transaction at a time
         self._copying: set[asyncio.Future[Any]] = set()
         self._producer = producer
-        self._name = producer.name
+        self._unfenced = producer  # for batches outside of transactions
+        if producer.name:
+            shared = (producer.cluster, producer.timeout_ms, producer.partitions)
+            self._unfenced = IdempotentProducer(*shared)
+        self._name = producer.name or name
         self._append_timeout_s = append_timeout_s
         self._waiting: deque[_Write] = deque()
         self._committing: asyncio.Task[None] | None = None
@@ -163,13 +171,24 @@ class KafkaWriter:
         }
         assert len(queues) == len(appends), "one append for each partition"
         topic_ids = {part.place: part.topic_id for part in parts if part.batches}
+        outside = {append[:2] for append in appends if not append.is_transactional}
         checkpoint_parts: list[_Part] = []
+        ends: dict[TopicPartition, EpochOffset] = {}
+
+        async def write_some(producer: IdempotentProducer, tps: Collection[TopicPartition]) -> None:
+            budget_s = WRITING_SHARE * producer.timeout_ms / 1_000
+            some = {tp: queue for tp, queue in queues.items() if tp in tps}
+            ids = {tp: topic_id for tp, topic_id in topic_ids.items() if tp in tps}
+            deadline_s = asyncio.get_running_loop().time() + budget_s
+            ends.update(await self._write(producer, some, ids, deadline_s))
+
+        async def write_outside() -> None:
+            await self._unfenced.begin(outside, is_patient=self._is_patient)
+            await write_some(self._unfenced, outside)
+            await self._unfenced.end(commit=True)
 
         async def write() -> list[Written]:
-            budget_s = WRITING_SHARE * self._producer.timeout_ms / 1_000
-            ends = await self._write(
-                queues, topic_ids, asyncio.get_running_loop().time() + budget_s
-            )
+            await write_some(self._producer, queues.keys() - outside)
             results = [queue.result(ends.get(tp)) for tp, queue in queues.items()]
             checkpoints = {}
             for tp, records in zip(checkpoint_tps, checkpoint(results), strict=True):
@@ -180,8 +199,9 @@ class KafkaWriter:
             await self._producer.write(checkpoints, lane=Lane.CHECKPOINTS)
             return results
 
-        partitions = {*topic_ids, *checkpoint_tps}
-        return await self._shielded(self._transact(partitions, write, checkpoint_parts))
+        partitions = {*topic_ids.keys() - outside, *checkpoint_tps}
+        first = write_outside if outside else None
+        return await self._shielded(self._transact(partitions, write, checkpoint_parts, first))
 
     async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
         """See `AtomicWriter`."""
@@ -240,7 +260,7 @@ class KafkaWriter:
     async def _batch_parts(self, appends: Sequence[Append]) -> list[_Part]:
         """Ask Kafka, in one request, only about the partitions that are not known well enough."""
         parts = {}
-        for topic, partition, _, batches, topic_id in appends:
+        for topic, partition, _, batches, topic_id, _ in appends:
             tp = (topic, partition)
             limit = self._producer.partitions.known_limit(tp, topic_id)
             if max(map(len, batches), default=0) < limit:
@@ -251,7 +271,7 @@ class KafkaWriter:
         return [parts[append[:2]] for append in appends]
 
     async def _part(self, append: Append, *, may_split: bool = False) -> _Part:
-        topic, partition, records, batches, topic_id = append
+        topic, partition, records, batches, topic_id, _ = append
         place = (topic, partition)
         largest = max((*map(batch_bytes, records), *map(len, batches)), default=0)
         limit = await self._batch_limit(place, largest)
@@ -307,7 +327,9 @@ class KafkaWriter:
         }
         topic_ids = {part.place: part.topic_id for part in parts if part.topic_id}
         try:
-            await self._transact(queues, lambda: self._write(queues, topic_ids), parts)
+            await self._transact(
+                queues, lambda: self._write(self._producer, queues, topic_ids), parts
+            )
         except Exception as error:  # noqa: BLE001 - those who wait raise it
             for write in group:
                 write.done.set_exception(error)
@@ -321,6 +343,7 @@ class KafkaWriter:
         partitions: Collection[TopicPartition],
         write: Callable[[], Awaitable[_T]],
         parts: Sequence[_Part],
+        write_outside: Callable[[], Awaitable[None]] | None = None,
     ) -> _T:
         """Run one transaction; an error, or a cancellation by `close`, ends the writer.
 
@@ -336,6 +359,10 @@ class KafkaWriter:
                 # A quota is waited out here, where it does not count towards the timeout.
                 await asyncio.sleep(producer.cluster.connections.throttled_until_s - loop.time())
                 async with asyncio.timeout(self._append_timeout_s):
+                    if write_outside is not None or not producer.name:
+                        await self._check_claims_first(partitions)
+                    if write_outside is not None:
+                        await write_outside()
                     await producer.begin(partitions, is_patient=self._is_patient)
                     began_s = loop.time()
                     result = await write()
@@ -356,18 +383,56 @@ class KafkaWriter:
 
     async def _write(
         self,
+        producer: IdempotentProducer,
         queues: Mapping[TopicPartition, BatchQueue],
         topic_ids: Mapping[TopicPartition, str],
         deadline_s: float | None = None,
     ) -> dict[TopicPartition, EpochOffset]:
         """Write batches, and return the confirmed ends of the partitions in `topic_ids`."""
         try:
-            await self._producer.write(queues, deadline_s=deadline_s)
+            await producer.write(queues, deadline_s=deadline_s)
         except LogError as error:
             if type(error) is LogError:  # a truncated log shows as OUT_OF_ORDER_SEQUENCE_NUMBER
                 await self._ends.check(topic_ids)
             raise
-        return await self._ends.confirm(self._producer.receipts, topic_ids)
+        return await self._ends.confirm(producer.receipts, topic_ids)
+
+    def _check_watched(self) -> None:
+        self._producer.check_watched()
+        self._unfenced.check_watched()
+
+    async def _check_claims_first(self, partitions: Collection[TopicPartition]) -> None:
+        """Look for a successor before a write that cannot be aborted."""
+        claims = {tp: claim for tp, claim in self._claims.items() if tp in partitions}
+        cluster, markers = self._producer.cluster, bool(self._producer.name)
+
+        def check_claimed() -> None:
+            for refusal in filter(None, map(self._producer.partitions.refusal, claims)):
+                raise refusal
+
+        offsets = {tp: claim.checked_to for tp, claim in claims.items()}
+        ends = await high_watermarks(cluster, offsets, check_claimed)
+        for tp, claim in claims.items():
+            if tp not in ends:  # what was deleted unseen may have fenced us
+                claim.is_lost = True
+            elif ends[tp] > claim.checked_to + markers:
+                await self._read_others(claim, ends[tp], check_claimed)
+                if markers:  # `_check_claim` takes one offset after this for our marker
+                    claim.checked_to = offsets[tp]
+            if claim.is_lost:
+                raise errors.ProducerFenced
+
+    async def _read_others(self, claim: Claim, end: int, before_retry: Callable[[], None]) -> None:
+        producer = self._producer
+        while claim.checked_to < end and not claim.is_lost:
+            try:
+                data = await read_uncommitted(
+                    producer.cluster, claim.tp, claim.checked_to, CLAIM_FETCH_BYTES, before_retry
+                )
+            except OffsetOutOfRangeError:  # what was deleted unseen may have fenced us
+                claim.is_lost = True
+            else:
+                claim.note_fetch(data, end, producer.producer_id)
 
     async def _check_claim(self, claim: Claim, parts: Sequence[_Part]) -> None:
         """Abort the transaction if what stands before its records fences it; see `claims`.
@@ -381,21 +446,9 @@ class KafkaWriter:
         if headers[0].base_offset < claim.checked_to:  # truncated or recreated: the claim is gone
             raise LogDivergedError(*tp, claim.checked_to, headers[0].base_offset)
         end = headers[-1].next_offset
-        # One offset is the marker of our last transaction.
-        is_shared = end - claim.checked_to > sum(header.record_count for header in headers) + 1
-        while is_shared and claim.checked_to < end and not claim.is_lost:
-            try:
-                data = await read_uncommitted(
-                    producer.cluster,
-                    tp,
-                    claim.checked_to,
-                    CLAIM_FETCH_BYTES,
-                    producer.check_watched,
-                )
-            except OffsetOutOfRangeError:  # what was deleted unseen may have fenced us
-                claim.is_lost = True
-            else:
-                claim.note_fetch(data, end, producer.producer_id)
+        markers = bool(producer.name)  # one offset is that of our last transaction
+        if end - claim.checked_to > sum(header.record_count for header in headers) + markers:
+            await self._read_others(claim, end, producer.check_watched)
         if claim.forbids(record for part in parts if part.place == tp for record in part.records):
             await producer.end(commit=False)
             raise errors.ProducerFenced

@@ -10,6 +10,7 @@ a transaction's first batch. Producer state does not expire, and no truncation t
 """
 
 import asyncio
+import itertools
 import math
 import random
 import struct
@@ -18,7 +19,6 @@ from bisect import bisect_left
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import groupby
 from operator import attrgetter
 from types import SimpleNamespace
 
@@ -29,6 +29,7 @@ from connectors.kafka.cluster import Cluster
 from connectors.kafka.error_codes import CORRECTED, broker_error, explain
 from connectors.kafka.errors import mapped
 from connectors.kafka.fetch import FetchResponse, PartitionData
+from connectors.kafka.idempotence import IdempotentProducer
 from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
 from connectors.kafka.protocol import Produce, by_topic
 from connectors.kafka.transactions import Transactions
@@ -111,6 +112,7 @@ class FakeBroker:
         self._last_arrival_s = self._line_free_s = 0.0
         self._size_limits = defaultdict(SizeLimit)
         self._transactions = {}
+        self._producer_ids = itertools.count()
         self._producers = defaultdict(partial(defaultdict, _Producer))  # by partition and id
         self._headers = defaultdict(dict)  # of each record's batch, by partition and offset
         self._markers = defaultdict(list)
@@ -123,20 +125,29 @@ class FakeBroker:
 
     def attach(self, log):
         """Let a `MemoryLog` open real writers; returns it."""
-        log.open_writer = self.open_writer
+        log.open_writer, log.open_unfenced_writer = self.open_writer, self.open_unfenced_writer
         return log
 
     async def open_writer(self, name, *spare_names):
         """As `KafkaLog.open_writer`."""
-        client = Cluster(
-            {"request_timeout_ms": REQUEST_TIMEOUT_MS, "bootstrap_servers": ADDRESS[0]}
-        )
-        client.connections = self
+        client = self._client()
         producer = Transactions(client, TRANSACTION_TIMEOUT_MS)
         with mapped(f"take {name}"):
             async with asyncio.timeout(2 * client.timeout_s):
                 await producer.start([name, *spare_names])
         return KafkaWriter(producer, APPEND_TIMEOUT_S, self._size_limits[name])
+
+    async def open_unfenced_writer(self, name):
+        """As `KafkaLog.open_unfenced_writer`."""
+        producer = IdempotentProducer(self._client(), TRANSACTION_TIMEOUT_MS)
+        return KafkaWriter(producer, APPEND_TIMEOUT_S, self._size_limits[name], name=name)
+
+    def _client(self):
+        client = Cluster(
+            {"request_timeout_ms": REQUEST_TIMEOUT_MS, "bootstrap_servers": ADDRESS[0]}
+        )
+        client.connections = self
+        return client
 
     async def connect(self, *_):
         """It is there."""
@@ -213,7 +224,9 @@ class FakeBroker:
         return SimpleNamespace(error_code=0, host=ADDRESS[0], port=ADDRESS[1])
 
     def _init_producer_id(self, request):
-        fresh = _Transaction(producer_id=len(self._transactions))
+        fresh = _Transaction(producer_id=next(self._producer_ids))
+        if request.transactional_id is None:
+            return SimpleNamespace(error_code=0, producer_id=fresh.producer_id, producer_epoch=0)
         transaction = self._transactions.setdefault(request.transactional_id, fresh)
 
         def bump():
@@ -312,7 +325,7 @@ class FakeBroker:
 
     def _produce(self, request):
         decoded = ProduceRequest_v7.decode(b"".join(request.parts))
-        transaction, rows = self._transactions[decoded.transactional_id], {}
+        transaction, rows = self._transactions.get(decoded.transactional_id), {}
         for topic, batches in decoded.topics:
             for number, batch in batches:
                 code, offset = _attempt(partial(self._append, transaction, (topic, number), batch))
@@ -334,7 +347,8 @@ class FakeBroker:
             raise _RefusedError("NOT_LEADER_OR_FOLLOWER")
         if header.producer_epoch < producer.epoch:
             raise _RefusedError("INVALID_PRODUCER_EPOCH")
-        if not producer.undecided:
+        assert bool(header.attributes & _TRANSACTIONAL) == (transaction is not None)
+        if transaction and not producer.undecided:
             transaction.require(epoch=header.producer_epoch, fenced="INVALID_PRODUCER_EPOCH")
             if tp not in transaction.partitions:
                 raise _RefusedError("INVALID_TXN_STATE")
@@ -354,8 +368,11 @@ class FakeBroker:
         self._headers[tp] |= dict.fromkeys(offsets, header)
         _note_epoch(producer, header.producer_epoch)
         producer.latest.append(header)
-        producer.undecided.append(header)
-        self._update_last_stable_offset(tp)
+        if transaction:
+            producer.undecided.append(header)
+            self._update_last_stable_offset(tp)
+        else:
+            self.cluster.appended.set()
         return offsets[0]
 
     def _fetch(self, request):
@@ -380,7 +397,9 @@ class FakeBroker:
         if bytes_max:
             records = sorted([*self.cluster.read_uncommitted(tp), *self._markers[tp]], key=_OFFSET)
             wanted = records[bisect_left(records, offset, key=_OFFSET) :]
-            for header, batch in groupby(wanted, lambda r: self._headers[tp].get(r.offset)):
+            for header, batch in itertools.groupby(
+                wanted, lambda r: self._headers[tp].get(r.offset)
+            ):
                 if len(data) < bytes_max:
                     data += _stored_batch([*batch], header, partial(self.cluster.epoch_at, tp))
         return PartitionData(0, end, stable, [], data, None)
