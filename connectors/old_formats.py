@@ -12,6 +12,7 @@ import struct
 import zlib
 from typing import Final, NamedTuple
 
+import xxhash
 from aiokafka.record.util import encode_varint
 
 from connectors.compression import ENCODERS
@@ -44,8 +45,6 @@ _BLANK: Final = unpack_header(bytes(HEADER_BYTES))._replace(leader_epoch=-1)
 _LZ4: Final = 3
 _LZ4_FLAGS_AT: Final = 4
 _LZ4_HAS_SIZE: Final = 0x08
-_XXH_PRIMES: Final = (2654435761, 2246822519, 3266489917, 668265263, 374761393)
-_UINT32: Final = (1 << 32) - 1
 _IMPOSSIBLE: Final = "a length in it is impossible"
 _OUT_OF_ORDER: Final = "its offset is out of order"
 
@@ -192,23 +191,8 @@ def _with_lz4_checksum(frame: bytes) -> bytes:
     """Correct a frame's header: in v0, its checksum also covers the magic number (KAFKA-3160)."""
     has_size = len(frame) > _LZ4_FLAGS_AT and frame[_LZ4_FLAGS_AT] & _LZ4_HAS_SIZE
     at = _LZ4_FLAGS_AT + (10 if has_size else 2)
-    checksum = _short_xxh32(frame[_LZ4_FLAGS_AT:at]) >> 8 & 0xFF
+    checksum = xxhash.xxh32_intdigest(frame[_LZ4_FLAGS_AT:at]) >> 8 & 0xFF
     return b"".join((frame[:at], checksum.to_bytes(), frame[at + 1 :]))
-
-
-def _short_xxh32(data: bytes) -> int:
-    """xxHash32 of fewer than 16 bytes."""
-    one, two, three, four, five = _XXH_PRIMES
-    words_end = len(data) // 4 * 4
-    steps = [(word * three, 17, four) for (word,) in struct.iter_unpack("<I", data[:words_end])]
-    steps += [(byte * five, 11, one) for byte in data[words_end:]]
-    value = five + len(data)
-    for term, bits, factor in steps:
-        value = (value + term) & _UINT32
-        value = (value << bits | value >> (32 - bits)) * factor & _UINT32
-    value = (value ^ value >> 15) * two & _UINT32
-    value = (value ^ value >> 13) * three & _UINT32
-    return value ^ value >> 16
 
 
 class _Output:
