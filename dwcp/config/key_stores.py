@@ -1,4 +1,4 @@
-"""Makes TLS contexts of the trust stores and key stores in `kafka.client`."""
+"""Makes the TLS contexts for brokers, token endpoints and registries, also of Java's stores."""
 
 import contextlib
 import os
@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PrivateFormat
 
 from dwcp.config.access import SecretConfig
 from dwcp.config.kafka_client import KafkaClientConfig, OAuthConfig, StoreConfig
+from dwcp.config.schema_registry import SchemaRegistryConfig
 from dwcp.inputs import jks
 from dwcp.inputs.files import read_bytes
 from schemas.errors import ConfigError
@@ -57,11 +58,30 @@ def trusting_context(name: str, section: KafkaClientConfig | OAuthConfig) -> ssl
             )
             if not trusted:  # OpenSSL would fall back to the system's
                 raise ValueError("it holds no certificate")
+    return _trusting(name, section.ca, trusted)
+
+
+def registry_context(registry: SchemaRegistryConfig) -> ssl.SSLContext:
+    """Return the context for a Schema Registry. Raises ConfigError."""
+    context = _trusting(registry.section, registry.ca, None)
+    if registry.cert is not None:
+        try:
+            context.load_cert_chain(registry.cert, registry.key, password=lambda: "")
+        except (OSError, ValueError) as error:
+            remedy = f"give readable PEM files: the unencrypted key of {registry.cert} ({error})"
+            raise ConfigError(f"{registry.section}.key", str(registry.key), remedy) from error
+    return context
+
+
+def _trusting(name: str, ca: Path | None, trusted: bytes | None) -> ssl.SSLContext:
     try:
-        context = ssl.create_default_context(cafile=section.ca, cadata=trusted)
+        context = ssl.create_default_context(cafile=ca, cadata=trusted)
     except (OSError, ValueError) as error:
         remedy = f"give readable PEM files ({error})"
-        raise ConfigError(f"{name}.ca", str(section.ca), remedy) from error
+        raise ConfigError(f"{name}.ca", str(ca), remedy) from error
+    # Python sets it from 3.13 on. It refuses what Java accepts: an authority without key usage, as
+    # `openssl req -x509` and Strimzi make them.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if trusted:  # Java also accepts an intermediate authority, or the broker's own certificate
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

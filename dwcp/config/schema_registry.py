@@ -1,25 +1,48 @@
 """How to reach a Schema Registry."""
 
 import re
-import ssl
 from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar, Final
 
-from aiohttp import BasicAuth
 from pydantic import Field, field_validator
 
 from dwcp.config.access import SecretConfig, Section
+from dwcp.config.kafka_client import OAuthConfig
 from schemas.errors import ConfigError
-from streams.mirror.registry.client import Registry
 
 _URL: Final = re.compile(r"https?://[^@\s]+")
+# Confluent's clients send the SASL extensions of their Kafka login under these names.
+HEADER_OF_EXTENSION: Final = {
+    "logicalCluster": "target-sr-cluster",
+    "identityPoolId": "Confluent-Identity-Pool-Id",
+}
+
+
+class RegistryOAuthConfig(OAuthConfig):
+    """Where a registry's bearer tokens come from: a token endpoint, or `token`."""
+
+    extensions: dict[str, str] = Field(
+        {}, description="logicalCluster and identityPoolId, for Confluent Cloud"
+    )
+
+    @field_validator("extensions")
+    @classmethod
+    def _check_names(cls, extensions: dict[str, str]) -> dict[str, str]:
+        if extensions.keys() - HEADER_OF_EXTENSION.keys():
+            raise ValueError(f"a registry takes only {' and '.join(HEADER_OF_EXTENSION)}")
+        return extensions
+
+    @property
+    def is_given(self) -> bool:
+        """Whether anything is set."""
+        return self != RegistryOAuthConfig()
 
 
 class SchemaRegistryConfig(Section):
     """The region's Schema Registry."""
 
-    key: ClassVar[str] = "mirror.schema_registry"
+    section: ClassVar[str] = "mirror.schema_registry"
 
     url: str | None = Field(
         None,
@@ -27,8 +50,11 @@ class SchemaRegistryConfig(Section):
         "topics with schema_ids: true, here or in other regions",
     )
     ca: Path | None = Field(None, description="CA certificate file; none: the system's")
+    cert: Path | None = Field(None, description="client certificate, for mutual TLS")
+    key: Path | None = Field(None, description="its key, without a password")
     username: str | None = Field(None, description="user name for basic authentication")
     password: SecretConfig = SecretConfig()
+    oauth: RegistryOAuthConfig = RegistryOAuthConfig()
 
     @field_validator("url")
     @classmethod
@@ -39,26 +65,22 @@ class SchemaRegistryConfig(Section):
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
-        if (self.username is None) == self.password.is_given:
-            missing = "username" if self.username is None else "password"
-            remedy = "give username and password, or neither"
-            yield ConfigError(f"{self.key}.{missing}", None, remedy)
+        for name, is_wrong, remedy in self._checks():
+            if is_wrong:
+                yield ConfigError(f"{self.section}.{name}", None, remedy)
 
-    def registry(self) -> Registry | None:
-        """Return how to reach it, if there is one.
-
-        Raises:
-            ConfigError: A file or the password cannot be used.
-        """
-        if self.url is None:
-            return None
-        auth = None
-        if self.username is not None:
-            password = self.password.read(f"{self.key}.password")
-            auth = BasicAuth(self.username, password)
-        try:
-            context = ssl.create_default_context(cafile=self.ca)
-        except (OSError, ValueError) as error:
-            remedy = f"give a readable PEM file ({error})"
-            raise ConfigError(f"{self.key}.ca", str(self.ca), remedy) from error
-        return Registry(self.url, auth, context)
+    def _checks(self) -> Iterator[tuple[str, object, str]]:
+        oauth, has_user = self.oauth, self.username is not None
+        missing = "password" if has_user else "username"
+        yield missing, has_user != self.password.is_given, "give username and password, or neither"
+        yield "username", has_user and oauth.is_given, "give either it or oauth"
+        yield "key", (self.cert is None) != (self.key is None), "give cert and key"
+        is_plain = (self.url or "").startswith("http://")
+        yield "url", self.cert and is_plain, "a client certificate needs https://"
+        is_unclear = oauth.is_given and bool(oauth.token_url) == oauth.token.is_given
+        yield "oauth.token_url", is_unclear, "give either token_url or token"
+        if oauth.token_url and not is_unclear:
+            yield "oauth.client_id", not oauth.client_id, "the token endpoint needs it"
+            yield "oauth.client_secret", not oauth.client_secret.is_given, "give env or file"
+        store = oauth.truststore
+        yield "oauth.truststore.pem", store.path and store.pem.is_given, "give either path or pem"

@@ -10,7 +10,7 @@ from dwcp.config.schema_registry import SchemaRegistryConfig
 class StateRegistryConfig(SchemaRegistryConfig):
     """Where DWCP registers its own schemas, and looks up the ids in `dwcp.state`."""
 
-    key: ClassVar[str] = "state.schema_registry"
+    section: ClassVar[str] = "state.schema_registry"
 
     url: str | None = Field(
         None,

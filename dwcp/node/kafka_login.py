@@ -26,7 +26,7 @@ def rotating_context(name: str, client: KafkaClientConfig) -> RotatingContext:
     """Return `ssl_context`; `name` is the section's. Raises ConfigError."""
     context = RotatingContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = client.check_hostname
-    context.current = _current(name, tls_inputs(client), lambda: broker_context(name, client))
+    context.current = reloading(name, tls_inputs(client), lambda: broker_context(name, client))
     return context
 
 
@@ -35,7 +35,7 @@ def sasl_settings(name: str, client: KafkaClientConfig, bootstrap: str) -> dict[
     check_login_extra(name, client)
     match client.sasl_mechanism:
         case "OAUTHBEARER":
-            tokens = _oauth_tokens(f"{name}.oauth", client.oauth)
+            tokens = oauth_tokens(f"{name}.oauth", client.oauth)
         case "AWS_MSK_IAM":  # MSK takes its signed requests as bearer tokens
             tokens = _msk_tokens(f"{name}.aws", client.aws, bootstrap)
         case "GSSAPI":
@@ -54,7 +54,8 @@ def sasl_settings(name: str, client: KafkaClientConfig, bootstrap: str) -> dict[
     return {"sasl_mechanism": "OAUTHBEARER", "sasl_oauth_token_provider": tokens}
 
 
-def _oauth_tokens(name: str, oauth: OAuthConfig) -> Tokens:
+def oauth_tokens(name: str, oauth: OAuthConfig) -> Tokens:
+    """Return the tokens of a section `oauth`, called `name`. Raises ConfigError."""
     if oauth.token_url is None:
         return GivenTokens(_secret(f"{name}.token", oauth.token), oauth.extensions)
     parameters = {"scope": oauth.scope, "audience": oauth.audience}
@@ -62,7 +63,7 @@ def _oauth_tokens(name: str, oauth: OAuthConfig) -> Tokens:
         oauth.token_url,
         oauth.client_id or "",
         _secret(f"{name}.client_secret", oauth.client_secret),
-        _current(name, tls_inputs(oauth), lambda: trusting_context(name, oauth)),
+        reloading(name, tls_inputs(oauth), lambda: trusting_context(name, oauth)),
         {key: value for key, value in parameters.items() if value},
         oauth.urlencode,
     )
@@ -79,11 +80,12 @@ def _msk_tokens(name: str, aws: AwsConfig, bootstrap: str) -> Tokens:
 
 
 def _secret(name: str, secret: SecretConfig) -> Callable[[], str]:
-    return _current(name, [secret], lambda: secret.read(name))
+    return reloading(name, [secret], lambda: secret.read(name))
 
 
-def _current(
+def reloading(
     name: str, inputs: Iterable[Path | SecretConfig], load: Callable[[], T]
 ) -> Callable[[], T]:
+    """Return a function that gives what `load` made, made anew if one of the files changed."""
     paths = (part if isinstance(part, Path) else part.file for part in inputs)
     return Reloaded(name, [*filter(None, paths)], load).get

@@ -7,6 +7,7 @@ from typing import Any
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import Log
 from dwcp.config.region import RegionConfig
+from dwcp.node.registry_login import registry_of
 from streams.app import nodes
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import publish_switch
@@ -22,7 +23,7 @@ def make_mirror(config: RegionConfig, log_: Log, peers: dict[str, Any]) -> Mirro
             config.encryption.withheld, is_replicated=config.state.replicated
         ),
         always=(KEYS_TOPIC,) if config.encryption.keys else (),
-        registry=config.mirror.schema_registry.registry(),
+        registry=registry_of(config.mirror.schema_registry),
         node=config.node_name,
         group_id=config.group.id,
     )

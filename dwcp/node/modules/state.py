@@ -11,6 +11,7 @@ import structlog
 from connectors.producer import ProducerSettings, StateProducer
 from dwcp.node.merges import load_merges
 from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.registry_login import registry_of
 from dwcp.node.tasks import add_task
 from streams import topics
 from streams.app import follow_assignment
@@ -60,7 +61,7 @@ class StateModule(Module):
             replica.opened = self.encryption.open_value
         self.steward = PartitionOwnership(replica, self._on_moved, node.fail)
         self._merged = MergedTopic(replica, node.log, node.fail)
-        if registry := config.state.schema_registry.registry():
+        if registry := registry_of(config.state.schema_registry):
             ids = replica.conversions.ids = SchemaIds(registry)
             if config.state.merged_framing == "confluent":
                 self._merged.encode = ids.frame_merged

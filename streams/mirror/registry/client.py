@@ -4,9 +4,9 @@ import json
 import re
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, Protocol
 from urllib.parse import quote, unquote
 from uuid import UUID
 
@@ -23,6 +23,17 @@ _ID_MAX: Final = (1 << 31) - 1
 _INCOMPATIBLE: Final = 409
 _WRITTEN: Final = ("schema", "schemaType", "metadata", "ruleSet")  # all but the first are optional
 _DEFAULT_CONTEXT: Final = "."
+_VERSION_PROPERTY: Final = "confluent:version"
+
+
+class BearerTokens(Protocol):
+    """Where a registry's tokens come from."""
+
+    async def token(self) -> str:
+        """Return a valid one; raises `SchemaRegistryError`."""
+
+    def forget(self, token: str) -> None:
+        """Take note that the registry refused one."""
 
 
 @dataclass(frozen=True)
@@ -34,12 +45,16 @@ class Registry:
     Attributes:
         url: What stands before `/subjects`; it may end in `/contexts/NAME`.
         auth: Name and password, if it asks.
-        context: How to encrypt; None: as the system does.
+        context: Returns how to encrypt now; None: as the system does.
+        tokens: If it asks for bearer tokens.
+        headers: Sent with every request.
     """
 
     url: str
     auth: aiohttp.BasicAuth | None = None
-    context: ssl.SSLContext | None = None
+    context: Callable[[], ssl.SSLContext] | None = None
+    tokens: BearerTokens | None = None
+    headers: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     async def read(self, subject: str, number: int) -> list[str] | None:
         """Return a schema behind all that it refers to, as JSON texts.
@@ -121,6 +136,8 @@ class Registry:
         for one in map(json.loads, versions):
             subject = rename(one["subject"])
             body = {name: one[name] for name in _WRITTEN if one.get(name)}
+            # Confluent's registry stores its own version there, and then does not find ours.
+            (body.get("metadata", {}).get("properties") or {}).pop(_VERSION_PROPERTY, None)
             if one.get("references"):
                 body["references"] = [
                     {
@@ -178,13 +195,18 @@ class Registry:
         """Ask, and return the answer; None if it is the error with the code `but`."""
         url = URL(self.url.rstrip("/") + path, encoded=True)
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
+        token = await self.tokens.token() if self.tokens else ""
+        headers = {**self.headers, **({"Authorization": f"Bearer {token}"} if token else {})}
+        context = self.context() if self.context else True
         try:
             async with (
-                aiohttp.ClientSession(auth=self.auth, timeout=timeout) as session,
-                session.request(method, url, json=body, ssl=self.context or True) as response,
+                aiohttp.ClientSession(auth=self.auth, headers=headers, timeout=timeout) as session,
+                session.request(method, url, json=body, ssl=context) as response,
             ):
-                answer = await response.json(content_type=None)
                 status = response.status
+                if self.tokens and status == HTTPStatus.UNAUTHORIZED:
+                    self.tokens.forget(token)
+                answer = await _answer_of(response)
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
             raise SchemaRegistryError(f"{url}: {type(error).__name__} {error}") from error
         if status == HTTPStatus.OK:
@@ -193,8 +215,18 @@ class Registry:
         code, text = problem.get("error_code"), problem.get("message", "")
         if but and but in (code, status):
             return None
-        shown = " ".join(str(text).split())[:TEXT_MAX]
-        raise SchemaRegistryError(f"{url}: {status} {shown}")
+        shown = str(text).replace(token, "***") if token else str(text)
+        raise SchemaRegistryError(f"{url}: {status} {' '.join(shown.split())[:TEXT_MAX]}")
+
+
+async def _answer_of(response: aiohttp.ClientResponse) -> Any:
+    """A gateway in front of a registry refuses a login with a page, not with JSON."""
+    try:
+        return await response.json(content_type=None)
+    except ValueError:
+        if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            raise
+        return {"message": response.reason}
 
 
 def _quoted(subject: str) -> str:

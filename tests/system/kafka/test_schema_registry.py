@@ -18,6 +18,7 @@ from streams.mirror.registry.schema_translator import SchemaTranslator, describe
 from streams.mirror.rules.rule import Rule
 
 RULES = {"domainRules": [{"name": "encrypt", "kind": "TRANSFORM", "type": "ENCRYPT"}]}
+VERSION = "confluent:version"
 LOOKS_FRAMED = b"\0\0\0\0\x01 but is plain Avro"
 
 
@@ -69,9 +70,14 @@ class MockRegistry:
                 (subject, versions), body = self.of_subject(context, subject), await request.json()
                 # As a real registry, it makes no new version of a schema that the subject has.
                 same = (each for each in versions if body.items() <= each.items())
-                answer = {"id": (next(same, None) or self.add(subject, **body))["id"]}
+                stored = next(same, None) or self.add(subject, **body)
+                if VERSION in (properties := stored.get("metadata", {}).get("properties", {})):
+                    properties[VERSION] = str(stored["version"])
+                answer = {"id": stored["id"]}
             case "POST", "subjects", subject:
                 last = self.of_subject(context, subject)[1][-1]
+                if (await request.json()).get("metadata") != last.get("metadata"):
+                    return web.json_response({"error_code": 40403}, status=404)
                 answer = {name: last[name] for name in last.keys() - self.hidden_fields}
         return web.json_response(answer)
 
@@ -152,6 +158,18 @@ async def test_metadata_and_rules_arrive(registries):
     await mirrored(source.url, target.url, NewRecord(None, framed(order)))
 
     assert contract.items() <= target.schemas[0].items()
+
+
+async def test_the_source_s_version_is_left_out_of_the_metadata(registries):
+    source, target = registries
+    source.add("orders-value", schema="never mirrored")
+    metadata = {"properties": {VERSION: "2", "owner": "sales"}}
+    record = NewRecord(None, framed(source.add("orders-value", schema="order", metadata=metadata)))
+
+    for _ in range(2):  # as after a restart
+        await mirrored(source.url, target.url, record)
+
+    assert [each["metadata"] for each in target.schemas] == [{"properties": {"owner": "sales"}}]
 
 
 async def test_guids_in_headers_become_the_target_s(registries):
