@@ -2,14 +2,13 @@
 
 import os
 from functools import partial
-from pathlib import Path
 from unittest.mock import patch
 
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from connectors.embedded.jars import ensure_jars, read_pins
 from tests.harness.kafka import kafka_broker
+from tests.harness.kafka_versions import CHOSEN_KAFKA, jars_of
 
 __all__ = ["kafka_broker"]
 pytest_plugins = ["tests.harness.isolation", "tests.harness.skips"]
@@ -37,7 +36,5 @@ def pytest_configure() -> None:
         size = 9_000 // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
         first = 10_000 + size * int(worker.removeprefix("gw"))
         patch("connectors.embedded.host._PORTS", (first, first + size)).start()
-    if list_path := os.environ.get("KAFKA_JARS"):
-        path = Path(list_path).resolve()  # brokers run in folders of their own
-        fetch = partial(ensure_jars, path.with_suffix(""), pins=read_pins(path.read_text()))
-        patch("connectors.embedded.launch.ensure_jars", fetch).start()
+    if CHOSEN_KAFKA:
+        patch("connectors.embedded.launch.ensure_jars", partial(jars_of, CHOSEN_KAFKA)).start()

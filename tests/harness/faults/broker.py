@@ -16,7 +16,8 @@ class FrontedBroker:
         direct_bootstrap: Passes the proxy by: for whoever checks.
     """
 
-    def __init__(self, folder, settings=None):
+    def __init__(self, folder, settings=None, *, version=None):
+        self._version = version
         self.folder, self._settings, self._port = folder, settings or {}, free_port()
         self._direct_port = free_port()
         self.direct_bootstrap = f"{LOOPBACK}:{self._direct_port}"
@@ -28,7 +29,9 @@ class FrontedBroker:
         port = await self.proxy.start()
         self.bootstrap = f"{LOOPBACK}:{port}"
         settings = front(self._port, port) | self._settings
-        self.broker = new_broker(self.folder, settings, port=self._direct_port)
+        self.broker = new_broker(
+            self.folder, settings, port=self._direct_port, version=self._version
+        )
         await self.broker.start()
 
     async def stop(self):

@@ -1,6 +1,7 @@
 """The layer of the fault proxy that delays, drops and cuts single requests of Kafka's.
 
-The broker has to advertise the proxy's port. Any thread may inject a `Fault`.
+It can also cap their versions. The broker has to advertise the proxy's port. Any thread may inject
+a `Fault`.
 """
 
 import asyncio
@@ -9,23 +10,12 @@ import enum
 from dataclasses import dataclass
 
 from connectors.embedded.host import LOOPBACK, free_port
+from tests.harness.faults.api_versions import QUERY, Api, announced, announcement, shared
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.relays import serving
 from tests.harness.waiting import pause_s, until
 
 FIRST_FLEXIBLE_PRODUCE = 9
-
-
-class Api(enum.IntEnum):
-    PRODUCE = 0
-    FETCH = 1
-    LIST_OFFSETS = 2
-    METADATA = 3
-    FIND_COORDINATOR = 10
-    INIT_PRODUCER_ID = 22
-    OFFSET_FOR_LEADER_EPOCH = 23
-    ADD_PARTITIONS_TO_TXN = 24
-    END_TXN = 26
 
 
 class Action(enum.Enum):
@@ -77,6 +67,8 @@ class KafkaProxy(FaultyLink):
         self._broker_port = broker_port
         self._faults = []
         self._held = []
+        self._profile = None
+        self._beyond_profile = set()
         self._transactions = {}  # the last AddPartitionsToTxn of each transactional id
         self._serving = contextlib.AsyncExitStack()
 
@@ -97,6 +89,19 @@ class KafkaProxy(FaultyLink):
         finally:
             self._faults.remove(fault)
 
+    @contextlib.contextmanager
+    def capped(self, profile):
+        """Announce only a profile of `api_versions` during the block, and fail on other requests.
+
+        Clients ask for versions when they connect: start them inside the block.
+        """
+        self._profile, self._beyond_profile = profile, set()
+        try:
+            yield
+        finally:
+            self._profile = None
+            assert not self._beyond_profile, f"not announced: {sorted(self._beyond_profile)}"
+
     async def _serve(self, reader, writer):
         """Handle one request at a time, as a broker does."""
         self.accepted_count += 1
@@ -104,14 +109,30 @@ class KafkaProxy(FaultyLink):
             async with self._upstream() as exchange:
                 while True:
                     request = await _read_frame(reader)
+                    if not self._is_announced(request):
+                        return  # as a broker does
                     fault = self._fault_for(request)
                     if fault and not await self._apply(fault, request, reader):
                         return
-                    response = await exchange(request)
+                    if (profile := self._profile) and _api(request) == Api.API_VERSIONS:
+                        profile = shared(profile, announced(await exchange(QUERY)))
+                        response = announcement(profile, request)
+                    else:
+                        response = await exchange(request)
                     if fault and fault.action is Action.CUT_RESPONSE:
                         return
                     writer.write(response)
                     await writer.drain()
+
+    def _is_announced(self, request):
+        api, version = _api(request), int.from_bytes(request[6:8])
+        if (profile := self._profile) is None or api == Api.API_VERSIONS:  # asked before any answer
+            return True
+        oldest, newest = profile.get(api, (0, -1))
+        if not (is_announced := oldest <= version <= newest):
+            name = next((known.name for known in Api if known == api), f"API {api}")
+            self._beyond_profile.add(f"{name} v{version}")
+        return is_announced
 
     async def _apply(self, fault, request, client):
         """Return whether to forward the request."""
@@ -131,7 +152,7 @@ class KafkaProxy(FaultyLink):
         return fault.action not in (Action.DROP, Action.HOLD, Action.CUT)
 
     def _fault_for(self, request):
-        api, content = int.from_bytes(request[4:6]), request
+        api, content = _api(request), request
         if api == Api.ADD_PARTITIONS_TO_TXN:
             self._transactions[_transactional_id(request)] = request
         elif api == Api.END_TXN:
@@ -153,6 +174,10 @@ class KafkaProxy(FaultyLink):
 async def _read_frame(reader):
     size = await reader.readexactly(4)
     return size + await reader.readexactly(int.from_bytes(size))
+
+
+def _api(request):
+    return int.from_bytes(request[4:6])
 
 
 def _topic_field(topic, request):

@@ -8,6 +8,7 @@ import traceback
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from fnmatch import fnmatchcase
+from functools import partial
 from pathlib import Path
 
 import click
@@ -25,15 +26,18 @@ from tests.soak.mirror_faults.run import submit_all
 @click.option("--cases", default="*", help="Pattern of the fixed cases to run; '' for none.")
 @click.option("--jobs", default=28, help="How many run at once; a node takes 32 requests.")
 @click.option("--release", help="Run the nodes from this commit instead of the working tree.")
+@click.option("--source-kafka", help="Run the source on this Kafka with ZooKeeper, such as 2.8.2.")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
-def main(sequences, seed, cases, jobs, release, as_json):
+def main(sequences, seed, cases, jobs, as_json, **versions):
     """Check that each copy equals its source, or that status says why not. Exit code 1 if not."""
     folder, began = Path(tempfile.mkdtemp(prefix="dwcp-faults-")), time.monotonic()
     case_names = [name for name in CASES if fnmatchcase(name, cases)]
     outcomes, failed = Counter(silent_differences=0), []
     click.echo(f"logs: {folder} (kept if anything fails)", err=True)
+    brokers = partial(make_broker, source_version=versions["source_kafka"])
+    release = versions["release"]
     with (
-        running_regions(folder, node_count=2, make_broker=make_broker, release=release) as cluster,
+        running_regions(folder, node_count=2, make_broker=brokers, release=release) as cluster,
         ThreadPoolExecutor(jobs) as pool,
     ):
         regions = RegionPair(cluster)

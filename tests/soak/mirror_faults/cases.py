@@ -25,11 +25,12 @@ def case(function):
     return function
 
 
-def make_broker(region):
+def make_broker(region, source_version=None):
     """The target's broker refuses a `min.compaction.lag.ms` of more than a day."""
+    if region.name == SOURCE:
+        return FrontedBroker(region.folder / "kafka", EAGER_CLEANER, version=source_version)
     limit = {"log.cleaner.max.compaction.lag.ms": str(DAY_MS)}
-    settings = EAGER_CLEANER | (limit if region.name == TARGET else {})
-    return FrontedBroker(region.folder / "kafka", settings)
+    return FrontedBroker(region.folder / "kafka", EAGER_CLEANER | limit)
 
 
 def numbered(stem, count):

@@ -1,0 +1,35 @@
+"""The jars of other versions of Kafka than the embedded one."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from connectors.embedded.host import cache_folder
+from connectors.embedded.jars import ensure_jars, read_pins
+
+OLD_KAFKA = "2.8.2"
+"""The version that CI runs besides the embedded one; a lock file beside this one pins its jars."""
+CHOSEN_KAFKA = os.environ.get("DWCP_TEST_KAFKA")
+"""The version that `make test-kafka` gives to all brokers."""
+_LOG_BACK_END = "org.apache.logging.log4j:log4j-slf4j-impl:2.24.3"
+_ZOOKEEPER = "org.apache.zookeeper:zookeeper:3.5.9"
+
+
+def as_numbers(version):
+    return tuple(map(int, version.split(".")))
+
+
+def jars_of(version, **options):
+    """Return a version's jars, fetched on first use; `options` are those of `ensure_jars`."""
+    name = f"kafka-{version}"
+    if not (lock := Path(__file__).with_name(f"{name}.lock")).exists():
+        lock = cache_folder() / f"{name}.jars"
+    if not lock.exists():
+        lock.parent.mkdir(parents=True, exist_ok=True)
+        wanted = [f"org.apache.kafka:kafka_2.13:{version}", _LOG_BACK_END]
+        if as_numbers(version) < (2, 4):  # whose ZooKeeper 3.4 resolves no address on our Java
+            wanted[:1] = [f"org.apache.kafka:kafka_2.12:{version}", _ZOOKEEPER]
+        subprocess.run([sys.executable, "-m", "connectors.embedded.pin", lock, *wanted], check=True)
+    pins = read_pins(lock.read_text("ascii"))
+    return ensure_jars(cache_folder() / f"test-{name}", pins=pins, **options)
