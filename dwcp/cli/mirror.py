@@ -104,6 +104,12 @@ Examples:
     help="If the source deletes records before they are copied: stop the partition (default), or "
     "continue at the oldest record, with a warning.",
 )
+@click.option(
+    "--no-transactions",
+    is_flag=True,
+    help="Write at least once, without commit markers: for a Kafka that has no transactions, or a "
+    "reader such as Debezium's schema history.",
+)
 @click.option("--follow-acls", is_flag=True, help="Copy the source topic's read ACLs.")
 @click.option(
     "--schema-ids",
@@ -123,6 +129,8 @@ def add(
             del options[name]  # a node of release 0.1.0 refuses the field
     if options["on_overrun"] != "continue":
         del options["on_overrun"]  # so does one of 0.2.0
+    if options.pop("no_transactions"):
+        options["transactions"] = False
     rule = {"topic": topic, "from": source, "to": target, **options}
     found = asyncio.run(post_json(region_url(target, url), "/mirror", rule, access))
     if as_json:
@@ -278,6 +286,8 @@ def _options(rule: dict[str, Any]) -> list[str]:
     for name, default in defaults.items():
         if rule.get(name, default) != default:
             values.append(f"{name.replace('_', '-')} {rule[name]}")
+    if not rule.get("transactions", True):
+        values.append("no-transactions")
     return [name.replace("_", "-") for name in switches if rule.get(name)] + limit + values
 
 

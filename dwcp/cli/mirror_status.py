@@ -15,6 +15,7 @@ REASONS_SHOWN: Final = 3  # of one topic and cause: a broker's outage gives one 
 OFFSETS_SHOWN: Final = 12
 GROUPS_SHOWN: Final = 20  # of those with the same reason
 _COLOURS: Final = {"up": "green", "catching up": "yellow", "starting": "yellow", "paused": "yellow"}
+_DELIVERY: Final = {True: "exactly once", False: "at least once", None: "unknown"}
 
 Row = dict[str, Any]
 
@@ -36,13 +37,15 @@ def join_ends(answers: list[dict[str, Any]]) -> list[Row]:
 
 def show_rows(rows: list[Row]) -> None:
     """Print the table, then every cause and warning."""
-    table = Table("state", "topic", "from", "to", box=None)
+    has_modes = any(row.get("transactions") is False for row in rows)
+    table = Table("state", "topic", "from", "to", *["delivery"] * has_modes, box=None)
     for name in ("lag", "catch-up", "records since restart"):
         table.add_column(name, justify="right")
     for row in sorted(rows, key=lambda row: (row["state"] == "up", row["topic"])):
         state = styled(row["state"], _COLOURS.get(row["state"], "red"))
         numbers = (_lag(row), _catch_up(row), f"{row['records']:,}")
-        table.add_row(state, row["topic"], row["from"], row["to"], *numbers)
+        mode = [_DELIVERY[row.get("transactions")]] if has_modes else []
+        table.add_row(state, row["topic"], row["from"], row["to"], *mode, *numbers)
     console.print(table)
     counts = Counter(row["topic"] for row in rows)
     for row in rows:

@@ -20,6 +20,15 @@ POLL_S: Final = 1.0
 RUN_OFFSETS: Final = 10_000
 _START: Final = itemgetter("topic", "partition", "from_offset", "target_from")
 _END: Final = itemgetter("topic", "partition", "to_offset", "target_to")
+_RANGE_FIELDS: Final = (
+    "topic",
+    "target",
+    "partition",
+    "from_offset",
+    "to_offset",
+    "target_from",
+    "target_to",
+)
 _FAULTS: Final = ("different", "known_differences", "not_copied", "silent")
 _STALLED: Final = ("stopped", "down", "waiting")
 
@@ -120,10 +129,29 @@ async def _verify(
     runs = _runs(plan["ranges"])
     for run in track(runs, "comparing", console=progress_console, transient=True, disable=is_quiet):
         await compare(run)
+    result |= await _without_repeats(result, plan, source, url, access)
     result |= {"not_copied": [*_not_copied(plan, ends)], "silent": plan.get("silent", [])}
     result |= _before_the_ranges(plan.get("partitions", ()))
     has_faults = any(result[name] for name in _FAULTS)
     return result | {"ok": (bool(result["records"]) or _is_purged(plan, ends)) and not has_faults}
+
+
+async def _without_repeats(
+    result: Json, plan: Json, source: str, url: str, access: NodeAccess
+) -> Json:
+    """Accept the ranges that differ only by repeats, if they were written at least once."""
+    records, repeated, different = result["records"], 0, []
+    for range_ in result["different"]:
+        count = None
+        # This compares record by record, which needs the link.
+        if range_.get("may_repeat") and plan.get("source") is not None:
+            fields = {name: range_[name] for name in _RANGE_FIELDS} | {"from": source}
+            count = (await get_json(url, f"/mirror/repeats?{urlencode(fields)}", access))["repeats"]
+        if count:
+            records, repeated = records + range_["source"][0], repeated + count
+        else:
+            different.append(range_)
+    return {"records": records, "repeated": repeated, "different": different}
 
 
 def _is_purged(plan: Json, ends: dict[tuple[str, int], Json]) -> bool:
@@ -235,6 +263,10 @@ def _lines(result: Json) -> Iterator[str]:
         yield f"{name}: {count} offsets are not copied yet ({status})"
     for node in result["silent"]:
         yield f"node {node} did not answer: its partitions were not compared"
+    yield f"{result['topic']}: {_summary(result)}"
+
+
+def _summary(result: Json) -> str:
     text = f"{result['records']:,} records are the same"
     if result["different"] or result["known_differences"]:
         text += ", but others differ"
@@ -244,6 +276,10 @@ def _lines(result: Json) -> Iterator[str]:
         text = "no records to compare: see `dwcp mirror status`"
     elif result["not_copied"]:
         text += ", but the copy is incomplete"
+    if result.get("repeated"):
+        text += (
+            f"; the copy also has {result['repeated']:,} repeats, as it is written at least once"
+        )
     if result["gone"]:
         text += f"; {result['gone']} ranges skipped: deleted by retention"
-    yield f"{result['topic']}: {text}"
+    return text

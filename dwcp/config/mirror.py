@@ -48,6 +48,7 @@ class MirroredTopic(Section):
     exclude_settings: tuple[str, ...] = ()
     literal_acls: bool = False
     on_overrun: str = "stop"
+    transactions: bool = True
 
     @field_validator("at", mode="before")
     @classmethod

@@ -28,6 +28,7 @@ _IDENTITY_POLICIES: Final = (
     "com.amazonaws.kafka.samples.CustomMM2ReplicationPolicy",
 )
 _AIMED_AT_RESERVED: Final = re.compile(r"(^|[|(^:])(__|dwcp(\\?\.|[|)]\S*\.))")
+_WITHOUT_TRANSACTIONS: Final = "dwcp.topics.without.transactions"  # MirrorMaker ignores it
 
 
 class FlowTranslator:
@@ -72,6 +73,28 @@ class FlowTranslator:
                 "as in MirrorMaker, a name that has the target's alias as a part before a "
                 "separator counts as its mirror topic, and is skipped"
             )
+        return self._without_transactions(rules, options)
+
+    def _without_transactions(
+        self, rules: list[dict[str, Any]], options: dict[str, Any]
+    ) -> list[dict[str, Any]]:
+        """Change the rules of the topics that DWCP's own key lists; it selects no further ones."""
+        key, mode = _WITHOUT_TRANSACTIONS, {"transactions": False}
+        items = name_patterns(self._settings, key, kind="topic")
+        if ".*" in items:
+            return [rule | mode for rule in rules]
+        for item in items:
+            name = item.replace("\\.", ".")
+            is_name = re.fullmatch(r"[A-Za-z0-9._-]+", name)
+            if any(rule["topic"] == item for rule in rules):
+                rules = [_within(rule, item, mode) for rule in rules]
+            elif is_name and any(_pattern_of(rule).matches(name) for rule in rules):
+                others = [rule for rule in rules if rule["topic"] != name]
+                rules = [*others, {"topic": name, **options, **mode}]
+            elif is_name:
+                self._settings.warn(key, f"{name} is not among the mirrored topics")
+            else:
+                self._settings.refuse(key, f"give names, .* or items of topics: add {item} there")
         return rules
 
     def _warn_if_skipped(self, pattern: str, exclude: list[str]) -> bool:
@@ -102,7 +125,7 @@ class FlowTranslator:
             return rules
         separator = _escaped(self._separator)
         pattern = f".+{separator}heartbeats"
-        relay = {
+        relay: dict[str, Any] = {
             "topic": pattern,
             "regex": True,
             "exclude": [f"(.*{separator})?{_escaped(self._target_alias)}{separator}.+"],
@@ -116,7 +139,10 @@ class FlowTranslator:
             for rule in rules
             if rule["topic"] != pattern
         ]
-        return [*others, {name: value for name, value in relay.items() if value}]
+        relay = {name: value for name, value in relay.items() if value}
+        if ".*" in self._settings.items(_WITHOUT_TRANSACTIONS, ""):
+            relay["transactions"] = False
+        return [*others, relay]
 
     @property
     def has_heartbeats(self) -> bool:
@@ -265,6 +291,21 @@ class FlowTranslator:
             return value
         self._settings.refuse(name, f"{shown(value)} cannot be part of a topic name")
         return default
+
+
+def _pattern_of(rule: dict[str, Any]) -> Pattern:
+    return Pattern(rule["topic"], rule.get("regex", False), (*rule.get("exclude", ()),))
+
+
+def _within(rule: dict[str, Any], item: str, mode: dict[str, Any]) -> dict[str, Any]:
+    """Give a rule a mode if `item` covers it; any other pattern leaves those topics to `item`."""
+    is_pattern = "regex" in rule
+    if rule["topic"] == item or (
+        not is_pattern and Pattern(item, regex=True).matches(rule["topic"])
+    ):
+        return rule | mode
+    is_other_mode = is_pattern and "transactions" not in rule
+    return rule | {"exclude": [*rule["exclude"], item]} if is_other_mode else rule
 
 
 def _escaped(name: str) -> str:

@@ -92,7 +92,8 @@ class Mirror:
         self.marks = MarkStore(view, self.rules)
         self._acls = AclStore(log_, view)
         self._workload = Workload(log_, settings.partition_count, selection, self.rules, view)
-        stores = self._stores = PositionStores(log_, region, self._workload)
+        stores = PositionStores(log_, region, self._workload, self.rules.wants_transactions)
+        self._stores = stores
 
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
@@ -212,6 +213,7 @@ class Mirror:
         """Follow a rebalance of the region's consumer group."""
         self.rule_store.has_old_nodes = bool(assignment.partitions) and not assignment.capabilities
         self._workload.assign(assignment)
+        self.rule_store.old_colleagues = self._workload.roster.old_nodes
         self._stores.revoke(assignment.confirm)
         for task in self._tasks.values():
             task.on_assignment()
@@ -291,6 +293,7 @@ class Mirror:
 
     def _on_rules(self) -> None:
         self.rule_store.log_new_overrides()
+        self._stores.follow_rules()
         for rule in self.rules.all():  # a lost source has a status, too
             self._task(rule.source)
         for task in self._tasks.values():

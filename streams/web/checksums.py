@@ -10,6 +10,8 @@ GET  /mirror/checksum         ?topic=TOPIC&partition=0&from_offset=0&to_offset=9
                               checksum of the records of a topic here; null: some are gone;
                               with &schema_ids=without, ids of schemas do not count;
                               with &region=REGION, of that region's topic, over the link
+GET  /mirror/repeats          ?from=REGION and the fields of a range with "may_repeat": how many
+                              repeats the copy has there; null: it differs in something else
 ============================  ==========================================================
 """
 
@@ -20,6 +22,7 @@ from aiohttp import web
 
 from schemas.errors import InvalidChangeError
 from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.inspection.pairing import count_repeats
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import QueryError
 from streams.web.server.forwarding import FORWARDED, Forwarder
@@ -68,6 +71,17 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
         result = await mirror.inspector.checksum(region, range_, without_ids=without_ids)
         return web.json_response({"sum": result, "region": region})
 
+    async def repeats(request: web.Request) -> web.Response:
+        def log_range(topic: str, *bounds: str) -> LogRange:
+            numbers = (_number(request, name) for name in ("partition", *bounds))
+            return LogRange(_text(request, topic), *numbers)
+
+        source = log_range("topic", "from_offset", "to_offset")
+        copy = log_range("target", "target_from", "target_to")
+        count = await count_repeats(mirror.inspector, _text(request, "from"), source, copy)
+        return web.json_response({"repeats": count})
+
+    app.router.add_get("/mirror/repeats", repeats)
     app.router.add_get("/mirror/ranges", ranges)
     app.router.add_get("/mirror/checksum", checksum)
 

@@ -9,6 +9,7 @@ from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.tasks import add_task, running
 from streams.app import follow_assignment
+from streams.audit import avoid_transactions
 from streams.mirror.routes.direct import DirectSource
 from streams.ownership.assignment import MIRROR, Member
 from streams.web.mirror import add_routes
@@ -22,6 +23,11 @@ class MirrorModule(Module):
     def __init__(self, node: Node) -> None:
         config = node.config
         self.mirror = make_mirror(config, node.log, node.peers.known)
+        rules = self.mirror.rules
+        if rules.configured and not any(
+            rules.wants_transactions(r.source) for r in rules.configured
+        ):
+            avoid_transactions(node.log)
         self._node = node
         self._roles = {MIRROR, str(self.mirror.label)}  # the label says what our file selects
         self._source_logs: list[KafkaLog] = []

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
-from streams.mirror.cutover.commit_markers import marker_notes
+from streams.mirror.cutover.commit_markers import promotion_notes
 from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.inspection.inspector import Inspector
@@ -97,7 +97,10 @@ async def promote(
             raise LogUnavailableError(f"{text} ({error}): {remedy}") from error
         result, pending = await report(), []  # a late producer may have written meanwhile
     result["warnings"] += acl_warnings((rules[name] for name in topics), inspector.region)
-    return result | {"notes": marker_notes(topics), "topics": topics, "promoted": not pending}
+    notes = promotion_notes(
+        {name: rules[name] for name in topics}, await reverser.positions(source)
+    )
+    return result | {"notes": notes, "topics": topics, "promoted": not pending}
 
 
 async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: Status) -> Json:

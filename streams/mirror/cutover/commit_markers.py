@@ -1,4 +1,4 @@
-"""What `promote` says about the commit marker at the end of each mirror partition.
+"""What `promote` says about commit markers, and about copies that were written without any.
 
 A marker takes an offset, but no consumer ever receives it. A reader that waits for a record at
 the last offset, instead of comparing its position with the end, therefore never finishes.
@@ -8,10 +8,34 @@ itself: only the operator knows what reads a topic.
 """
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+from connectors.log import TopicPartition
+from streams.mirror.positions.records import Position
+from streams.mirror.rules.rule import Rule
+
 _MAX_NAMED_TOPICS: Final = 3
+
+
+def promotion_notes(
+    rules: Mapping[str, Rule], positions: Mapping[TopicPartition, Position]
+) -> list[str]:
+    """Return the notes about promoted topics, given the rule of each."""
+    unfenced = {name for name, rule in rules.items() if not rule.transactions}
+    marked = rules.keys() - unfenced
+    for (name, _), position in positions.items():
+        if name in rules and position.is_at_least_once:
+            unfenced.add(name)
+        # A rule that has changed its mode leaves the last marker until it writes a record.
+        if name in rules and (end := position.target_end) and end.offset != position.next_target:
+            marked.add(name)
+    note = (
+        f"{_named(sorted(unfenced))}: written without transactions, so records may be there twice, "
+        "and Kafka cannot fence the writer. A node that hangs, or is cut off from Kafka, may still "
+        "append the records that it had in flight: stop it before you start producers"
+    )
+    return [*marker_notes(sorted(marked)), *([note] if unfenced else ())]
 
 
 def marker_notes(topics: Sequence[str]) -> list[str]:
@@ -22,18 +46,21 @@ def marker_notes(topics: Sequence[str]) -> list[str]:
     if not topics:
         return []
     histories = sorted({topic for topic in topics if _looks_like_schema_history(topic)})
-    suspects = ", ".join(histories[:_MAX_NAMED_TOPICS])
-    if len(histories) > _MAX_NAMED_TOPICS:
-        suspects += f" and {len(histories) - _MAX_NAMED_TOPICS} more"
-    hint = f"{suspects} may hold a Debezium schema history. " if histories else ""
+    hint = f"{_named(histories)} may hold a Debezium schema history. " if histories else ""
     argument = shlex.quote(histories[0]) if len(histories) == 1 else "TOPIC"
     note = (
         f"{hint}Mirror topics end in a commit marker, so a reader that waits for a record at the "
         "last offset never finishes, and Debezium cannot recover its schema history. After the "
         "promotion, append an empty entry to each schema history, and to no other topic: "
         f"`echo '{{}}' | kafka-console-producer.sh --bootstrap-server HOST:PORT --topic {argument}`"
+        ". A topic that is mirrored with --no-transactions needs no such entry"
     )
     return [note]
+
+
+def _named(topics: Sequence[str]) -> str:
+    more = len(topics) - _MAX_NAMED_TOPICS
+    return ", ".join(topics[:_MAX_NAMED_TOPICS]) + (f" and {more} more" if more > 0 else "")
 
 
 def _looks_like_schema_history(topic: str) -> bool:

@@ -36,7 +36,14 @@ from streams.mirror.translation.translator import (
 
 REACHES: Final = (100, 50_000)  # offsets before a position in which both logs are compared
 CONCURRENCY: Final = 4
-_KEPT_OPTIONS: Final = ("priority", "limit_mib_s", "schema_ids", "keep_retention", "on_overrun")
+_KEPT_OPTIONS: Final = (
+    "priority",
+    "limit_mib_s",
+    "schema_ids",
+    "keep_retention",
+    "on_overrun",
+    "transactions",
+)
 
 
 class Handover(NamedTuple):
@@ -329,7 +336,8 @@ class Reverser:
         # `ForeignRecords` usually means the records after the promotion, which do come home.
         unwarned = copy._replace(position=position._replace(warnings=()))
         foreign = await self._translator.first_foreign(unwarned, start, end)
-        if position.target_end and position.target_end.offset == end == start - 1:
+        has_marker = position.next_target != end
+        if has_marker and position.target_end and position.target_end.offset == end == start - 1:
             end = start  # retention has removed our commit marker, which is no loss
         seam = position.seam
         is_taken_over = seam is not None and (seam.before, seam.target) == (Before.MIRRORMAKER, end)

@@ -7,7 +7,8 @@ rule, a command asks each node to *settle*: to read the rule, finish its transac
 slots anew, which fences the nodes that have left the group.
 
 If a node does not confirm that, the command fences all writers of the source region. Its other
-topics pause until their writers have claimed again, and so have read the new rule.
+topics pause until their writers have claimed again, and so have read the new rule. A writer
+without transactions still finishes the write that it has begun.
 """
 
 import asyncio
@@ -83,10 +84,13 @@ class Settler:
 
     async def _fence(self, source: str) -> None:
         """A claim keeps writers from committing; a new epoch also refuses their late Produce."""
-        duty = self._stores.of(source).duty
+        own = self._stores.of(source)
+        duty = own.duty
         # Whole slots, so that each claim also takes its slot's transactional id.
         all_slots = Duty(duty.slot_count, frozenset(range(duty.slot_count)), "fence")
-        store = PositionStore(self._log, self._region, source, all_slots)
+        store = PositionStore(
+            self._log, self._region, source, all_slots, wants_transactions=own.wants_transactions
+        )
         for number in range(1, duty.share.total) if duty.share else ():
             await store.fence(share_writer(number))
         try:

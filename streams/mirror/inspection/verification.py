@@ -63,9 +63,11 @@ async def verification_plan(
             continue
         ranges = await equal_ranges(log_, store, tp, status.target)
         plan["partitions"].append(names | progress | _coverage(position, status, ranges))
+        options = {"schema_ids": rule.schema_ids}
+        if position.is_at_least_once:
+            options["may_repeat"] = True
         plan["ranges"] += [
-            names | {"schema_ids": rule.schema_ids, **dict(zip(_BOUNDS, bounds, strict=True))}
-            for bounds in ranges
+            names | options | dict(zip(_BOUNDS, bounds, strict=True)) for bounds in ranges
         ]
     return plan
 

@@ -236,7 +236,8 @@ class GroupCarrier:
             return
         committed = carried.commit.offset if carried.commit else 0
         is_at_end = stable - wanted <= NEAR_END if copy is None else wanted >= (copy.end or 0)
-        last = copy.map.spans[-1] if copy and copy.map.spans else None
+        has_marker = copy is not None and not copy.position.is_at_least_once
+        last = copy.map.spans[-1] if copy and has_marker and copy.map.spans else None
         if last and last.record_count and last.target_end == wanted == stable - 1:
             wanted = stable  # our last transaction is decided, so this is its marker
         elif may_read and (is_at_end or wanted < committed):

@@ -3,6 +3,7 @@
 This rests on both Kafkas as they are now, so it also catches what the offset map cannot know.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from typing import Final
 
@@ -55,6 +56,9 @@ async def _check(inspector: Inspector, region: str, carried: Carried) -> None:
         is_compacted=is_compacted,
     )
     carried.may_repeat = _repeats(carried, comparison, here, read)
+    if end_here is not None and copy and copy.position.is_at_least_once and not is_cut:
+        extra = _extra_copies(there, here, position_here, is_compacted=is_compacted)
+        carried.may_repeat = max(carried.may_repeat, extra)
     if comparison.missing and not (is_compacted and is_cut) and not carried.skipped:
         carried.skipped = len(comparison.missing)
         carried.error = (
@@ -92,6 +96,18 @@ def _repeats(carried: Carried, comparison: Comparison, here: Window, read: list[
     last_read = max(_common(read, leading), default=-1)
     seen = sum(record.offset <= last_read for record in leading)
     return held_back + max(seen, min(by_map, len(leading)))
+
+
+def _extra_copies(there: Window, here: Window, position: int, *, is_compacted: bool) -> int:
+    """Count the records from a position on that the copy has more often than its source."""
+    room = Counter(record.content for record in there.records)
+    count = 0
+    for record in here.records:
+        if is_compacted and record.content not in room:
+            room[record.content] = 1  # the source has dropped it
+        room[record.content] -= 1
+        count += record.offset >= position and room[record.content] < 0
+    return count
 
 
 def _common(records: Sequence[Digest], others: Sequence[Digest]) -> list[int]:

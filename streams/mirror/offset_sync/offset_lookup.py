@@ -168,6 +168,9 @@ class OffsetLookup:
         if await self._translator.first_foreign(copy, offset, end) is not None:
             reason = f"{copy.name} has later records that the source lacks"
             return TranslatedOffset(translated, reason=reason)
+        if copy.position.is_at_least_once and offset > (copy.position.next_target or 0):
+            reason = f"{copy.name} has no position for its last records: they may be read again"
+            return TranslatedOffset(translated, reason=reason)
         return TranslatedOffset(translated, is_exact, "" if is_exact else _COARSE)
 
     async def _locate(self, copy: Copy, offset: int, *, in_copy: bool) -> Located:

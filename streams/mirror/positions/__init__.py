@@ -23,4 +23,17 @@ of `dwcp.mirror`, its slot. Each record is mirrored exactly once because of thes
    an expelled node and its successor fence each other for ever. `PositionStore._open_writer`
 
 They hold while Kafka keeps what it has acknowledged. `target.checks` finds out when it has not.
+
+A rule without transactions gives up the first two, and is mirrored at least once because of these:
+
+8. A position is stored only after its records are acknowledged. So whichever writer stores the last
+   one, fenced or not, it passes no record that the copy lacks. `AtomicWriter.append_some`
+9. Before records are written, the stored position is the one that they continue, and says where
+   they will stand: `Position.next_target`. Otherwise a kill leaves records that nobody can place,
+   or that a later transactional writer takes for a sign of lost data. `Partition.next_write`
+10. What stands beyond `next_target` is compared with the source before a partition starts, and so
+    after each failed write. That only avoids repeats. `StartFinder._after_position`
+
+Its positions share the transactions of the source's other rules. Only if there is no such rule,
+or the cluster has no transactions, are they written without.
 """

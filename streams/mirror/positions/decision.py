@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from connectors.log import TopicPartition
+from connectors.log import EpochOffset, TopicPartition
 from streams.mirror.model.problems import BAD_RECORD, Cause, Problem
 from streams.mirror.model.seams import Seam
 from streams.mirror.protocol.units import EARLIEST, LATEST
@@ -16,6 +16,7 @@ class Decision(NamedTuple):
         accepts_any_end: It was about what the mirror partition holds.
         seam: To be stored with the position.
         lost_from: It passes an overrun that begins here.
+        target_end: It passes records that were copied without a position, and end here.
     """
 
     offset: int
@@ -23,6 +24,7 @@ class Decision(NamedTuple):
     accepts_any_end: bool = False
     seam: Seam | None = None
     lost_from: int | None = None
+    target_end: EpochOffset | None = None
 
     def past_overrun(self, purged_to: int | None) -> "Decision":
         """Go on in the same topic. A seam or a choice that is not stored yet stays part of it."""

@@ -115,15 +115,18 @@ class OffsetMap:
         self.increment_count += 1
         return True
 
-    def add_transaction(self, spans: Iterable[Span]) -> None:
-        """Note what one transaction wrote, and flag gaps that our marker does not explain."""
+    def add_transaction(self, spans: Iterable[Span], *, follows_marker: bool = True) -> None:
+        """Note what one transaction wrote, and flag gaps that our marker does not explain.
+
+        Even without a marker it begins a span: `verify` skips one whose start has expired.
+        """
         for number, span in enumerate(spans):
             if self.spans and span.source >= (last := self.spans[-1]).source_end:
-                markers = 1 if number == 0 and last.record_count else 0
+                markers = 1 if follows_marker and number == 0 and last.record_count else 0
                 if span.target > last.target_end + markers:
                     source = span.source if self._is_current else last.source_end
                     self._append(Span(source, source, last.target_end, 0))
-            self.add(span)
+            self.add(span, may_join=follows_marker or number > 0)
 
     def unexplained(self, copied_to: int) -> list[Hole]:
         """Return the flagged gaps, and the end of the copy if the map does not reach it."""
@@ -137,7 +140,7 @@ class OffsetMap:
             holes.append(Hole(last.source_end, copied_to, last.target_end, None))
         return holes
 
-    def add(self, span: Span) -> None:
+    def add(self, span: Span, *, may_join: bool = True) -> None:
         """Note what was written last; if either log went back to older offsets, begin anew."""
         self._is_current = True
         last = self.spans[-1] if self.spans else None
@@ -147,7 +150,7 @@ class OffsetMap:
             last.source_end,
             last.target_end,
         )
-        if last is not None and follows and last.is_exact and span.is_exact:
+        if last is not None and may_join and follows and last.is_exact and span.is_exact:
             count = last.record_count + span.record_count
             self.spans[-1] = Span(last.source, span.source_end, last.target, count)
             if self._unsaved:

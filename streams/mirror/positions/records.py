@@ -41,6 +41,8 @@ class Position(NamedTuple):
         caught_up_ms: When the copy last had no lag; 0 if unknown.
         warnings: What status keeps reporting about the copy.
         seam: Where mirroring began, unless at the start of both partitions.
+        next_target: Only while the copy is written without transactions, and until one writes to it
+            again: its end when this was stored. Later records may be copied already.
     """
 
     offset: int
@@ -51,11 +53,17 @@ class Position(NamedTuple):
     caught_up_ms: int = 0
     warnings: tuple[str, ...] = ()
     seam: Seam | None = None
+    next_target: int | None = None
 
     @property
     def ids(self) -> tuple[str, str]:
         """The ids of both topics."""
         return self.topic_id, self.target_id
+
+    @property
+    def is_at_least_once(self) -> bool:
+        """Whether the copy may hold repeats, and records beyond this position."""
+        return self.next_target is not None
 
     @property
     def standing(self) -> Standing:
@@ -85,7 +93,7 @@ def is_position_key(key: bytes) -> bool:
 
 def position_record(source: str, tp: TopicPartition, position: Position) -> NewRecord:
     """Encode a position."""
-    offset, topic_id, target_id, epoch, end, caught_up_ms, warnings, seam = position
+    offset, topic_id, target_id, epoch, end, caught_up_ms, warnings, seam, next_target = position
     # Formatted by hand: with thin traffic, this runs once for each mirrored record.
     value = b'{"offset": %d, "topic_id": %b, "target_id": %b}' % (
         offset,
@@ -100,6 +108,8 @@ def position_record(source: str, tp: TopicPartition, position: Position) -> NewR
     )
     if seam is not None:
         header = b'%b, "seam": %b}' % (header[:-1], _constant(seam))
+    if next_target is not None:
+        header = b'%b, "next_target": %d}' % (header[:-1], next_target)
     key = b"[%b, %b, %d]" % (_constant(source), _constant(tp[0]), tp[1])
     is_plain = position == Position(offset, topic_id, target_id)
     return NewRecord(key, value, () if is_plain else ((_HEADER, header),))

@@ -25,6 +25,7 @@ class PendingWrite(NamedTuple):
     target: str
     batches: Sequence[bytes]
     position: Position
+    is_transactional: bool = True
 
 
 @dataclass(slots=True)
@@ -59,7 +60,10 @@ class SlotContents:
 
     def covers(self, tp: TopicPartition, target_offset: int) -> bool:
         """Tell whether all that a mirror partition holds before an offset is known here."""
-        end = self.positions[tp].target_end if tp in self.positions else None
+        position = self.positions.get(tp)
+        if position is not None and position.next_target is not None:
+            return target_offset <= position.next_target
+        end = None if position is None else position.target_end
         return target_offset <= (0 if end is None else end.offset + 1)  # with the commit marker
 
     def due_maps(self, now_s: float) -> list[TopicPartition]:
@@ -77,8 +81,9 @@ class SlotContents:
     ) -> list[NewRecord]:
         """Return the records that are committed with the written batches."""
         change.reached = {write.tp: _reached(write, written[write.tp]) for write in change.writes}
-        for tp, offset_map in change.new_maps.items():
-            _add_batches(offset_map, written[tp])
+        for write in change.writes:
+            if write.tp in change.new_maps:
+                _add_batches(change.new_maps[write.tp], write, written[write.tp])
         return [
             *(position_record(self._source, *item) for item in change.reached.items()),
             *(
@@ -100,10 +105,10 @@ class SlotContents:
             self._maps_due.pop(tp, None)
             self.maps[tp].note_saved()
             self._saved.add(tp)
-        for tp, _, batches, _ in change.writes:
-            if batches and tp not in change.new_maps:
+        for write in change.writes:
+            if write.batches and (tp := write.tp) not in change.new_maps:
                 self._maps_due.setdefault(tp, now_s + MAP_S)
-                _add_batches(self.maps[tp], written[tp])
+                _add_batches(self.maps[tp], write, written[tp])
         self.positions |= change.reached
 
     def last_records(self) -> list[NewRecord]:
@@ -120,12 +125,16 @@ class SlotContents:
         return is_first or _invalidates_map(self.positions.get(write.tp), write.position)
 
 
-def _add_batches(offset_map: OffsetMap, written: Written) -> None:
-    offset_map.add_transaction(spans_of(map(read_header, written.batches), written.offsets))
+def _add_batches(offset_map: OffsetMap, write: PendingWrite, written: Written) -> None:
+    spans = spans_of(map(read_header, written.batches), written.offsets)
+    offset_map.add_transaction(spans, follows_marker=not write.position.is_at_least_once)
 
 
 def _reached(write: PendingWrite, written: Written) -> Position:
-    position = write.position._replace(target_end=written.end or write.position.target_end)
+    position = write.position
+    if written.end is not None:
+        next_target = None if write.is_transactional else written.end.offset
+        position = position._replace(target_end=written.end, next_target=next_target)
     if not written.rest:
         return position
     unwritten = read_header(written.rest[0])

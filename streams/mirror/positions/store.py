@@ -9,11 +9,12 @@ writer then has a spare id.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
 import structlog
 
+from connectors.errors import NoTransactionsError
 from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicPartition, Written
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
@@ -31,6 +32,10 @@ from streams.ownership.io.membership import Membership
 log = structlog.get_logger(__name__)
 
 SPARE_IDS: Final = 7  # transactional ids beside the first one
+_REMEDY: Final = (
+    "to write at least once instead, give the rule `--no-transactions` (`transactions: false`), or "
+    "set `dwcp.topics.without.transactions = .*` in MirrorMaker's file"
+)
 
 _T = TypeVar("_T")
 
@@ -45,14 +50,16 @@ class PositionStore:
         membership: Hears of the writer's failures, and must hold before it fences anybody.
         predecessors: This node's stores of earlier assignments. They save their offset maps before
             our first claim fences them.
+        wants_transactions: Whether a rule of the source does.
 
     Attributes:
         contents: By slot, since its last claim. Current for our partitions while it is `claimed`.
         transactions: By slot, the last one that it took part in.
         is_revoked: The assignment has changed; it claims no more.
+        refusal: Why its writer has no transactions although it wants them.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the last three are optional
         self,
         log_: Log,
         region: str,
@@ -61,12 +68,15 @@ class PositionStore:
         *,
         membership: Membership | None = None,
         predecessors: Sequence["PositionStore"] = (),
+        wants_transactions: bool = True,
     ) -> None:
         self.source = source
         self.duty = duty
         self.contents = [SlotContents(source) for _ in range(duty.slot_count)]
         self.transactions: dict[int, asyncio.Future[Any]] = {}
         self.is_revoked = False
+        self.wants_transactions = wants_transactions
+        self.refusal: NoTransactionsError | None = None
         self._log = log_
         self._id_prefix = f"{group_of(region)}-mirror-{source}-"
         self._membership = membership or Membership()
@@ -191,9 +201,10 @@ class PositionStore:
         results: dict[TopicPartition, Written] = {}
         appends: dict[TopicPartition, Append] = {}
         for writes in by_slot.values():
-            for tp, target, batches, position in writes:
+            for tp, target, batches, position, is_transactional in writes:
                 if batches:
-                    appends[tp] = Append(target, tp[1], (), batches, position.target_id)
+                    topic_id = position.target_id
+                    appends[tp] = Append(target, tp[1], (), batches, topic_id, is_transactional)
                 else:
                     results[tp] = Written([], [], [])
 
@@ -211,7 +222,7 @@ class PositionStore:
     async def _begin_empty_maps(self, changes: Iterable[Change]) -> None:
         """Where no record is written yet, the next will follow what the mirror partition holds."""
         empty = {
-            (write.target, write.tp[1]): (change.new_maps[write.tp], write.position.offset)
+            (write.target, write.tp[1]): (change.new_maps[write.tp], write.position)
             for change in changes
             for write in change.writes
             if write.tp in change.new_maps and not write.batches
@@ -220,8 +231,10 @@ class PositionStore:
         for target, offsets in bounds.items():
             if isinstance(offsets, LogError):
                 raise offsets
-            offset_map, offset = empty[target]
-            offset_map.add(Span(offset, offset, offsets.last_stable_offset, 0))
+            offset_map, position = empty[target]
+            end = position.next_target
+            end = offsets.last_stable_offset if end is None else end
+            offset_map.add(Span(position.offset, position.offset, end, 0))
 
     async def _shielded(self, transaction: Awaitable[_T], slots: Iterable[int]) -> _T:
         """Let a transaction go on if its caller is cancelled, so that its outcome is noticed."""
@@ -234,7 +247,12 @@ class PositionStore:
         await self._membership.require()
         transactional_id = self._id_prefix + writer
         spares = (f"{transactional_id}.{number + 1}" for number in range(SPARE_IDS))
-        return await self._log.open_writer(transactional_id, *spares)
+        if self.wants_transactions and self.refusal is None:
+            try:
+                return await self._log.open_writer(transactional_id, *spares)
+            except NoTransactionsError as error:  # the rules that need none go on
+                self.refusal = NoTransactionsError(error.cause, _REMEDY)
+        return await self._log.open_unfenced_writer(transactional_id)
 
     def _writer_of(self, slots: Iterable[int]) -> AtomicWriter:
         if self._writer is None or not self._claimed.issuperset(slots):
@@ -264,9 +282,19 @@ class PositionStore:
 
 
 class PositionStores:
-    """A node's store for each source region, which is another one after each rebalance."""
+    """A node's store for each source region, which is another one after each rebalance.
 
-    def __init__(self, log_: Log, region: str, workload: Workload) -> None:
+    `wants_transactions` is asked about a source region; see `follow_rules`.
+    """
+
+    def __init__(
+        self,
+        log_: Log,
+        region: str,
+        workload: Workload,
+        wants_transactions: Callable[[str], bool] = lambda _: True,
+    ) -> None:
+        self._wants_transactions = wants_transactions
         self.membership = Membership()
         self._log = log_
         self._region = region
@@ -285,16 +313,28 @@ class PositionStores:
                 self._workload.duty,
                 membership=self.membership,
                 predecessors=[store for store in self._revoked if store.source == source],
+                wants_transactions=self._wants_transactions(source),
             )
         return self._current[source]
 
     def revoke(self, confirm: Confirm | None) -> None:
         """Follow a rebalance: all positions must be read again. See `Assignment.confirm`."""
-        for store in self._current.values():
+        self._replace([*self._current])
+        self.membership = Membership(confirm)
+
+    def follow_rules(self) -> None:
+        """Replace the stores that need the other kind of writer now."""
+        self._replace(
+            source
+            for source, store in [*self._current.items()]
+            if store.wants_transactions != self._wants_transactions(source)
+        )
+
+    def _replace(self, sources: Iterable[str]) -> None:
+        for store in map(self._current.pop, sources):
             store.is_revoked = True
-        self._revoked += self._current.values()
-        self._current, self.membership = {}, Membership(confirm)
-        self._rebalanced.set()
+            self._revoked.append(store)
+            self._rebalanced.set()
 
     async def look_up(self, origin: Origin, up_to: int | None) -> SlotContents:
         """Return the slot of any node's partition; see `Translator.copy`. Raises LogError."""

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from textwrap import shorten
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from schemas.errors import InvalidChangeError
 from streams.mirror.model import copy_status as status
@@ -14,6 +14,11 @@ from streams.mirror.rules.fields import start_time_ms
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST, Rule
 from streams.mirror.rules.rules import match_rules, rule_for
+
+_NEW_MODE: Final = {
+    True: "written in transactions from now on, because --no-transactions was left out",
+    False: "written at least once from now on; the commit markers of earlier writes stay",
+}
 
 
 class Plan(NamedTuple):
@@ -98,6 +103,8 @@ def _effects_on_running(rule: Rule, others: Sequence[Rule], rows: Sequence[Row])
             topics["no longer updated, because the mirror topic's name changes"].append(
                 row["target"]
             )
+        elif row.get("transactions", rule.transactions) != rule.transactions:
+            topics[_NEW_MODE[rule.transactions]].append(name)
         elif rule.at != AT_EARLIEST:
             topics["--at does not move what is mirrored already"].append(name)
     return [f"{effect}: {shorten(', '.join(names), 300)}" for effect, names in topics.items()]

@@ -67,7 +67,9 @@ def make_rule(region: str, fields: Mapping[str, Any]) -> Rule:
     rule = Rule(**given)
     _check_on_overrun(rule)
     if rule.is_extended and is_control(topic):
-        remedy = "DWCP needs all of it under its usual name: leave out regex, at and as"
+        remedy = (
+            "DWCP needs all of it under its usual name: leave out regex, at, as and transactions"
+        )
         raise InvalidChangeError("topic", topic, remedy)
     return rule
 

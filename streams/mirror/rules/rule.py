@@ -62,6 +62,7 @@ class Rule:
         exclude_settings: Regular expressions for settings that are left to the target.
         literal_acls: `follow_acls` works as in MirrorMaker: it adds literal ACLs, and revokes none.
         on_overrun: An `OnOverrun`. Release 0.2.0 does not read it, and stops.
+        transactions: If false, records are written without them, and so at least once.
         from_file: It is the file's, or a command has only paused or resumed that. Its options then
             stay those of the file, and it ends when the file no longer selects the topic.
     """
@@ -90,6 +91,7 @@ class Rule:
     exclude_settings: tuple[str, ...] = ()
     literal_acls: bool = False
     on_overrun: str = OnOverrun.STOP.value
+    transactions: bool = True
     from_file: bool = field(default=False, compare=False)
 
     @property
@@ -99,8 +101,9 @@ class Rule:
 
     @property
     def is_extended(self) -> bool:
-        """Whether release 0.1.0 would copy other records, or to another topic, if it saw it."""
-        return bool(self.regex or self.exclude or self.rename) or self.at != AT_EARLIEST
+        """Whether release 0.1.0 would copy other records, elsewhere or otherwise, if it saw it."""
+        is_other = self.at != AT_EARLIEST or not self.transactions
+        return is_other or bool(self.regex or self.exclude or self.rename)
 
     @property
     def key(self) -> str:

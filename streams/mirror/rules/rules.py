@@ -67,6 +67,7 @@ class Rules:
         self._effective: dict[str, Rule] | None = None
         self._indexes: dict[str, RuleIndex] = {}
         self._sources = {rule.source for rule in self._configured.values()}
+        self._unfenced_sources = {r.source for r in self._configured.values() if not r.transactions}
         self.same_named: set[str] = set()
         self.renamed: dict[str, tuple[str, str]] = {}
         self.reversals: dict[str, Reversal] = {}
@@ -79,6 +80,8 @@ class Rules:
         self._effective = None
         if rule is not None:
             self._ever_stored.setdefault(rule.pattern, set()).add(rule.source)
+            if not rule.transactions:
+                self._unfenced_sources.add(rule.source)
 
     def has_options_of_file(self, rule: Rule) -> bool:
         """Tell whether the file would mirror a rule's topics in the same way."""
@@ -139,6 +142,13 @@ class Rules:
         """Return the rules for topics of one region."""
         always = [Rule(source, topic, priority="control") for topic in self.always]
         return [*always, *(rule for rule in self.all() if rule.source == source)]
+
+    def wants_transactions(self, source: str) -> bool:
+        """Tell whether a region's positions are stored in transactions.
+
+        Removing its last rule makes claims too, so without a rule the earlier ones count.
+        """
+        return source not in self._unfenced_sources or any(r.transactions for r in self.of(source))
 
     def source_of(self, copy: str) -> str:
         """Return the region whose topic is copied to one of the same name here; empty: none.

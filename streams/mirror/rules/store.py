@@ -1,7 +1,7 @@
 """Changes a region's rules for all its nodes, through `dwcp.settings`."""
 
 import contextlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Final
@@ -28,6 +28,7 @@ class RuleStore:
 
     Attributes:
         has_old_nodes: Whether a node of the region runs release 0.1.0.
+        old_colleagues: The nodes that share the mirror's work and run release 0.2.0.
     """
 
     def __init__(
@@ -35,6 +36,7 @@ class RuleStore:
     ) -> None:
         self.rules = rules
         self.has_old_nodes = False
+        self.old_colleagues: Sequence[str] = ()
         self._region = region
         self._log = log_
         self._view = view
@@ -67,6 +69,10 @@ class RuleStore:
                 raise InvalidChangeError("schema_ids", True, remedy)  # noqa: FBT003 - the value
             if rule.is_extended or rule.promoted:
                 self.require_current_nodes("topic", rule.topic)
+            if self.old_colleagues and not (rule.transactions or rule.paused):
+                names = ", ".join(self.old_colleagues)
+                remedy = f"{names} runs release 0.2.0, which lacks this: upgrade it first"
+                raise InvalidChangeError("transactions", rule.transactions, remedy)
             from_file = rule.from_file and self.rules.has_options_of_file(rule)
             stored = replace(rule, from_file=from_file)
             await self._write(rule.source, rule.topic, stored, reversals.get(rule.key))

@@ -12,6 +12,7 @@ from streams.mirror.rules.rules import Rules
 RULES: Final = "mirror"  # begins the keys that `RuleLoader` reads
 _OPTIONS: Final = "-options"
 _EXTENDED: Final = "-extended"
+_AT_LEAST_ONCE: Final = "at_least_once"  # in `_OPTIONS`: a whole rule without transactions
 REVERSED: Final = f"{RULES}-reversed/"  # `Rules.reversals`
 # Release 0.1.0 ignores a stored rule that has any other field.
 _BASE_FIELDS: Final = (
@@ -27,6 +28,7 @@ _BASE_FIELDS: Final = (
     "resume_at",
     "resumed_ms",
 )
+_NEWER: Final = ("defaults_from", "exclude_settings", "literal_acls", "on_overrun", "transactions")
 
 
 def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
@@ -34,7 +36,16 @@ def stored_rule(key: str, rule: Rule | None) -> dict[str, Any]:
 
     Fields added after release 0.1.0 have keys of their own, which that release does not read. To
     it an extended rule looks removed. The last key, the one it knows, applies the others.
+
+    A rule without transactions looks removed to release 0.2.0 too. It has no key of its own,
+    because that release would leave such a key behind when it replaces or removes the rule.
     """
+    if rule is not None and not rule.transactions:
+        return {
+            f"{RULES}{_EXTENDED}/{key}": None,
+            f"{RULES}{_OPTIONS}/{key}": {_AT_LEAST_ONCE: rule.to_json()},
+            f"{RULES}/{key}": None,
+        }
     if rule is None or rule.is_extended:
         return {
             f"{RULES}{_OPTIONS}/{key}": None,
@@ -90,14 +101,14 @@ class RuleLoader:
             # Release 0.1.0 never raised a retention; its rules keep that meaning.
             self._load_rule(key, (self._options.get(key) or {"keep_retention": True}) | value)
         elif not kind:
-            self._load_rule(key, self._extended.get(key))
+            at_least_once = self._options.get(key, {}).get(_AT_LEAST_ONCE)
+            self._load_rule(key, self._extended.get(key) or at_least_once)
 
     def _load_rule(self, key: str, stored: Mapping[str, Any] | None) -> None:
         rule = read_rule(stored) if stored else None
         # Release 0.2.0 stored a copy of the file's rule at each pause, without the newer options.
         if rule and stored and "from_file" not in stored and (base := self._rules.in_file(rule)):
-            names = ("defaults_from", "exclude_settings", "literal_acls", "on_overrun")
-            copy = replace(rule, from_file=True, **{name: getattr(base, name) for name in names})
+            copy = replace(rule, from_file=True, **{name: getattr(base, name) for name in _NEWER})
             is_same = base.key != key or base.pattern == rule.pattern
             rule = copy if is_same and self._rules.has_options_of_file(copy) else rule
         self._rules.change(key, rule)

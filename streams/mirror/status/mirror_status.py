@@ -35,7 +35,7 @@ class MirrorStatus:
             result += rows.missing_rows(task, region) + rows.rule_rows(task, region)
         for peer in sorted(self._peers()):
             result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
-        return [*map(self.outlook.annotated, result)]
+        return [self._with_mode(self.outlook.annotated(row)) for row in result]
 
     def expected_rows(self) -> list[Row]:
         """Return what to show for partitions that no node reports; see `joined_rows`."""
@@ -44,12 +44,20 @@ class MirrorStatus:
             result += rows.topic_rows(source, region, rows.unreported(task), "target")
         for peer in sorted(self._peers()):
             result += rows.topic_rows(region, peer, self._lags.unreported(peer), "source")
-        return result
+        return [*map(self._with_mode, result)]
 
     def left_out(self) -> list[Row]:
         """Return the topics of other regions that patterns skip only because of their names."""
         tasks = self._tasks.values()
         return [row for task in tasks for row in rows.left_out_rows(task, self._region)]
+
+    def _with_mode(self, row: Row) -> Row:
+        """Say whether a topic is written in transactions; only its target knows."""
+        if row["side"] != "target":
+            return row
+        rules, names = self._tasks[row["from"]].context.rules, (row["from"], row["topic"])
+        rule = rules.find(*names) or rules.rule_of(*names)
+        return row if rule is None else row | {"transactions": rule.transactions}
 
     def _lagging_rows(self) -> list[Row]:
         region, result = self._region, []

@@ -17,7 +17,7 @@ from streams.mirror.inspection.checksums import digest
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.store import PositionStores
-from streams.mirror.target.evidence import BeyondPosition, EndCheck, Scanned
+from streams.mirror.target.evidence import BeyondPosition, EndCheck, Scanned, foreign_records
 from streams.mirror.target.partition import Partition, Phase
 from streams.mirror.target.start_finder import StartFinder
 
@@ -121,8 +121,9 @@ class TargetChecks:
                 offset_map = self._stores.of(topic.rule.source).offset_map(partition.tp)
                 first_lost = offset_map.to_source(error.diverged_at) or None
                 partition.fail(Problem(Cause.TARGET_TRUNCATED, str(error), first_lost), now_s())
+        unmarked = {partition.target for partition in partitions if partition.is_at_least_once}
         for target, error in errors.items():
-            if isinstance(error, OpenTransactionError):
+            if isinstance(error, OpenTransactionError) and target not in unmarked:
                 await self._restore_commit(target, ends[target].offset)
 
     async def _restore_commit(self, target: TopicPartition, end: int) -> None:
@@ -192,12 +193,8 @@ class TargetChecks:
                 return
             partition.note_check(Scanned([gap]))
             if records:
-                text = (
-                    f"{partition.topic.target_name}/{partition.number} holds records from offset "
-                    f"{records[0].offset} on that the stored position does not account for, "
-                    "usually from another producer"
-                )
-                partition.warn(Problem(Cause.FOREIGN_RECORDS, text))
+                offset, may_repeat = records[0].offset, partition.is_at_least_once
+                partition.warn(foreign_records(partition.target, offset, may_be_repeats=may_repeat))
 
     async def look_for_echoes(self, partitions: Sequence[Partition]) -> None:
         """Before the first records of a same-named partition, note what it holds by now.
@@ -281,7 +278,7 @@ class TargetChecks:
         position = partition.valid_position
         if position is None or partition.decision or isinstance(offsets, LogError):
             return range(0)
-        if self._finder.is_superseded(partition):
+        if position.is_at_least_once or self._finder.is_superseded(partition):
             return range(0)
         if position.target_end is not None:
             start = position.target_end.offset

@@ -165,15 +165,22 @@ class Committer:
         for partition in self._ready_to_write(by_slot):
             part, position = partition.next_write(0)
             parts[partition] = part
-            target = partition.topic.target_name
-            writes.append(PendingWrite(partition.tp, target, part.batches, position))
+            target, is_transactional = (
+                partition.topic.target_name,
+                partition.topic.rule.transactions,
+            )
+            writes.append(
+                PendingWrite(partition.tp, target, part.batches, position, is_transactional)
+            )
         loaded, began_s = self._loaded_slots(), now_s()
         try:
             outcomes = await self._store().commit(writes)
         except WriterFencedError:
+            self._look_for_records(parts, writes)
             raise
         except LogError as error:
             self._isolate_failed_partitions([*parts], error, now_s() - began_s)
+            self._look_for_records(parts, writes)
             return
         if not parts:
             return
@@ -189,6 +196,24 @@ class Committer:
         for slot in loaded:
             slot.committed_s = time_s
         self._router.acknowledge(current)
+
+    def _look_for_records(
+        self, partitions: Iterable[Partition], writes: Iterable[PendingWrite]
+    ) -> None:
+        """A failed write takes back no record that was outside its transaction: start anew."""
+        for partition, write in zip(partitions, writes, strict=True):
+            if write.batches and not write.is_transactional:
+                retry_s = partition.retry_s
+                partition.rewind()
+                partition.retry_at(retry_s)
+                self.start_soon(partition)
+
+    def _exclude_refused(self, partitions: Iterable[Partition]) -> None:
+        """Hold up the partitions that want transactions if the cluster has none."""
+        if (refusal := self._store().refusal) is not None:
+            for partition in partitions:
+                if partition.topic.rule.transactions:
+                    self._checks.fail(partition, refusal)
 
     async def _exclude_unwritable(self, by_slot: dict[_Slot, list[Partition]]) -> None:
         """Keep out a partition that takes no writes: its transaction could not even be aborted."""
@@ -216,6 +241,7 @@ class Committer:
             if (contents := self._loaded(slot)) is None:
                 continue
             _load_positions(partitions, contents)
+            self._exclude_refused(partitions)
             writing = [partition for partition in partitions if partition.has_writes]
             if self._checks.stop_repeats(writing):
                 slot.doubt()
@@ -286,6 +312,7 @@ class Committer:
         contents = await self._load(slot)
         waiting = [partition for partition in slot.partitions.values() if partition.is_waiting]
         _load_positions(waiting, contents)
+        self._exclude_refused(partition for partition in waiting if partition.is_due(now_s()))
         due = [partition for partition in waiting if partition.is_due(now_s())]
         occupied = await self._checks.start(due, self._router.flush) if due else []
         self._schedule_writing(due)

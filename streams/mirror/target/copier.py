@@ -57,6 +57,7 @@ class Copier:
             context,
             self.start_soon,
             lambda: {upstream.is_legacy for upstream in self.router.upstreams} == {True},
+            lambda: any(upstream.is_alive for upstream in self.router.upstreams),
         )
         self._checks = TargetChecks(
             context.log, self._region, context.stores, self._finder, check_topics

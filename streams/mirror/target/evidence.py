@@ -75,14 +75,16 @@ class Evidence(NamedTuple):
         accounted_to = stable if end is None else max(self.accounted_to, _after_marker(end))
         return self._replace(checked_s=now_s, problem=None, accounted_to=accounted_to)
 
-    def after_commit(self, written: Written, end: EpochOffset, now_s: float) -> "Evidence":
-        """Take a transaction that wrote records."""
+    def after_commit(
+        self, written: Written, end: EpochOffset, now_s: float, *, has_marker: bool = True
+    ) -> "Evidence":
+        """Take a commit that wrote records."""
         gaps, expected = [], self.accounted_to
         for batch, offset in zip(written.batches, written.offsets, strict=True):
             if offset > expected:
                 gaps.append(range(expected, offset))
             expected = offset + read_header(batch).record_count
-        accounted = self._accounted(gaps, _after_marker(end))
+        accounted = self._accounted(gaps, _after_marker(end) if has_marker else end.offset)
         return accounted._replace(checked_s=now_s, hashes_beyond_position=frozenset())
 
     def after(self, finding: Finding, *, is_writing: bool) -> "Evidence":
@@ -153,6 +155,18 @@ def missed_deletes(topic: MirroredTopic, part: Range, behind_ms: int) -> Problem
     return Problem(Cause.DELETES_MAY_BE_MISSING, text)
 
 
+def foreign_records(target: TopicPartition, offset: int, *, may_be_repeats: bool) -> Problem:
+    """Return the warning about records that we did not write, or not knowingly."""
+    origin = "usually from another producer"
+    if may_be_repeats:
+        origin = "repeats or another producer's; `dwcp mirror verify` tells which"
+    text = (
+        f"{target[0]}/{target[1]} holds records from offset {offset} on that the stored position "
+        f"does not account for, {origin}"
+    )
+    return Problem(Cause.FOREIGN_RECORDS, text)
+
+
 def bad_record(part: Range, written: Written) -> Problem | None:
     """Return why the record after those that were written cannot be copied, if that is so."""
     if (refused := written.refused) is not None:
@@ -168,9 +182,12 @@ def bad_record(part: Range, written: Written) -> Problem | None:
 
 
 def rollback(before: Position, now: Position) -> Problem | None:
-    """No writer moves the target's end back, except under the new leader that truncated it."""
+    """No writer moves the target's end back, except under the new leader that truncated it.
+
+    One that cannot be fenced may; the records that it passes over are then found by content.
+    """
     old, new = before.target_end, now.target_end
-    if old is None or new is None or before.ids != now.ids:
+    if old is None or new is None or now.is_at_least_once or before.ids != now.ids:
         return None
     if new.offset >= old.offset or new.leader_epoch > old.leader_epoch:
         return None

@@ -5,7 +5,7 @@ from             to                    when
 ===============  ====================  =======================================================
 IDLE             COPYING               `start`: the mirror topic and the position were checked
 IDLE             FINDING_START         `find_start`: it may not begin at the earliest record
-FINDING_START    IDLE                  `begin_at`: the search has ended
+FINDING_START    IDLE                  `begin_at`, `continue_at`: the search has ended
 COPYING          WAITING_FOR_REGISTRY  `wait_for_registry`: a range cannot be translated
 all but STOPPED  IDLE                  `rewind`: its route or rule changed, the registry is back
 all but STOPPED  IDLE                  `fail`: it is retried, or passes an overrun (`overruns`)
@@ -33,7 +33,7 @@ from streams.mirror.positions.decision import Decision, decide, skip_warning
 from streams.mirror.positions.overruns import read_loss, with_gap
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.messages import SourceReport, Start
-from streams.mirror.protocol.units import EARLIEST, LATEST, Range
+from streams.mirror.protocol.units import EARLIEST, LATEST, NO_EPOCH, Range
 from streams.mirror.rules.rule import OnOverrun
 from streams.mirror.target import evidence
 from streams.mirror.target.evidence import Evidence, Finding, Totals
@@ -95,6 +95,7 @@ class Partition:
         self.decision: Decision | None = None
         self.warnings: tuple[str, ...] = ()
         self._caught_up_ms = 0  # all that the source had at this time is copied
+        self._next_target = 0  # where the mirror partition ends, as far as we know
         # Retries.
         self.problem: Problem | None = None
         self.retry_s, self._failures, self.active_s = 0.0, 0, now_s
@@ -118,8 +119,15 @@ class Partition:
     def target_end(self) -> EpochOffset | None:
         """How far the mirror partition must reach, unless an operator has accepted its end."""
         position = self.valid_position
-        is_accepted = self.decision is not None and self.decision.accepts_any_end
-        return None if position is None or is_accepted else position.target_end
+        if (decision := self.decision) and (decision.accepts_any_end or decision.target_end):
+            return decision.target_end
+        return None if position is None else position.target_end
+
+    @property
+    def is_at_least_once(self) -> bool:
+        """Whether its next records are written without a transaction, or its last ones were."""
+        position = self.valid_position
+        return not self.topic.rule.transactions or bool(position and position.is_at_least_once)
 
     @property
     def has_writes(self) -> bool:
@@ -162,7 +170,10 @@ class Partition:
             # Stored at once, because perhaps no record follows.
             self.enqueue(Range(*self.tp, self.request_id, offset, offset, ()))
         self._caught_up_ms = self._caught_up_ms or now_ms
-        self.evidence = self.evidence.after_start(target_offset, self.target_end, now_s)
+        self._next_target = target_offset
+        is_searched = position is not None and position.is_at_least_once  # up to that offset
+        end = None if is_searched else self.target_end
+        self.evidence = self.evidence.after_start(target_offset, end, now_s)
 
     def find_start(self) -> None:
         """Wait for `begin_at`."""
@@ -177,6 +188,11 @@ class Partition:
         self.restart(now_s)
         topic_id, self._caught_up_ms = self.topic.source.info.topic_id, 0
         self.decision = Decision(seam.source, topic_id, accepts_any_end=True, seam=seam)
+
+    def continue_at(self, decision: Decision) -> None:
+        """Pass the records that a search has found in the mirror partition."""
+        self._enter(Phase.IDLE)
+        self.decision = decision
 
     def rewind(self) -> None:
         """Drop what is in flight, and continue from the stored position as soon as possible."""
@@ -333,11 +349,15 @@ class Partition:
             offset, epoch = self.position.offset, self.position.leader_epoch
             self.enqueue(Range(*self.tp, self.request_id, offset, offset, (), leader_epoch=epoch))
         seam = None if self.decision is None else self.decision.seam
+        is_announcing = not self.topic.rule.transactions and not self._is_announced()
+        if is_announcing and self.queue[0].batches:
+            self._queue.appendleft(self._nothing_before(self.queue[0]))
         parts = [self._queue.popleft()]
         room = bytes_max - parts[0].size_bytes
         while (
             self.queue
             and seam is None  # stored alone, so that the offset map begins with it
+            and not is_announcing
             and not parts[-1].too_large_bytes
             and (room := room - self.queue[0].size_bytes) >= 0
         ):
@@ -354,6 +374,7 @@ class Partition:
             caught_up_ms=self._caught_up_ms,
             warnings=self._warnings_after(joined),
             seam=seam or self._stored_seam(self.request),
+            next_target=self._next_target if self.is_at_least_once else None,
         )
 
     def note_commit(
@@ -369,11 +390,27 @@ class Partition:
         self.problem, self._failures = None, 0
         self._queue.popleft()
         if written.end is not None and written.offsets:
-            self.evidence = self.evidence.after_commit(written, written.end, now_s)
+            self._next_target, has_marker = written.end.offset, not position.is_at_least_once
+            self.evidence = self.evidence.after_commit(
+                written, written.end, now_s, has_marker=has_marker
+            )
         if problem := evidence.bad_record(part, written):
             self.fail(problem, now_s)
         elif written.rest:
             self._queue.appendleft(part._replace(from_offset=position.offset, batches=written.rest))
+
+    def _is_announced(self) -> bool:
+        """Tell whether the stored position leads a successor to the records that we write next."""
+        position = self.valid_position
+        return (
+            not self.decision and position is not None and position.next_target == self._next_target
+        )
+
+    def _nothing_before(self, part: Range) -> Range:
+        position, offset = self.valid_position, part.from_offset
+        is_stored = position is not None and not self.decision and position.offset == offset
+        epoch = position.leader_epoch if position and is_stored else NO_EPOCH
+        return Range(*self.tp, self.request_id, offset, offset, (), leader_epoch=epoch)
 
     def _may_pass(self, problem: Problem) -> bool:
         """Records beyond the position may be the very ones that follow the gap, copied before."""

@@ -1,39 +1,47 @@
 """Finds the first offset of partitions that do not simply begin at the source's earliest record.
 
-That is after `dwcp mirror reverse`, after MirrorMaker 2, or under a rule with `at`. A search reads
-records and asks the source, so it runs apart from the writers while the partition stays idle.
+That is after `dwcp mirror reverse`, after MirrorMaker 2, or under a rule with `at`, or after
+a write without a transaction whose position was not stored. A search reads records and asks the
+source, so it runs apart from the writers while the partition stays idle.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Final
 from weakref import WeakKeyDictionary
 
 import structlog
 
-from connectors.log import PartitionOffsets
-from schemas.errors import LogError
+from connectors.log import EpochOffset, PartitionOffsets
+from connectors.record_batch import read_header
+from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.inspection.pairing import Pairing, pair
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, ReversedPartition, Seam
 from streams.mirror.model.timing import now_s, wall_ms
-from streams.mirror.positions.records import due_reversal
+from streams.mirror.positions.decision import Decision
+from streams.mirror.positions.records import Position, due_reversal
 from streams.mirror.rules.fields import start_time_ms
 from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST
 from streams.mirror.target.context import Outcome, TaskContext
+from streams.mirror.target.evidence import foreign_records
 from streams.mirror.target.partition import Partition
 
 log = structlog.get_logger(__name__)
 
 WORKERS: Final = 4
 CLOCK_SKEW_MS: Final = 5_000
+TRIES_MAX: Final = 3  # to compare with a source that is linked; then records are repeated
 
 
 class StartFinder:
     """The searches of one task.
 
     `on_done` is told when a partition may be due again. `is_old_source` tells whether all linked
-    source nodes run release 0.1.0, which answers no queries.
+    source nodes run release 0.1.0, which answers no queries. `is_linked` tells whether any route
+    to the source works, even one without queries.
     """
 
     def __init__(
@@ -41,11 +49,14 @@ class StartFinder:
         context: TaskContext,
         on_done: Callable[[Partition], None],
         is_old_source: Callable[[], bool],
+        is_linked: Callable[[], bool],
     ) -> None:
         self._context = context
         self._inspector = context.inspector
         self._on_done = on_done
         self._is_old_source = is_old_source
+        self._is_linked = is_linked
+        self._tries: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()
         self._created_ms = wall_ms()
         self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
         self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # for a request
@@ -65,9 +76,13 @@ class StartFinder:
         topic = partition.topic
         if partition.valid_position is None and not (topic.is_ours or topic.has_records):
             return True  # a partition does not answer, so nobody knows whose the topic is
-        is_unusual = partition.valid_position is None and (
-            bounds.high_watermark > 0 or topic.rule.at != AT_EARLIEST or not topic.is_ours
-        )
+        if (position := partition.valid_position) is None:
+            is_unusual = (
+                bounds.high_watermark > 0 or topic.rule.at != AT_EARLIEST or not topic.is_ours
+            )
+        else:
+            next_target = position.next_target
+            is_unusual = next_target is not None and bounds.high_watermark > next_target
         if not is_unusual and self._due_reversal(partition) is None:
             return False
         partition.find_start()
@@ -98,6 +113,9 @@ class StartFinder:
             if isinstance(outcome, Seam):
                 log.info("mirror.begins", partition=partition.target, **outcome._asdict())
                 partition.begin_at(outcome, now_s())
+            elif isinstance(outcome, Decision):
+                log.info("mirror.continues", partition=partition.target, offset=outcome.offset)
+                partition.continue_at(outcome)
             elif outcome is None:
                 self._ordinary[partition] = request_id
                 partition.begin_at(None, now_s())
@@ -106,10 +124,12 @@ class StartFinder:
                 partition.fail(outcome, now_s())
             self._on_done(partition)
 
-    async def _find(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
+    async def _find(self, partition: Partition, bounds: PartitionOffsets) -> Outcome | Decision:
         topic = partition.topic
         if (reversal := self._due_reversal(partition)) is not None:
             return await self._after_reversal(partition, reversal)
+        if (position := partition.valid_position) is not None:
+            return await self._after_position(partition, position, bounds)
         is_local = topic.has_records and not topic.is_ours
         if (is_local or bounds.high_watermark > 0) and (
             outcome := await self._context.find_takeover(partition, bounds, self._is_old_source)
@@ -148,6 +168,54 @@ class StartFinder:
             )
             partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
         return planned.seam
+
+    async def _after_position(
+        self, partition: Partition, position: Position, bounds: PartitionOffsets
+    ) -> Outcome | Decision:
+        """Pass the records that were copied beyond the position; in doubt, repeat them."""
+        if position.next_target is None:  # it was a reversal, and is due no more
+            return None
+        if bounds.last_stable_offset < bounds.high_watermark:
+            text = "a transaction is open in {}/{}".format(*partition.target)
+            return Problem(Cause.FINDING_START, text)
+        request_id = partition.request_id
+        tail = LogRange(*partition.target, position.next_target, bounds.high_watermark)
+        records = (await self._inspector.window(self._inspector.region, tail, 1)).records
+        pairing = await self._pair(partition, position, tail) if records else Pairing()
+        if pairing.last is None:
+            decision, extras = None, records
+        else:
+            end = await self._end_after(tail._replace(start=pairing.last[1]))
+            decision = Decision(pairing.last[0] + 1, position.topic_id, target_end=end)
+            extras = [record for _, record in pairing.extras[:1]]
+        if extras and partition.request_id == request_id:
+            partition.warn(foreign_records(partition.target, extras[0].offset, may_be_repeats=True))
+        return decision
+
+    async def _pair(self, partition: Partition, position: Position, tail: LogRange) -> Pairing:
+        """Pair nothing if the source cannot be asked, or no longer has the position."""
+        topic, tries = partition.topic, self._tries.pop(partition, 0) + self._is_linked()
+        region = topic.rule.source
+        is_mute = self._is_linked() and not self._inspector.queries.reaches(region)
+        if is_mute or position.topic_id != topic.source.info.topic_id:
+            return Pairing()
+        try:
+            source = LogRange(*partition.tp, position.offset)
+            pairing = await pair(self._inspector, region, source, tail)
+            start = (await self._inspector.bounds(region, *partition.tp)).start_offset
+        except LogError:
+            if tries >= TRIES_MAX:
+                return Pairing()
+            self._tries[partition] = tries
+            raise
+        return pairing if start <= position.offset else Pairing()
+
+    async def _end_after(self, range_: LogRange) -> EpochOffset:
+        """Return the end of the record here at which a range starts."""
+        async with contextlib.aclosing(self._inspector.batches(range_)) as batches:
+            async for batch in batches:
+                return EpochOffset(range_.start + 1, read_header(batch).leader_epoch)
+        raise LogUnavailableError(f"{range_.topic}/{range_.partition} has just lost records")
 
     async def _at_time(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
         """Look up `at`. `latest` is a time too, so that later topics and partitions come whole."""

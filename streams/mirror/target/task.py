@@ -326,4 +326,4 @@ class MirrorTask:
 
 def _request_options(rule: Rule) -> tuple[object, ...]:
     """Return the options that cannot change while ranges are in flight."""
-    return rule.priority, rule.limit_mib_s, rule.schema_ids
+    return rule.priority, rule.limit_mib_s, rule.schema_ids, rule.transactions

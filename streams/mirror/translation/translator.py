@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 from connectors.log import TopicDescription, TopicPartition
 from connectors.record_batch import BatchHeader, read_header, read_records
 from schemas.errors import LogError
+from streams.mirror.inspection import pairing
 from streams.mirror.inspection.alignment import align, first_unread
 from streams.mirror.inspection.inspector import Inspector, LogRange, or_raise
 from streams.mirror.model.copy_status import CopyStatus
@@ -53,6 +54,11 @@ class Copy(NamedTuple):
         if self.map.spans and self.map.spans[-1].source_end == self.position.offset:
             return self.map.spans[-1].target_end
         return self.position.target_end.offset if self.position.target_end else None
+
+    @property
+    def has_foreign_warning(self) -> bool:
+        """Whether records were seen that the position does not account for."""
+        return any(text.startswith(Cause.FOREIGN_RECORDS) for text in self.position.warnings)
 
     def here(self, hole: Hole) -> LogRange:
         """Return our side of a hole."""
@@ -168,8 +174,10 @@ class Translator:
 
         # Before the first span, another tool may have written repeats: a count proves nothing.
         is_ours = not copy.map.spans or hole.target >= copy.map.spans[0].target
+        has_repeats = copy.position.is_at_least_once and copy.has_foreign_warning
         question = (hole, offset, in_copy)
-        exact = await self._remembered(copy, question, by_counting) if is_ours else None
+        may_count = is_ours and not has_repeats
+        exact = await self._remembered(copy, question, by_counting) if may_count else None
         if exact is None:  # if this fails too, the coarse offset skips nothing either
             exact = await self._remembered(copy, question, by_content)
         return Located(coarse if exact is None else exact, is_exact=exact is not None)
@@ -238,7 +246,7 @@ class Translator:
         return None
 
     async def _first_foreign_in(self, copy: Copy, hole: Hole, start: int) -> int | None:
-        is_warned = any(text.startswith(Cause.FOREIGN_RECORDS) for text in copy.position.warnings)
+        is_warned = copy.has_foreign_warning
 
         async def scan() -> int | None:  # asks no other region, so None always means "none"
             # The mirror writes no more records than the source has offsets.
@@ -250,7 +258,21 @@ class Translator:
             records = (await self.inspector.window(self.inspector.region, rest, 1)).records
             return records[0].offset if records else None
 
-        return await self._remembered(copy, (hole, start, is_warned), scan)
+        async def past_repeats() -> int | None:  # -1 for "none": None is a silent source
+            region, source = copy.origin.region, copy.at_source(hole)
+            paired = await pairing.pair(self.inspector, region, source, copy.here(hole))
+            if paired.is_cut:
+                return None
+            extras = [extra for extra in paired.extras if extra[1].offset >= start]
+            foreign = await pairing.first_foreign(self.inspector, region, source, extras)
+            return -1 if foreign is None else foreign
+
+        suspect = await self._remembered(copy, (hole, start, is_warned), scan)
+        if suspect is None or not copy.position.is_at_least_once:
+            return suspect
+        # The group has read the original of a repeat, so it need not stay before that.
+        foreign = await self._remembered(copy, (hole, start), past_repeats)
+        return suspect if foreign is None else None if foreign < 0 else foreign
 
     async def _own_head(self, copy: Copy, start: int) -> Hole | None:
         """Return what a topic held before mirroring began, unless the source has it too."""

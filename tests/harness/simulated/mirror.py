@@ -116,6 +116,7 @@ class Schedule:
         rebalances: Share of the ends of sessions at which the target's group changes.
         compacts: Whether `dwcp.mirror` is compacted.
         promotes: Whether a promotion is forced.
+        at_least_once: The topics that are written without transactions.
     """
 
     seed: int
@@ -127,6 +128,7 @@ class Schedule:
     rebalances: float = 0.8
     compacts: bool = False
     promotes: bool = False
+    at_least_once: Collection[str] = ()
 
 
 class MirrorReport(NamedTuple):
@@ -190,6 +192,7 @@ class World:
             Rule("east", topic, schema_ids=topic == FRAMED, same_name=self._is_promoted(topic))
             for topic in TOPICS
         ]
+        rules = [replace(r, transactions=r.topic not in self.schedule.at_least_once) for r in rules]
         registry = FailingRegistry(self)
         settings = MirrorSettings(region, (peer,), SLOTS, window_bytes=2_000, registry=registry)
         return Mirror(settings, FailingLog(cluster, self), rules if region == "west" else [])
@@ -264,6 +267,9 @@ class World:
         found = []
         for place, written in self.written.items():
             copy = self.copied(place)
+            if place[0] in self.schedule.at_least_once:
+                # A late writer may even supply what its successor has found deleted.
+                copy = [value for value in dict.fromkeys(copy) if value not in self.lost]
             wanted = [value for value in written if value in copy or value not in self.lost]
             if self._is_promoted(place[0]):  # by force, so its end may be missing
                 wanted = [*wanted[: len(copy) - 1], NEW]
@@ -285,10 +291,11 @@ class World:
             if self._is_promoted(topic):
                 continue
             map_ = node._stores.of("east").offset_map((topic, partition))
-            at = {record.value: record.offset for record in self._copy((topic, partition))}
+            copy = self._copy((topic, partition))
+            firsts, lasts = ({r.value: r.offset for r in copy[::step]} for step in (-1, 1))
             for record in _records(self.east, topic, partition):
-                here = at[record.value]
-                if map_.to_target(record.offset) > here or map_.to_source(here) > record.offset:
+                here, last = firsts[record.value], lasts[record.value]
+                if map_.to_target(record.offset) > last or map_.to_source(here) > record.offset:
                     found.append(f"{topic}/{partition}: {record.offset} is {here}")
         return found
 
@@ -419,11 +426,19 @@ def _broken_promise(world: World, node: Mirror) -> tuple[str, list[str]]:
     if wrong := world.differences():
         return "each record once, in order", wrong
     rows = [row for row in node.to_json() if not world._is_promoted(row["topic"])]
+    rows = [row for row in rows if not _has_only_repeats(row)]
     if wrong := [f"{r['topic']}: {r['state']}, {r['reason']}" for r in rows if r["reason"]]:
         return "all copies are up again", wrong
     if wrong := world.skipped(node):
         return "who changes region skips nothing", wrong
     return "", []
+
+
+def _has_only_repeats(row: dict[str, Any]) -> bool:
+    causes = {text.partition(":")[0] for text in row["warnings"]}
+    return (
+        row["state"] == "up" and row.get("transactions") is False and causes == {"ForeignRecords"}
+    )
 
 
 def run_mirror(seed: int) -> MirrorReport:

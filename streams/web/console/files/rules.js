@@ -106,6 +106,7 @@ const options = (rule) =>
     ...rule.exclude.map((pattern) => `exclude ${pattern}`),
     rule.at !== "earliest" && `at ${rule.at}`,
     rule.on_overrun === "continue" && "on-overrun continue",
+    rule.transactions === false && "no-transactions",
     rule.as && `as ${rule.as}`,
     rule.limit_mib_s && `limit ${rule.limit_mib_s} MiB/s`,
   ]
