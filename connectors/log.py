@@ -198,12 +198,15 @@ class TopicSpec:
         replication_factor: Copies wanted; an existing topic may have more, fewer is a warning.
         settings: Kafka topic settings; on an existing topic a difference is a warning, except
             for `cleanup.policy` and `message.timestamp.type`, which must match.
+        dispensable: Settings of retention that it is created without if a cluster refuses them,
+            each with what that costs.
     """
 
     name: str
     partition_count: int
     replication_factor: int = 1
     settings: Mapping[str, str] = field(default_factory=dict)
+    dispensable: Mapping[str, str] = field(default_factory=dict)
 
 
 MANAGED_BYTES_MAX: Final = 8 << 20  # the bound of `max.message.bytes` in several managed clusters

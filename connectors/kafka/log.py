@@ -40,6 +40,7 @@ from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
 from connectors.kafka.idempotence import IdempotentProducer
 from connectors.kafka.lost_markers import producer_at, restore_commit
+from connectors.kafka.partitions import UNTOLD_BYTES
 from connectors.kafka.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.quotas import quotas, set_quota
 from connectors.kafka.receipts import written_keys
@@ -454,7 +455,7 @@ class KafkaLog:
                 settings = (await describe_settings(self._cluster, [topic]))[topic]
             if isinstance(settings, LogError):
                 raise settings
-            self._limits[topic] = int(settings.effective["max.message.bytes"])
+            self._limits[topic] = int(settings.effective.get("max.message.bytes", UNTOLD_BYTES))
         check_size(topic, size, self._limits[topic])
         return self._limits[topic]
 

@@ -18,6 +18,7 @@ UNKNOWN_S: Final = 2.0  # all brokers hear of a new topic in less
 FRESH_S: Final = 0.2  # least time between two questions about a topic
 ANSWER_S: Final = 3.0  # for a broker to let us in
 PAUSE_FACTOR: Final = 5  # a silent broker is left alone so many times as long as it made us wait
+UNTOLD_BYTES: Final = 1 << 30  # if a cluster does not name its limit; it will refuse what is over
 _SETTINGS: Final = ("max.message.bytes", "segment.bytes", "min.insync.replicas")
 
 
@@ -152,7 +153,7 @@ class Partitions:
             if isinstance(settings, LogError):
                 failures[topic] = settings
                 continue
-            message_bytes = int(settings.effective["max.message.bytes"])
+            message_bytes = int(settings.effective.get("max.message.bytes", UNTOLD_BYTES))
             self._limits[topic] = _Limits(
                 min(message_bytes, int(settings.effective.get("segment.bytes", message_bytes))),
                 int(settings.effective.get("min.insync.replicas", 1)),
