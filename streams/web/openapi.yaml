@@ -336,6 +336,19 @@ paths:
         - {name: to_offset, in: query, required: true, schema: {type: integer}}
         - {name: region, in: query, description: Ask this region over the link instead, schema: {type: string}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+  /mirror/repeats:
+    get:
+      summary: Repeats in a range of a copy that was written at least once, null if it differs in anything else
+      parameters:
+        - {name: from, in: query, required: true, description: The source region, schema: {type: string}}
+        - {name: topic, in: query, required: true, schema: {type: string}}
+        - {name: target, in: query, required: true, schema: {type: string}}
+        - {name: partition, in: query, required: true, schema: {type: integer}}
+        - {name: from_offset, in: query, required: true, schema: {type: integer}}
+        - {name: to_offset, in: query, required: true, schema: {type: integer}}
+        - {name: target_from, in: query, required: true, schema: {type: integer}}
+        - {name: target_to, in: query, required: true, schema: {type: integer}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/promote:
     post:
       summary: Make a same-named mirror topic a normal topic, unless it may lack records
