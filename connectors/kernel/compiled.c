@@ -6,7 +6,7 @@
  */
 
 #define Py_LIMITED_API 0x030B0000
-#define PY_SSIZE_T_CLEAN
+// No format of an argument has a `#`: with the headers of Python 3.13, it fails on 3.11 and 3.12.
 #include <Python.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -339,8 +339,11 @@ static bool take(Run *run, Batch batch) {
             return false;
     }
     if (own_codec) {
-        PyObject *plain = PyObject_CallFunction(run->expand, "iy#", own_codec, batch.records,
-                                                (Py_ssize_t)(batch.size - HEADER_BYTES));
+        PyObject *packed =
+            PyBytes_FromStringAndSize((const char *)batch.records, batch.size - HEADER_BYTES);
+        if (!packed) return false;
+        PyObject *plain = PyObject_CallFunction(run->expand, "iO", own_codec, packed);
+        Py_DECREF(packed);
         char *records;
         Py_ssize_t size;
         if (!hold(run, plain) || plain == Py_None ||
@@ -514,11 +517,13 @@ static PyObject *crc32c(PyObject *module, PyObject *buffer) {
 }
 
 static PyObject *crc_of_difference(PyObject *module, PyObject *args) {
-    const char *difference;
-    Py_ssize_t size, zeros;
-    if (!PyArg_ParseTuple(args, "y#n", &difference, &size, &zeros)) return NULL;
+    Py_buffer difference;
+    Py_ssize_t zeros;
+    if (!PyArg_ParseTuple(args, "y*n", &difference, &zeros)) return NULL;
+    u32 crc = update(0, difference.buf, difference.len);
+    PyBuffer_Release(&difference);
     if (zeros < 0) return value_error("a negative count of zeros");
-    return PyLong_FromUnsignedLong(behind_zeros(update(0, (const u8 *)difference, size), zeros));
+    return PyLong_FromUnsignedLong(behind_zeros(crc, zeros));
 }
 
 static PyMethodDef functions[] = {
