@@ -3,7 +3,8 @@
 ::
 
     LogError
-    └── KafkaAccessError             Kafka does not let us in, or not do it (not retryable)
+    ├── KafkaAccessError             Kafka does not let us in, or not do it (not retryable)
+    └── UnsupportedApiError          its brokers lack a request (not retryable)
     LinkError
     └── TlsError                     no encrypted connection came about (not retryable)
         ├── UntrustedCertificateError, CertificateExpiredError, NoCertificateError
@@ -21,6 +22,12 @@ from schemas.errors import DwcpError, LinkError, LogError
 
 class KafkaAccessError(LogError):
     """Kafka does not let us in, or not do that: names what is missing; an operator has to act."""
+
+    is_retryable = False
+
+
+class UnsupportedApiError(LogError):
+    """The brokers lack a request, or the version of it that is needed."""
 
     is_retryable = False
 

@@ -1,7 +1,8 @@
 """What a Kafka lets us do: asked for at the start, so that what is missing is named at once.
 
 Kafka tells a client which operations it may do on a topic or group (KIP-430); of transactional ids
-it does not, so those are found out by the first writer.
+it does not, so those are found out by the first writer. Old brokers and some services report
+nothing, and then every right is found out by using it.
 """
 
 import asyncio
@@ -14,8 +15,8 @@ from aiokafka.client import CoordinationType
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.error_codes import broker_error
-from connectors.kafka.operations import GroupOperations
-from connectors.kafka.topic_ids import TopicQuestion
+from connectors.kafka.group_requests import DescribeGroups
+from connectors.kafka.topic_ids import NOT_REPORTED, TopicQuestion
 
 Operation = Literal[
     "READ", "WRITE", "CREATE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"
@@ -90,6 +91,8 @@ async def _missing_groups(cluster: Cluster, wanted: Sequence[Access]) -> list[Ac
                 allowed = await _group_operations(cluster, one.name)
         except errors.GroupAuthorizationFailedError:
             allowed = 0
+        except errors.UnsupportedVersionError:
+            allowed = NOT_REPORTED
         missing += _lacking(one, allowed)
     return missing
 
@@ -99,7 +102,9 @@ async def _group_operations(cluster: Cluster, group: str) -> int:
     while True:
         try:
             coordinator = await cluster.coordinator(CoordinationType.GROUP, group)
-            answer = await cluster.ask(coordinator, GroupOperations(group))
+            answer = await cluster.ask(
+                coordinator, DescribeGroups(groups=[group], with_operations=True)
+            )
             code, *_, allowed = answer.groups[0]
             if not code:
                 return int(allowed)
@@ -110,7 +115,7 @@ async def _group_operations(cluster: Cluster, group: str) -> int:
 
 def _lacking(one: Access, allowed: int) -> Iterator[Access]:
     lacking = tuple(name for name in one.operations if not allowed >> _CODES[name] & 1)
-    if lacking:
+    if lacking and allowed != NOT_REPORTED:
         yield Access(one.kind, one.name, lacking, one.is_prefix)
 
 

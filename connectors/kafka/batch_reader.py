@@ -9,11 +9,15 @@ fetches of many partitions are sent less often.
 
 Each fetch names the topic's id and the leader epoch of the last batch read, so the broker never
 returns records of a recreated topic, or of a log that was truncated and has grown again.
+Older brokers check neither. There both are looked up before the first fetch, after each error, and
+after a pause; a recreated topic and a new leader fail the fetch in flight.
+
+With a rack, a leader may send us to a follower (KIP-392). That is read while it stays in sync, and
+whatever it refuses is asked of the leader.
 """
 
 import asyncio
 from collections.abc import Container, Mapping
-from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from aiokafka import errors
@@ -28,12 +32,15 @@ from connectors.kafka.cluster import Cluster, ClusterPool, Leader
 from connectors.kafka.connections import FAILURES, Address, Lane
 from connectors.kafka.error_codes import broker_error, raise_for
 from connectors.kafka.errors import leader_error
-from connectors.kafka.fetch import PartitionData, PartitionFetch
-from connectors.kafka.fetch_session import SESSION_ERRORS, FetchSession, Key
-from connectors.kafka.offsets import outdated_leader
+from connectors.kafka.fetch import NO_REPLICA, PartitionData, PartitionFetch
+from connectors.kafka.fetch_session import SESSION_ERRORS, FetchSession
+from connectors.kafka.followed import Followed
+from connectors.kafka.offsets import Leaders, ask_leaders, compare, epoch_ends, outdated_leader
 from connectors.kernel.selection import KERNEL_NAME, KernelName
-from connectors.log import FetchedBatches, ReadStatus, TopicPartition
+from connectors.log import EpochOffset, FetchedBatches, ReadStatus, TopicPartition
+from connectors.old_formats import is_old
 from connectors.record_batch import JOINED_BYTES, first_batch_bytes, scan_fetch
+from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
 
 SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
@@ -49,6 +56,9 @@ PACE_S: Final = 0.000_3  # between two fetches from a broker, for each partition
 PACE_MAX_S: Final = 0.5
 WAIT_MAX_MS: Final = 2_000  # an idle fetch is held for a millisecond for each partition
 SETTLED_S: Final = 10.0  # but only if no partition was added for so long
+UNWATCHED_S: Final = 1.0  # after so long a pause, a topic that is fetched by name is looked up
+REPLICAS_S: Final = 5.0  # between checks that the followers which are read are in sync
+LEADERS_S: Final = 15.0  # only leaders are read for so long after a follower has failed
 
 
 class ReaderOptions(NamedTuple):
@@ -69,39 +79,7 @@ class ReaderOptions(NamedTuple):
     joined_bytes: int = JOINED_BYTES
 
 
-@dataclass(slots=True)
-class _Followed:
-    """One partition.
-
-    Attributes:
-        leader: None until it is looked up, and after an error.
-        fetch: Its entry in requests; reset when its leader or position changes.
-        large_bytes: Size of the next batch, if it did not fit into a response.
-        results: Each with the leader epoch from before it, to go back there.
-    """
-
-    offset: int
-    topic_id: str
-    leader_epoch: int | None
-    leader: Leader | None = None
-    fetch: PartitionFetch | None = None
-    high_watermark: int | None = None
-    last_stable_offset: int | None = None
-    answered_s: float | None = None
-    error: LogError | None = None
-    is_paused: bool = False
-    has_ended: bool = False
-    large_bytes: int = 0
-    missing_since_s: float | None = None
-    results: list[tuple[FetchedBatches, int | None]] = field(default_factory=list)
-
-    def note_answer(self, data: PartitionData, answered_s: float) -> None:
-        """Keep the parts of a `ReadStatus`; most are replaced before anybody asks for them."""
-        self.high_watermark, self.last_stable_offset = data.high_watermark, data.last_stable_offset
-        self.answered_s, self.error = answered_s, None
-
-
-_Fetches = dict[TopicPartition, tuple[_Followed, PartitionFetch]]
+_Fetches = dict[TopicPartition, tuple[Followed, PartitionFetch]]
 
 
 class KafkaBatchReader:
@@ -124,11 +102,12 @@ class KafkaBatchReader:
         self._sessions: dict[
             Address, FetchSession
         ] = {}  # with each broker that has led a partition
-        self._added_s = 0.0
+        self._added_s = self._leaders_until_s = 0.0
         self._response_bytes = RESPONSE_BYTES
         self._options = options or ReaderOptions()
-        self._followed: dict[TopicPartition, _Followed] = {}
-        self._unread: dict[TopicPartition, _Followed] = {}  # those with results
+        self._rack: str = client.get("client_rack", "") if self._options.is_for_producing else ""
+        self._followed: dict[TopicPartition, Followed] = {}
+        self._unread: dict[TopicPartition, Followed] = {}  # those with results
         self._is_wanted = self._is_behind = self._is_closed = False
         self._needs_leaders = asyncio.Event()
         self._changed = asyncio.Event()
@@ -141,6 +120,8 @@ class KafkaBatchReader:
             asyncio.create_task(self._fetch_all()),
             asyncio.create_task(self._find_leaders()),
         ]
+        if self._rack:
+            self._tasks.append(asyncio.create_task(self._watch_replicas()))
         for task in self._tasks:
             task.add_done_callback(lambda _: self._came.set())  # `read` raises its error
 
@@ -155,7 +136,8 @@ class KafkaBatchReader:
     ) -> None:
         """See `BatchReader`."""
         self.unfollow(topic, partition)
-        self._followed[topic, partition] = _Followed(offset, topic_id, leader_epoch)
+        ends_on_error = topic_id == NO_TOPIC_ID
+        self._followed[topic, partition] = Followed(offset, topic_id, leader_epoch, ends_on_error)
         self._needs_leaders.set()
 
     def unfollow(self, topic: str, partition: int) -> None:
@@ -180,6 +162,9 @@ class KafkaBatchReader:
         """See `BatchReader`."""
         if followed := self._followed.get((topic, partition)):
             followed.is_paused = False
+            idle_s = asyncio.get_running_loop().time() - (followed.answered_s or 0.0)
+            if idle_s > UNWATCHED_S and self._is_by_name(followed.topic_id):
+                self._look_up(followed)
             self._came.set()
             self._changed.set()
 
@@ -227,16 +212,42 @@ class KafkaBatchReader:
                 await self._cluster.refresh(topic for topic, _ in lost)
             except FAILURES as error:
                 for tp, followed in lost.items():
-                    self._retry(followed, leader_error(tp, error))
+                    self._retry(tp, followed, leader_error(tp, error))
             else:
-                for tp, followed in lost.items():
-                    if self._followed.get(tp) is followed:
-                        self._assign_leader(tp, followed)
+                await self._assign_leaders(lost)
                 self._changed.set()
             if is_retry:
                 await asyncio.sleep(RETRY_S)
 
-    def _assign_leader(self, tp: TopicPartition, followed: _Followed) -> None:
+    async def _assign_leaders(self, lost: Mapping[TopicPartition, Followed]) -> None:
+        """Where fetches will not reveal truncation, a leader has to confirm the position first."""
+        positions = {}
+        for tp, followed in lost.items():
+            if self._followed.get(tp) is followed and (leader := self._leader_of(tp, followed)):
+                epoch = followed.leader_epoch
+                if epoch is not None and epoch < leader.epoch and self._is_by_name(leader.topic_id):
+                    positions[tp] = EpochOffset(followed.offset, epoch)
+                else:
+                    self._assign(followed, leader)
+        self._changed.set()
+        asked: dict[TopicPartition, Leader] = {}
+
+        async def ask(address: Address, leaders: Leaders) -> Mapping[TopicPartition, Any]:
+            asked.update(leaders)
+            return await epoch_ends(self._cluster, address, leaders, positions)
+
+        for tp, end in (await ask_leaders(self._cluster, positions, ask)).items():
+            if self._followed.get(tp) is not (followed := lost[tp]):
+                continue
+            if error := end if isinstance(end, LogError) else compare(tp, positions[tp], end):
+                self._fail(tp, followed, error)
+            elif self._leader_of(tp, followed) == asked[tp]:
+                self._assign(followed, asked[tp])
+            else:
+                self._needs_leaders.set()
+
+    def _leader_of(self, tp: TopicPartition, followed: Followed) -> Leader | None:
+        """Return a partition's leader, or fail the partition."""
         leader, topic = self._cluster.leader(tp), self._cluster.topics.get(tp[0])
         now_s = asyncio.get_running_loop().time()
         is_missing = isinstance(leader, UnknownPartitionError)
@@ -248,12 +259,35 @@ class KafkaBatchReader:
                 self._end(tp, followed, leader)
             else:
                 self._fail(tp, followed, leader)
-        elif followed.leader_epoch is not None and leader.epoch < followed.leader_epoch:
-            self._retry(followed, outdated_leader(tp, followed.leader_epoch))
+        elif followed.leader_epoch is not None and 0 <= leader.epoch < followed.leader_epoch:
+            self._retry(tp, followed, outdated_leader(tp, followed.leader_epoch))
         else:
-            followed.leader, followed.topic_id, followed.fetch = leader, leader.topic_id, None
-            self._added_s = now_s
-            self._sessions.setdefault(leader.address, FetchSession())
+            return leader
+        return None
+
+    def _assign(self, followed: Followed, leader: Leader) -> None:
+        followed.leader, followed.topic_id, followed.fetch = leader, leader.topic_id, None
+        self._added_s = asyncio.get_running_loop().time()
+        self._sessions.setdefault(leader.address, FetchSession())
+
+    def _is_by_name(self, topic_id: str) -> bool:
+        return topic_id == NO_TOPIC_ID or not self._cluster.connections.capabilities.has_fetch_by_id
+
+    async def _watch_replicas(self) -> None:
+        """A follower that has lost its leader goes on answering that there is nothing new."""
+        while True:
+            await asyncio.sleep(REPLICAS_S)
+            read = {tp: f for tp, f in self._followed.items() if f.replica}
+            try:
+                topics = await self._cluster.refresh(t for t, _ in read) if read else {}
+            except FAILURES:
+                topics = {}
+            for (topic, number), followed in read.items():
+                partition = topics[topic].partitions.get(number) if topic in topics else None
+                if followed.replica and not (
+                    partition and followed.replica[0] in partition.in_sync
+                ):
+                    self._look_up(followed)
 
     async def _fetch_all(self) -> None:
         """Keep one fetch in flight at every broker that leads a partition we can take more of."""
@@ -290,13 +324,15 @@ class KafkaBatchReader:
             leader = followed.leader
             if leader is None or followed.is_paused or len(followed.results) >= RESULTS_MAX:
                 wait_ms = SOME_WAIT_MS
-            elif leader.address not in busy:
+            elif (
+                address := followed.replica[1] if followed.replica else leader.address
+            ) not in busy:
                 if (fetch := followed.fetch) is None:
                     position = (followed.offset, followed.leader_epoch)
                     size = max(usual_bytes, followed.large_bytes)
-                    fetch = PartitionFetch(leader.topic_id, tp[1], leader.epoch, *position, size)
+                    fetch = PartitionFetch(*tp, leader.topic_id, leader.epoch, *position, size)
                     followed.fetch = fetch
-                by_broker.setdefault(leader.address, {})[tp] = (followed, fetch)
+                by_broker.setdefault(address, {})[tp] = (followed, fetch)
         return by_broker, wait_ms
 
     def _make_room(self) -> None:
@@ -318,7 +354,11 @@ class KafkaBatchReader:
         ordered = [fetch for _, fetch in fetches.values()]
         if has_large := any(followed.large_bytes for followed, _ in fetches.values()):
             ordered.sort(key=lambda f: -f.bytes_max)  # only the first batch may exceed the limits
-        request = session.request(ordered, wait_ms, self._response_bytes, in_order=has_large)
+        wait_ms = max(wait_ms, *(followed.wait_ms for followed, _ in fetches.values()))
+        rack = self._rack if began_s >= self._leaders_until_s else ""
+        request = session.request(
+            ordered, wait_ms, self._response_bytes, in_order=has_large, rack=rack
+        )
         try:
             response = await self._cluster.connections.send(address, request, Lane.RECORDS)
             if response.error_code in SESSION_ERRORS and session.is_incremental:
@@ -328,37 +368,55 @@ class KafkaBatchReader:
             if isinstance(error, errors.RequestTimedOutError):  # perhaps too much for a slow link
                 self._response_bytes = max(RESPONSE_BYTES_MIN, self._response_bytes // 4)
             for tp, (followed, _) in fetches.items():
-                self._retry(followed, leader_error(tp, error))
+                self._retry(tp, followed, leader_error(tp, error))
             return
-        if not self._take_all(fetches, session.complete(response), ordered[0]):
+        if not await self._take_all(fetches, session.complete(response), ordered[0]):
             if due_s > loop.time():
                 await asyncio.sleep(due_s - loop.time())
         elif loop.time() - began_s < self._cluster.timeout_s / 4:
             self._response_bytes = min(RESPONSE_BYTES, 2 * self._response_bytes)
 
-    def _take_all(
-        self, fetches: _Fetches, partitions: Mapping[Key, PartitionData], first: PartitionFetch
+    async def _take_all(
+        self,
+        fetches: _Fetches,
+        partitions: Mapping[TopicPartition, PartitionData],
+        first: PartitionFetch,
     ) -> bool:
         """Take a response; returns whether the broker has more records than it has sent."""
         answered_s = asyncio.get_running_loop().time()
-        size, has_more = 0, False
+        size, has_more, starved = 0, False, []
         for tp, (followed, fetch) in fetches.items():
-            data = partitions.get(fetch[:2])
-            if not data or followed.offset != fetch.offset:
+            data = partitions.get(tp)
+            if not data or followed.offset != fetch.offset or followed.leader is None:
                 continue
-            if not (data.records or data.error_code or data.diverging):
+            if data.preferred_replica != NO_REPLICA and not data.error_code:
+                self._prefer(followed, data.preferred_replica)
+            elif not (data.records or data.error_code or data.diverging):
                 followed.note_answer(data, answered_s)
+                if followed.offset < data.last_stable_offset:
+                    starved.append(followed)
             elif self._followed.get(tp) is followed:
                 size += len(data.records)
                 self._take(tp, followed, data, answered_s, is_first=fetch is first)
+                if is_old(data.records):  # converting many would hold the loop for seconds
+                    await asyncio.sleep(0)
             has_more |= followed.offset < data.last_stable_offset
         self._is_behind = size > SMALL_BYTES
+        for followed in () if self._is_behind else starved:  # else the response may have been full
+            followed.wait_longer(int(self._cluster.timeout_s * 500))
         return has_more
+
+    def _prefer(self, followed: Followed, replica_id: int) -> None:
+        if address := self._cluster.brokers.get(replica_id):
+            followed.replica = (replica_id, address)
+            self._sessions.setdefault(address, FetchSession())
+        else:
+            self._look_up(followed)
 
     def _take(
         self,
         tp: TopicPartition,
-        followed: _Followed,
+        followed: Followed,
         data: PartitionData,
         answered_s: float,
         *,
@@ -366,6 +424,9 @@ class KafkaBatchReader:
     ) -> None:
         """Queue what came of a partition."""
         at, followed.fetch = followed.offset, None
+        if followed.replica and (data.error_code or data.diverging):
+            self._retry(tp, followed, LogUnavailableError(f"a follower refuses {tp[0]}/{tp[1]}"))
+            return
         if error := _fetch_error(tp, at, data):
             self._fail(tp, followed, error)
             return
@@ -409,22 +470,31 @@ class KafkaBatchReader:
         if error:
             self._end(tp, followed, error)
 
-    def _fail(self, tp: TopicPartition, followed: _Followed, error: LogError) -> None:
+    def _fail(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
         if isinstance(error, LogUnavailableError):
-            self._retry(followed, error)
+            self._retry(tp, followed, error)
         else:
             self._end(tp, followed, error)
 
-    def _retry(self, followed: _Followed, error: LogError) -> None:
-        followed.leader, followed.error = None, error
+    def _retry(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
+        if followed.replica:
+            self._leaders_until_s = asyncio.get_running_loop().time() + LEADERS_S
+        if not followed.ends_on_error:
+            followed.error = error
+            self._look_up(followed)
+        elif self._followed.get(tp) is followed and not followed.has_ended:
+            self._end(tp, followed, error)
+
+    def _look_up(self, followed: Followed) -> None:
+        followed.leader = followed.replica = None
         self._needs_leaders.set()
 
-    def _end(self, tp: TopicPartition, followed: _Followed, error: LogError) -> None:
-        followed.leader, followed.has_ended = None, True
+    def _end(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
+        followed.leader, followed.replica, followed.has_ended = None, None, True
         at = followed.offset
         self._queue(tp, followed, FetchedBatches(*tp, at, at, at, [], for_partition(error, tp)))
 
-    def _queue(self, tp: TopicPartition, followed: _Followed, result: FetchedBatches) -> None:
+    def _queue(self, tp: TopicPartition, followed: Followed, result: FetchedBatches) -> None:
         followed.results.append((result, followed.leader_epoch))
         self._unread[tp] = followed
         self._is_wanted = False

@@ -14,7 +14,7 @@ import math
 import time
 import weakref
 from collections.abc import Awaitable, Callable
-from functools import partial
+from functools import cached_property, partial
 from types import FunctionType, SimpleNamespace
 from typing import Any, Final
 
@@ -27,12 +27,14 @@ from aiokafka.producer.sender import Sender, SendProduceReqHandler
 from aiokafka.protocol.metadata import MetadataRequest
 from aiokafka.util import wait_for
 
+from connectors.kafka.capabilities import Capabilities, Versions
 from connectors.kafka.credentials import RotatingContext, RotatingPassword
 from connectors.kafka.error_codes import error_class
 from connectors.kafka.frames import FrameReceiver
 from connectors.kafka.kerberos import KerberosExchange, KerberosLogin
 from connectors.kafka.protocol import Produce
 from connectors.kafka.tokens import OAuthExchange, Tokens
+from connectors.kafka.versioned import Prepared
 
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
@@ -55,6 +57,16 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
     _sasl_plain_password: str | None
     _ssl_context: Any
     _replace_at_s = math.inf
+
+    @property
+    def versions(self) -> Versions:
+        """What the broker has announced."""
+        return self._versions  # type: ignore[no-any-return]
+
+    @cached_property
+    def capabilities(self) -> Capabilities:
+        """Read it once the connection is open."""
+        return Capabilities.of(self.versions)
 
     async def connect(self) -> Any:
         """Connect and log in."""
@@ -123,7 +135,7 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             if isinstance(request, Produce) and self._writer is not None:
                 return self._send_in_parts(request.prepare(self._versions))
             return super().send(request, expect_response=expect_response)
-        except NotImplementedError:  # a `RuntimeError`, too: the broker is too old for a request
+        except (NotImplementedError, errors.KafkaError):  # both are a `RuntimeError`, too
             raise
         except RuntimeError as error:
             # uvloop's answer to a write on a transport that has just been closed. aiokafka expects
@@ -133,7 +145,7 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
                 f"Connection at {self.host}:{self.port} broken: {error}"
             ) from error
 
-    def _send_in_parts(self, request: Produce) -> Awaitable[Any]:
+    def _send_in_parts(self, request: Prepared) -> Awaitable[Any]:
         """As aiokafka's `send`, which would copy the records three times."""
         correlation_id = self._next_correlation_id()
         header = request.build_request_header(correlation_id, self._client_id).encode()

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import random
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from aiokafka import errors
@@ -11,6 +11,7 @@ from aiokafka.conn import collect_hosts
 from aiokafka.protocol.coordination import FindCoordinatorRequest
 
 from connectors.errors import for_partition
+from connectors.kafka.capabilities import Capabilities
 from connectors.kafka.coalescer import Coalescer
 from connectors.kafka.connections import FAILURES, Address, Connections, Lane, shared_task
 from connectors.kafka.error_codes import broker_error, raise_for
@@ -26,12 +27,17 @@ POOLED_MAX: Final = 16
 
 
 class PartitionMetadata(NamedTuple):
-    """Who leads a partition, if anybody, and how many replicas it has."""
+    """Who leads a partition, if anybody, and its replicas; the epoch is -1 if it is not told."""
 
     leader: Address | None
     leader_epoch: int
     replica_count: int
-    in_sync_count: int
+    in_sync: Sequence[int]
+
+    @property
+    def in_sync_count(self) -> int:
+        """The number of its in-sync replicas."""
+        return len(self.in_sync)
 
 
 class TopicMetadata(NamedTuple):
@@ -84,6 +90,12 @@ class Cluster:
         self._bootstrap_servers = settings.get("bootstrap_servers", "localhost")
         self._preferred: Address | None = None
         self._preferred_until_s = 0.0
+
+    async def capabilities(self) -> Capabilities:
+        """Return what the brokers can do; each says so when it is connected to."""
+        if not self.brokers:
+            await self.refresh([])
+        return self.connections.capabilities
 
     async def ensure(self, topics: Iterable[str]) -> None:
         """Refresh the topics whose metadata is missing or in doubt."""
@@ -202,15 +214,14 @@ class Cluster:
             self._preferred_until_s = 0.0
             raise errors.KafkaConnectionError("the broker is still starting")
         self.brokers = {node_id: (host, port) for node_id, host, port, *_ in response.brokers}
+        self.connections.forget_all_but(self.brokers.values())
         return response
 
     async def _load_metadata(self, topics: Collection[str]) -> dict[str, TopicMetadata]:
         loaded = {}
         for code, name, topic_id, _, rows, *_ in (await self._ask_metadata(topics)).topics:
             partitions = {
-                partition: PartitionMetadata(
-                    self.brokers.get(leader), epoch, len(replicas), len(isr)
-                )
+                partition: PartitionMetadata(self.brokers.get(leader), epoch, len(replicas), isr)
                 for _, partition, leader, epoch, replicas, isr, *_ in rows
             }
             loaded[name] = self.topics[name] = TopicMetadata(code, topic_id.hex, partitions)

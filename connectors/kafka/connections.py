@@ -8,13 +8,14 @@ import asyncio
 import contextlib
 import enum
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any, Final, TypeVar
 
 import aiokafka
 from aiokafka import errors
 from aiokafka.conn import CloseReason
 
+from connectors.kafka.capabilities import Capabilities, lack_text
 from connectors.kafka.clients import Connection, open_connection
 
 IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
@@ -63,6 +64,8 @@ class Connections:
 
     Attributes:
         break_count: How often that has happened.
+        capabilities: Of the brokers that it has connected to, as they last announced them. Before
+            the first connection, those of current Kafka.
     """
 
     def __init__(self, settings: Mapping[str, Any], on_broken: Callable[[], None]) -> None:
@@ -73,6 +76,8 @@ class Connections:
             **{name: value for name, value in settings.items() if name.startswith(_SETTINGS)},
         }
         self.break_count = 0
+        self.capabilities = Capabilities()
+        self._announced: dict[Address, Capabilities] = {}
         self._on_broken = on_broken
         self._open: dict[tuple[Address, Lane], Connection] = {}
         self._opening: dict[tuple[Address, Lane], asyncio.Future[Connection]] = {}
@@ -82,6 +87,15 @@ class Connections:
     def throttled_until_s(self) -> float:
         """When all brokers accept requests again, by the event loop's clock."""
         return max(self._throttled_until_s.values(), default=0.0)
+
+    def forget_all_but(self, addresses: Collection[Address]) -> None:
+        """Stop counting brokers that have left, and closed bootstrap servers, in `capabilities`."""
+        if kept := {
+            address: capabilities
+            for address, capabilities in self._announced.items()
+            if address in addresses or self.is_connected(address, Lane.QUICK)
+        }:
+            self._announced, self.capabilities = kept, Capabilities.common(kept.values())
 
     def is_connected(self, address: Address, lane: Lane) -> bool:
         """Tell whether `connect` would return at once."""
@@ -111,8 +125,10 @@ class Connections:
             raise errors.RequestTimedOutError(
                 f"no answer from {address[0]}:{address[1]}"
             ) from error
-        except NotImplementedError as error:
-            raise errors.UnsupportedVersionError(str(error)) from error
+        except (NotImplementedError, errors.IncompatibleBrokerVersion) as error:
+            known = (kind.API_VERSION for kind in request._CLASSES)  # noqa: SLF001 - aiokafka's own
+            text = lack_text(request.API_KEY, connection.versions, known)
+            raise errors.UnsupportedVersionError(text) from error
         except asyncio.CancelledError:
             # Otherwise callers with short deadlines would queue behind a lost request for ever.
             waiting = connection._requests  # noqa: SLF001 - nothing public tells
@@ -154,6 +170,8 @@ class Connections:
         if lane is Lane.RECORDS:
             connection.receive_in_place()
         self._open[address, lane] = connection
+        self._announced[address] = connection.capabilities
+        self.capabilities = Capabilities.common(self._announced.values())
         return connection
 
     def _on_close(self, _connection: Connection, reason: CloseReason | None) -> None:

@@ -10,7 +10,7 @@ from aiokafka import errors
 
 from connectors.errors import for_partition
 from connectors.kafka.error_codes import error_name, explain
-from schemas.access_errors import KafkaAccessError
+from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import (
     DwcpError,
     LogError,
@@ -44,6 +44,7 @@ _MAPPING: Final = (
     (errors.UnsupportedSaslMechanismError, KafkaAccessError),
     (errors.IllegalSaslStateError, KafkaAccessError),
     (ssl.SSLError, KafkaAccessError),
+    (errors.UnsupportedVersionError, UnsupportedApiError),
     (errors.OffsetOutOfRangeError, OffsetOutOfRangeError),
     (errors.NoOffsetForPartitionError, OffsetOutOfRangeError),
     (errors.KafkaConnectionError, LogUnavailableError),
@@ -91,6 +92,8 @@ def our_error(doing: str, error: BaseException, *, is_definite: bool = True) -> 
     if not is_definite:
         kind = OutcomeUnknownError
     text = f"{doing}: {explain(error)}"
+    if kind is UnsupportedApiError and error.args:
+        text = f"{doing}: {error.args[0]}"
     if kind is KafkaAccessError:
         text = f"{doing}: {type(error).__name__} {error}"
     if isinstance(error, errors.IllegalSaslStateError):

@@ -1,22 +1,23 @@
-"""Consumer groups of a Kafka cluster: their states, and their committed offsets.
-
-aiokafka 0.14 asks for groups without their states; those come with version 4, which stands here
-from the protocol guide of Apache Kafka.
-"""
+"""Consumer groups of a Kafka cluster: their states, and their committed offsets."""
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from aiokafka.client import CoordinationType
-from aiokafka.protocol.api import Request, RequestStruct, Response
 from aiokafka.protocol.commit import OffsetCommitRequest
-from aiokafka.protocol.types import CompactArray, CompactString, Int16, Int32, Schema, TaggedFields
+from aiokafka.protocol.coordination import FindCoordinatorRequest
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_cancel
 from connectors.kafka.error_codes import broker_error
 from connectors.kafka.errors import log_error, mapped
-from connectors.kafka.protocol import DescribeShareGroupOffsets, FindCoordinators, OffsetFetch
+from connectors.kafka.group_requests import (
+    DescribeGroups,
+    DescribeShareGroupOffsets,
+    FindCoordinators,
+    ListGroups,
+    OffsetFetch,
+)
 from connectors.log import GroupCommit, GroupCommits, GroupOffsets, ListedGroup, TopicPartition
 from schemas.errors import LogError
 
@@ -27,40 +28,6 @@ _HAS_MEMBERS: Final = frozenset({22, 25, 27, 113})
 _GROUP_AUTHORIZATION_FAILED: Final = 30
 _UNSTABLE_OFFSET_COMMIT: Final = 88
 _T = TypeVar("_T")
-
-
-class _Groups4Response(Response):  # type: ignore[misc] # aiokafka is untyped
-    API_KEY = 16
-    API_VERSION = 4
-    SCHEMA = Schema(
-        ("throttle_time_ms", Int32),
-        ("error_code", Int16),
-        (
-            "groups",
-            CompactArray(
-                ("group", CompactString("utf-8")),
-                ("protocol_type", CompactString("utf-8")),
-                ("state", CompactString("utf-8")),
-                ("tags", TaggedFields),
-            ),
-        ),
-        ("tags", TaggedFields),
-    )
-
-
-class _Groups4(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
-    FLEXIBLE_VERSION = True
-    API_KEY = 16
-    API_VERSION = 4
-    RESPONSE_TYPE = _Groups4Response
-    SCHEMA = Schema(("states", CompactArray(CompactString("utf-8"))), ("tags", TaggedFields))
-
-
-class _ListGroups(Request[_Groups4]):  # type: ignore[misc] # aiokafka is untyped
-    API_KEY = 16
-
-    def build(self, request_struct_class: Any) -> Any:
-        return request_struct_class([], {})
 
 
 class KafkaGroups:
@@ -82,23 +49,21 @@ class KafkaGroups:
         """See `ConsumerGroups`."""
         await self._cluster.refresh([])
         brokers = self._cluster.brokers.values()
-        answers = await gather_or_cancel(self._cluster.ask(at, _ListGroups()) for at in brokers)
-        for answer in answers:
-            _check([answer.error_code], "list consumer groups")
-        return {
-            group: ListedGroup(state not in _WITHOUT_MEMBERS, protocol)
-            for answer in answers
-            for group, protocol, state, _ in answer.groups
-        }
+        answers = await gather_or_cancel(map(self._listed_by, brokers))
+        return {name: group for groups in answers for name, group in groups.items()}
 
     async def denied(self, groups: Collection[str]) -> set[str]:
         """See `ConsumerGroups`.
 
         Any broker checks the right. Asking for coordinators could create `__consumer_offsets`.
         """
-        request = OffsetFetch([(group, [], {}) for group in groups], False, {})  # noqa: FBT003
-        answer = await self._cluster.ask_any(request)
-        return {group for group, _, code, _ in answer.groups if code == _GROUP_AUTHORIZATION_FAILED}
+
+        async def ask(names: list[str]) -> list[str]:
+            request = OffsetFetch([(group, [], {}) for group in names], False, {})  # noqa: FBT003
+            rows = (await self._cluster.ask_any(request)).groups
+            return [group for group, _, code, _ in rows if code == _GROUP_AUTHORIZATION_FAILED]
+
+        return {group for names in await self._in_batches(groups, ask) for group in names}
 
     async def offsets(self, group: str) -> GroupOffsets:
         """See `ConsumerGroups`."""
@@ -146,6 +111,43 @@ class KafkaGroups:
             _check(codes, doing)
         return True
 
+    async def _listed_by(self, address: Address) -> dict[str, ListedGroup]:
+        answer = await self._cluster.ask(address, ListGroups([], {}))
+        _check([answer.error_code], "list consumer groups")
+        states = {group: state for group, _, state, _ in answer.groups}
+        for names in _chunks([group for group, state in states.items() if state is None]):
+            request = DescribeGroups(groups=names, with_operations=False)
+            described = (await self._cluster.ask(address, request)).groups
+            states |= {group: state for code, group, state, *_ in described if not code}
+        return {  # a group in an unknown state may have members
+            group: ListedGroup(states[group] not in _WITHOUT_MEMBERS, protocol)
+            for group, protocol, _, _ in answer.groups
+        }
+
+    async def _in_batches(
+        self, groups: Collection[str], ask: Callable[[list[str]], Awaitable[_T]]
+    ) -> list[_T]:
+        """Ask about many groups in a request or, before Kafka 3.0, with many requests in flight."""
+        has_batches = (await self._cluster.capabilities()).has_group_batches
+        answers = []
+        for names in _chunks([*groups]):
+            batches = [names] if has_batches else [[name] for name in names]
+            answers += await gather_or_cancel(map(ask, batches))
+        return answers
+
+    async def _find_coordinators(self, groups: list[str]) -> dict[str, Address | LogError]:
+        kind = CoordinationType.GROUP
+        if len(groups) > 1:
+            response = await self._cluster.ask_any(FindCoordinators(kind, groups, {}))
+            rows = [(row[0], row[4], (row[2], row[3])) for row in response.coordinators]
+        else:
+            response = await self._cluster.ask_any(FindCoordinatorRequest(groups[0], kind))
+            rows = [(groups[0], response.error_code, (response.host, response.port))]
+        return {
+            group: _read_error(group, broker_error(code)) if code else address
+            for group, code, address in rows
+        }
+
     async def _ask_coordinators(
         self,
         groups: Collection[str],
@@ -155,20 +157,21 @@ class KafkaGroups:
         if not groups:
             return results
         with mapped("find group coordinators"):
-            request = FindCoordinators(CoordinationType.GROUP, [*groups], {})
-            response = await self._cluster.ask_any(request)
+            answers = await self._in_batches(groups, self._find_coordinators)
         by_broker: dict[Address, list[str]] = {}
-        for group, _, host, port, code, _, _ in response.coordinators:
-            if code:
-                results[group] = _read_error(group, broker_error(code))
+        for group, address in (item for answer in answers for item in answer.items()):
+            if isinstance(address, LogError):
+                results[group] = address
             else:
-                self._coordinators[group] = (host, port)
-                by_broker.setdefault((host, port), []).append(group)
+                self._coordinators[group] = address
+                by_broker.setdefault(address, []).append(group)
 
         async def read(address: Address, names: list[str]) -> None:
+            async def read_batch(batch: list[str]) -> None:
+                results.update(await ask(address, batch))
+
             try:
-                for first in range(0, len(names), GROUPS_PER_REQUEST):
-                    results.update(await ask(address, names[first : first + GROUPS_PER_REQUEST]))
+                await self._in_batches(names, read_batch)
             except FAILURES as error:
                 results.update(
                     {name: _read_error(name, error) for name in names if name not in results}
@@ -204,7 +207,7 @@ class KafkaGroups:
         for group, topics, group_code, _ in (await self._cluster.ask(address, request)).groups:
             commits, codes = {}, {group_code}
             for topic, partitions, _ in topics:
-                for partition, offset, _, text, code, _ in partitions:
+                for partition, offset, text, code, _ in partitions:
                     codes.add(code)
                     if offset >= 0:
                         commits[topic, partition] = GroupCommit(offset, text or "")
@@ -216,6 +219,10 @@ class KafkaGroups:
             else:
                 results[group] = _read_error(group, broker_error(min(codes)))
         return results | (await self._read(address, unstable, is_pending=True) if unstable else {})
+
+
+def _chunks(groups: list[str]) -> list[list[str]]:
+    return [groups[n : n + GROUPS_PER_REQUEST] for n in range(0, len(groups), GROUPS_PER_REQUEST)]
 
 
 def _read_error(group: str, error: Exception) -> LogError:

@@ -14,21 +14,13 @@ from typing import Any, Final, NamedTuple
 import structlog
 from aiokafka import TopicPartition
 from aiokafka.client import CoordinationType
-from aiokafka.protocol.types import (
-    Boolean,
-    CompactArray,
-    CompactString,
-    Int32,
-    Schema,
-    TaggedFields,
-)
 
 from connectors.kafka.clients import Producer
 from connectors.kafka.error_codes import broker_error
 from connectors.kafka.errors import mapped
+from connectors.kafka.group_requests import OffsetFetch
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS, KafkaLog
 from connectors.kafka.producers import start_producer, stop_producer
-from connectors.kafka.protocol import OffsetFetch
 from connectors.log import Append
 from connectors.records import records_until
 from schemas.errors import DwcpError, LogError
@@ -50,22 +42,6 @@ class Derived(NamedTuple):
 
     offset: int
     appends: Sequence[Append]
-
-
-class _PartitionOffsetFetch(OffsetFetch):
-    """Asks for one partition: the group's others may have a commit pending all the time."""
-
-    _WANTED = Schema(
-        ("topic", CompactString("utf-8")),
-        ("partitions", CompactArray(Int32)),
-        ("tags", TaggedFields),
-    )
-    _ASKED = Schema(
-        ("group", CompactString("utf-8")), ("topics", CompactArray(_WANTED)), ("tags", TaggedFields)
-    )
-    SCHEMA = Schema(
-        ("groups", CompactArray(_ASKED)), ("require_stable", Boolean), ("tags", TaggedFields)
-    )
 
 
 class OffsetWriter:
@@ -164,12 +140,13 @@ class OffsetWriter:
 
     async def _committed_offset(self, producer: Producer) -> int:
         """Return -1 if there is none. The coordinator may learn late of the last commit."""
+        # Only this partition: the group's others may have a commit pending all the time.
         wanted: list[Any] = [(self._source.topic, [self._source.partition], {})]
-        request = _PartitionOffsetFetch([(self._group, wanted, {})], True, {})  # noqa: FBT003
+        request = OffsetFetch([(self._group, wanted, {})], True, {})  # noqa: FBT003
         coordinator = await producer.client.coordinator_lookup(CoordinationType.GROUP, self._group)
         ((_, topics, code, _),) = (await producer.client.send(coordinator, request)).groups
         if not code:
-            ((_, ((_, offset, _, _, code, _),), _),) = topics
+            ((_, ((_, offset, _, code, _),), _),) = topics
         if code:
             raise broker_error(code)
         return int(offset)

@@ -144,20 +144,12 @@ async def check_positions(
     in_flight = asyncio.Semaphore(COMMIT_CHECKS_MAX)
 
     async def ask(address: Address, leaders: Leaders) -> dict[TopicPartition, LogError | None]:
-        rows = {
-            tp: (tp[1], leader.epoch, positions[tp].leader_epoch) for tp, leader in leaders.items()
-        }
-        response = await cluster.ask(address, OffsetForLeaderEpoch(CONSUMER, by_topic(rows)))
+        ends = await epoch_ends(cluster, address, leaders, positions)
         results: dict[TopicPartition, LogError | None] = {}
-        for topic, partitions in response.topics:
-            for code, partition, epoch, end_offset in partitions:
-                tp = (topic, partition)
-                if code:
-                    results[tp] = leader_error(tp, broker_error(code))
-                else:
-                    results[tp] = _compare(tp, positions[tp], EpochOffset(end_offset, epoch))
-                    if results[tp] is None and leaders[tp].epoch > positions[tp].leader_epoch:
-                        elected.add(tp)
+        for tp, end in ends.items():
+            results[tp] = end if isinstance(end, LogError) else compare(tp, positions[tp], end)
+            if results[tp] is None and leaders[tp].epoch > positions[tp].leader_epoch:
+                elected.add(tp)
         return results
 
     async def fetch_last(
@@ -165,10 +157,10 @@ async def check_positions(
     ) -> dict[TopicPartition, LogError | None]:
         ((tp, leader),) = leaders.items()  # only a fetch's first partition gets a batch of any size
         end = positions[tp].offset
-        fetch = PartitionFetch(leader.topic_id, tp[1], leader.epoch, end - 1, None, 1)
+        fetch = PartitionFetch(*tp, leader.topic_id, leader.epoch, end - 1, None, 1)
         response = await cluster.ask(address, Fetch([fetch], 0, 1))
         raise_for(response.error_code)
-        return {tp: _commit_error(tp, end, response.partitions.get((leader.topic_id, tp[1])))}
+        return {tp: _commit_error(tp, end, response.partitions.get(tp))}
 
     async def check_commit(tp: TopicPartition) -> None:
         async with in_flight:
@@ -181,16 +173,50 @@ async def check_positions(
     return {tp: error for tp, error in results.items() if error is not None}
 
 
+async def epoch_ends(
+    cluster: Cluster,
+    address: Address,
+    leaders: Leaders,
+    positions: Mapping[TopicPartition, EpochOffset],
+) -> dict[TopicPartition, EpochOffset | LogError]:
+    """Ask a leader where the epoch of each position ends, or its last one before that.
+
+    Old brokers know no epochs, and a log in an old message format holds none. Then the end of the
+    log counts, which reveals truncation only until the log has grown again.
+    """
+    ends: dict[TopicPartition, EpochOffset | LogError] = {}
+    with_epochs = {
+        tp: (tp[1], leader.epoch, positions[tp].leader_epoch)
+        for tp, leader in leaders.items()
+        if min(leader.epoch, positions[tp].leader_epoch) >= 0
+    }
+    if with_epochs and (await cluster.capabilities()).has_leader_epochs:
+        response = await cluster.ask(address, OffsetForLeaderEpoch(CONSUMER, by_topic(with_epochs)))
+        for topic, rows in response.topics:
+            for code, partition, epoch, end_offset in rows:
+                tp = (topic, partition)
+                if code:
+                    ends[tp] = leader_error(tp, broker_error(code))
+                elif end_offset >= 0 or leaders[tp].epoch < positions[tp].leader_epoch:
+                    ends[tp] = EpochOffset(end_offset, epoch)
+    if others := {tp: leader for tp, leader in leaders.items() if tp not in ends}:
+        latest = dict.fromkeys(others, LATEST)
+        for tp, end in (await _list(cluster, address, others, latest, READ_UNCOMMITTED)).items():
+            epoch = positions[tp].leader_epoch
+            ends[tp] = end if isinstance(end, LogError) else EpochOffset(end, epoch)
+    return ends
+
+
 def outdated_leader(tp: TopicPartition, seen_epoch: int) -> LogError:
     """Return the error for a leader that is older than one that was seen before."""
     text = (
         f"the leader of {tp[0]}/{tp[1]} does not know leader epoch {seen_epoch}: it has been "
-        "replaced, or the cluster was restored from a backup"
+        "replaced, the cluster was restored from a backup, or a topic without an id was recreated"
     )
     return for_partition(NoLeaderError(text), tp)
 
 
-def _compare(tp: TopicPartition, position: EpochOffset, epoch_end: EpochOffset) -> LogError | None:
+def compare(tp: TopicPartition, position: EpochOffset, epoch_end: EpochOffset) -> LogError | None:
     """Compare a position with the end of its epoch, or of the leader's last one before it."""
     if epoch_end.offset < 0:
         return outdated_leader(tp, position.leader_epoch)
@@ -230,5 +256,5 @@ async def _list(
     return {
         (topic, partition): leader_error((topic, partition), broker_error(code)) if code else offset
         for topic, partitions in response.topics
-        for partition, code, _, offset, _ in partitions
+        for partition, code, _, offset in partitions
     }

@@ -22,8 +22,10 @@ def codec_id_of(client: Mapping[str, Any]) -> int:
 
 async def start_producer(client: Mapping[str, Any]) -> Producer:
     """Start an idempotent producer; raises aiokafka's errors and `TimeoutError`."""
+    settings = {"compression_type": DEFAULT_COMPRESSION, **client}
+    settings.pop("client_rack", None)  # only consumers have one
     producer: Producer = Producer(
-        **{"compression_type": DEFAULT_COMPRESSION, **client},
+        **settings,
         acks="all",
         enable_idempotence=True,
         max_batch_size=BATCH_BYTES,

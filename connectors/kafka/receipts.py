@@ -1,7 +1,8 @@
 """Confirms where a transaction's batches stand, before it commits.
 
 A Produce request names neither a topic id nor a leader epoch. It succeeds on a topic that was
-recreated, and may succeed on a leader that has lost earlier records. A fetch names both.
+recreated, and may succeed on a leader that has lost earlier records. A fetch names both; where
+it cannot name the id, that is looked up after the write.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -57,6 +58,9 @@ class WrittenEnds:
             LogError: Records of this one are, or the leader does not say.
         """
         offsets = {tp: receipts[tp][-1].header.next_offset for tp in topic_ids if tp in receipts}
+        capabilities = await self._cluster.capabilities()
+        if capabilities.has_topic_ids and not capabilities.has_fetch_by_id:
+            self._cluster.doubt(topic for topic, _ in offsets)
         # Committed reads end before the open transaction, so no records come back.
         responses = await _fetch(self._cluster, offsets, 0, READ_COMMITTED, self._before_retry)
         for tp, (leader, _) in responses.items():
@@ -152,14 +156,14 @@ async def _fetch(
         address: Address, leaders: Leaders
     ) -> dict[TopicPartition, tuple[Leader, PartitionData] | LogError]:
         fetches = (
-            PartitionFetch(leader.topic_id, tp[1], leader.epoch, offsets[tp], None, bytes_max)
+            PartitionFetch(*tp, leader.topic_id, leader.epoch, offsets[tp], None, bytes_max)
             for tp, leader in leaders.items()
         )
         response = await cluster.ask(address, Fetch(fetches, 0, bytes_max, isolation_level))
         raise_for(response.error_code)
         results: dict[TopicPartition, tuple[Leader, PartitionData] | LogError] = {}
         for tp, leader in leaders.items():
-            data = response.partitions.get((leader.topic_id, tp[1]))
+            data = response.partitions.get(tp)
             if data is None or (bytes_max and not (data.records or data.error_code)):
                 # Throttled, or a new leader's high watermark has yet to catch up.
                 text = f"the leader of {tp[0]}/{tp[1]} does not return offset {offsets[tp]}"

@@ -1,26 +1,21 @@
-"""Topic ids: what tells a topic from another one of the same name that was there before.
+"""Metadata with topic ids, which tell a topic from an earlier one of the same name.
 
-aiokafka 0.14 speaks Metadata up to version 5; ids come with version 10. So version 12 stands here,
-from the protocol guide of Apache Kafka.
+aiokafka 0.14 has Metadata up to version 5. Leader epochs come with 7, and ids with 10.
 """
 
 import uuid
 from collections.abc import Sequence
 from io import BytesIO
-from typing import Any
+from typing import Any, Final
 
-from aiokafka.protocol.api import Request, RequestStruct, Response
-from aiokafka.protocol.types import (
-    Boolean,
-    CompactArray,
-    CompactString,
-    Int16,
-    Int32,
-    Schema,
-    TaggedFields,
-)
+from aiokafka.protocol.types import Boolean, Int16, Int32, Schema
 
+from connectors.kafka.capabilities import Api
+from connectors.kafka.versioned import Version, VersionedRequest, schema
 from connectors.kafka.wire import Remembered
+
+NOT_REPORTED: Final = -(1 << 31)  # as authorized operations
+_NO_ID: Final = uuid.UUID(int=0)
 
 
 class _Uuid(Int32):  # type: ignore[misc] # aiokafka is untyped; any of its types will do as base
@@ -33,78 +28,64 @@ class _Uuid(Int32):  # type: ignore[misc] # aiokafka is untyped; any of its type
         return uuid.UUID(bytes=data.read(16))
 
 
-_PARTITION = Schema(
-    ("error_code", Int16),
-    ("partition", Int32),
-    ("leader", Int32),
-    ("leader_epoch", Int32),
-    ("replicas", CompactArray(Int32)),
-    ("isr", CompactArray(Int32)),
-    ("offline", CompactArray(Int32)),
-    ("tags", TaggedFields),
-)
-_TOPIC = Remembered(
-    Schema(("error_code", Int16), ("name", CompactString("utf-8")), ("topic_id", _Uuid)),
-    Schema(
-        ("is_internal", Boolean),
-        ("partitions", CompactArray(_PARTITION)),
-        ("authorized_operations", Int32),
-        ("tags", TaggedFields),
-    ),
-)
+class TopicQuestion(VersionedRequest):
+    """Asks for topics (None: all), and what may be done with them.
 
+    It creates none, which an older version than 4 could not prevent.
+    """
 
-class _Metadata12Response(Response):  # type: ignore[misc] # aiokafka is untyped
-    API_KEY = 3
-    API_VERSION = 12
-    SCHEMA = Schema(
-        ("throttle_time_ms", Int32),
-        (
-            "brokers",
-            CompactArray(
-                ("node_id", Int32),
-                ("host", CompactString("utf-8")),
-                ("port", Int32),
-                ("rack", CompactString("utf-8")),
-                ("tags", TaggedFields),
-            ),
-        ),
-        ("cluster_id", CompactString("utf-8")),
-        ("controller_id", Int32),
-        ("topics", CompactArray(_TOPIC)),
-        ("tags", TaggedFields),
-    )
-
-
-class _Metadata12(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
-    FLEXIBLE_VERSION = True
-    API_KEY = 3
-    API_VERSION = 12
-    RESPONSE_TYPE = _Metadata12Response
-    SCHEMA = Schema(
-        (
-            "topics",
-            CompactArray(
-                ("topic_id", _Uuid), ("name", CompactString("utf-8")), ("tags", TaggedFields)
-            ),
-        ),
-        ("allow_auto_topic_creation", Boolean),
-        ("include_topic_authorized_operations", Boolean),
-        ("tags", TaggedFields),
-    )
-
-
-class TopicQuestion(Request[_Metadata12]):  # type: ignore[misc] # aiokafka is untyped
-    """Asks for ids of topics (None: all), and what may be done with them; it creates nothing."""
-
-    API_KEY = 3
+    API, VERSIONS, FLEXIBLE_FROM = Api.Metadata, range(4, 13), 9
 
     def __init__(self, topics: Sequence[str] | None, *, with_operations: bool = False) -> None:
-        self._with_operations = with_operations
         self._topics = topics
+        rows: Any = topics and [(_NO_ID, name, {}) for name in topics]
+        super().__init__(
+            topics=rows,
+            may_create=False,
+            with_cluster_operations=False,
+            with_operations=with_operations,
+            tags={},
+        )
 
-    def build(self, request_struct_class: Any) -> Any:
-        """Return the request as it is sent."""
-        nobody = uuid.UUID(int=0)
-        rows: Any = self._topics and [(nobody, name, {}) for name in self._topics]
-        return request_struct_class(rows, False, self._with_operations, {})  # noqa: FBT003 - by position only
+    @staticmethod
+    def request(v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        return schema(
+            topics=v.array(topic_id=v.since(10, _Uuid), name=v.text, tags=v.tags),
+            may_create=Boolean,
+            with_cluster_operations=v.since(8, Boolean, last=10),
+            with_operations=v.since(8, Boolean),
+            tags=v.tags,
+        )
+
+    @staticmethod
+    def response(v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        partitions = v.array(
+            error_code=Int16,
+            partition=Int32,
+            leader=Int32,
+            leader_epoch=v.since(7, Int32, -1),
+            replicas=v.array(Int32),
+            isr=v.array(Int32),
+            offline=v.since(5, v.array(Int32), ()),
+            tags=v.tags,
+        )
+        topic = Remembered(
+            schema(error_code=Int16, name=v.text, topic_id=v.since(10, _Uuid, _NO_ID)),
+            schema(
+                is_internal=Boolean,
+                partitions=partitions,
+                authorized_operations=v.since(8, Int32, NOT_REPORTED),
+                tags=v.tags,
+            ),
+        )
+        return schema(
+            throttle_time_ms=Int32,
+            brokers=v.array(node_id=Int32, host=v.text, port=Int32, rack=v.text, tags=v.tags),
+            cluster_id=v.text,
+            controller_id=Int32,
+            topics=v.array(topic),
+            cluster_operations=v.since(8, Int32, NOT_REPORTED, last=10),
+            tags=v.tags,
+        )

@@ -4,6 +4,7 @@ import struct
 from collections.abc import Sequence
 from io import SEEK_CUR, BytesIO
 from itertools import starmap
+from operator import itemgetter
 from typing import Any, Final
 
 from aiokafka.protocol.types import Int32, Schema
@@ -18,10 +19,12 @@ class TopicRows:
 
     Args:
         layout: Of an entry, as a `struct` format.
+        columns: Which numbers of a row are sent, if not all.
     """
 
-    def __init__(self, layout: str) -> None:
+    def __init__(self, layout: str, columns: Sequence[int] = ()) -> None:
         self._row = struct.Struct(layout)
+        self._sent = itemgetter(*columns) if columns else None
 
     def encode(self, topics: Sequence[tuple[str, Sequence[Sequence[int]]]]) -> bytes:
         """Return the array's bytes."""
@@ -29,7 +32,7 @@ class TopicRows:
         for topic, rows in topics:
             name = topic.encode()
             parts += (len(name).to_bytes(2), name, len(rows).to_bytes(4))
-            parts += starmap(self._row.pack, rows)
+            parts += starmap(self._row.pack, map(self._sent, rows) if self._sent else rows)
         return b"".join(parts)
 
     def decode(self, data: BytesIO) -> list[tuple[str, list[tuple[int, ...]]]]:

@@ -124,6 +124,12 @@ class KafkaClientConfig(Section):
         max_length=1_000,
         description="client.id of every connection, for quotas; none: aiokafka's and Faust's own",
     )
+    rack: str | None = Field(
+        None,
+        min_length=1,
+        max_length=1_000,
+        description="client.rack: the mirror fetches from a replica there; none: from leaders",
+    )
     compression: Literal["zstd", "gzip", "lz4", "snappy", "none"] = Field(
         "zstd", description="codec of DWCP's own records: zstd, gzip, lz4, snappy, none"
     )

@@ -54,7 +54,8 @@ class ClientTranslator:
             client |= self._sasl()
         if _EVENT_HUBS in self._settings.text("bootstrap.servers"):
             client["compression"] = "gzip"  # the only codec that it takes
-        return _without_blanks(client | {"client_id": self._client_id()})
+        client |= {"client_id": self._client_id(), "rack": self._settings.text("client.rack")}
+        return _without_blanks(client)
 
     def _client_id(self) -> str:
         setting = self._settings.settings.get("client.id")

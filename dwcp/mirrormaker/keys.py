@@ -51,7 +51,7 @@ FLOW_KEY: Final = (
     r"|(?:sync\.topic\.(?:acls|configs)|sync\.group\.offsets|emit\.(?:heartbeats|checkpoints))"
     r"\.(?:enabled|interval\.seconds)"
 )
-_CONNECTION: Final = r"bootstrap\.servers|security\.protocol|client\.id|(?:ssl|sasl)\..*"
+_CONNECTION: Final = r"bootstrap\.servers|security\.protocol|client\.(?:id|rack)|(?:ssl|sasl)\..*"
 _CLIENT: Final = r"(?:(?:source|target)\.)?(?:consumer|producer|admin)\.(?:override\.)?"
 CLIENT_KEY: Final = rf"(?:(?:source|target)\.cluster\.)?(?:{_CLIENT})?(?:{_CONNECTION})"
 _NO_EFFECT: Final = "it has no effect here, as in MirrorMaker"
@@ -65,7 +65,6 @@ _SURPRISES: Final = {
     r"ssl\.(cipher\.suites|enabled\.protocols|protocol)": (
         "DWCP uses TLS 1.2 or 1.3, with the default ciphers of Python's ssl module"
     ),
-    r"client\.rack": "DWCP fetches from partition leaders",
 }
 _NOT_NEEDED: Final = {
     r"(offsets?|config|status)\.storage\..*|offset\.flush\..*": "positions are kept in dwcp.mirror",

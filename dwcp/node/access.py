@@ -35,6 +35,8 @@ def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
     }
     if client.client_id is not None:
         settings["client_id"] = client.client_id
+    if client.rack is not None:
+        settings["client_rack"] = client.rack
     if client.is_encrypted:
         settings["ssl_context"] = rotating_context(f"{name}.client", client)
     if client.is_sasl:

@@ -4,9 +4,10 @@ import pytest
 
 from connectors.kafka.fetch import FetchResponse, PartitionData, PartitionFetch
 from connectors.kafka.fetch_session import FetchSession
+from connectors.topic_ids import NO_TOPIC_ID
 
 TOPIC_ID = "ab" * 16
-FETCHES = [PartitionFetch(TOPIC_ID, number, 0, 5, 0, 1_000) for number in range(10)]
+FETCHES = [PartitionFetch("t", number, TOPIC_ID, 0, 5, 0, 1_000) for number in range(10)]
 AT_END = {fetch[:2]: PartitionData(0, 5, 5, [], b"", None) for fetch in FETCHES}
 
 
@@ -26,7 +27,7 @@ def session():
 def test_only_changes_are_sent_and_the_rest_keeps_its_watermarks(session):
     moved = FETCHES[1]._replace(offset=6)
     sent = request(session, [moved, *FETCHES[2:]])
-    assert (sent.session, sent.partitions, sent.forgotten) == ((7, 1), [moved], [(TOPIC_ID, 0)])
+    assert (sent.session, sent.partitions, sent.forgotten) == ((7, 1), [moved], [FETCHES[0]])
     assert session.complete(FetchResponse(0, 0, {}, 7)) == dict([*AT_END.items()][1:])
 
 
@@ -37,10 +38,10 @@ def test_a_throttled_response_confirms_nothing(session):
 
 
 def test_watermarks_from_before_an_error_are_dropped(session):
-    for partitions in ({(TOPIC_ID, 0): PartitionData(6, -1, -1, [], b"", None)}, {}):
+    for partitions in ({("t", 0): PartitionData(6, -1, -1, [], b"", None)}, {}):
         request(session)
         completed = session.complete(FetchResponse(0, 0, partitions, 7))
-    assert AT_END.keys() - completed.keys() == {(TOPIC_ID, 0)}
+    assert AT_END.keys() - completed.keys() == {("t", 0)}
 
 
 @pytest.mark.parametrize(
@@ -61,3 +62,16 @@ def test_an_order_needs_a_full_fetch(session):
 
 def test_few_partitions_take_no_session():
     assert request(FetchSession(), FETCHES[:2]).session == (0, -1)
+
+
+def test_a_recreated_topic_needs_a_full_fetch(session):
+    fetches = [FETCHES[0]._replace(topic_id="cd" * 16), *FETCHES[1:]]
+    assert request(session, fetches).partitions == fetches
+
+
+def test_one_topic_without_an_id_makes_a_whole_session_go_by_name():
+    session, fetches = FetchSession(), [*FETCHES, PartitionFetch("old", 0, NO_TOPIC_ID, 0, 5, 0, 1)]
+    request(session, fetches)
+    session.complete(FetchResponse(0, 0, {}, 7))
+    unchanged = request(session, fetches)
+    assert (unchanged.partitions, unchanged.prepare({1: (4, 18)}).API_VERSION) == ([], 11)

@@ -33,10 +33,10 @@ PRODUCER = read_header(BATCH).producer_id
 async def test_after_an_election_the_last_batch_must_still_be_committed(data, reason, text):
     async def ask(_address, request):
         if isinstance(request, Fetch):
-            return FetchResponse(0, 0, {(TOPIC_ID, 0): PartitionData(*data, None)})
+            return FetchResponse(0, 0, {TP: PartitionData(*data, None)})
         return Mock(topics=[("copy", [(0, 0, 0, 10)])])
 
-    cluster = Mock(ask=ask, ensure=AsyncMock())
+    cluster = Mock(ask=ask, ensure=AsyncMock(), capabilities=AsyncMock())
     cluster.by_leader.return_value = {"at": {TP: Mock(Leader, topic_id=TOPIC_ID, epoch=1)}}, {}
     error = (await check_positions(cluster, {TP: EpochOffset(10, 0)})).get(TP)
     assert (error and error.reason) == reason
@@ -46,14 +46,16 @@ async def test_after_an_election_the_last_batch_must_still_be_committed(data, re
 @pytest.mark.parametrize(("code", "is_pending"), [("0000", False), ("0058", True)])
 async def test_a_pending_offset_commit_is_seen(code, is_pending):
     async def ask(_address, request):
-        assert request.encode() == b"\2\2g\0\0%c\0" % request.require_stable
+        prepared = request.prepare({9: (1, 10)})
+        assert prepared.encode() == b"\2\2g\0\0%c\0" % request.require_stable
         partition = f"00000000 {7:016x} ffffffff 01 {code if request.require_stable else '0000'} 00"
         response = f"00000000 02 0267 02 0274 02 {partition} 00 0000 00 00"
-        return request.RESPONSE_TYPE.decode(BytesIO(bytes.fromhex(response)))
+        return prepared.RESPONSE_TYPE.decode(BytesIO(bytes.fromhex(response)))
 
     coordinators = [("g", 1, "host", 1, 0, None, {}), ("hidden", -1, "", -1, 30, None, {})]
+    found = Mock(coordinators=coordinators, error_code=0)
     groups = KafkaGroups(
-        Mock(ask=ask, ask_any=AsyncMock(return_value=Mock(coordinators=coordinators)))
+        Mock(ask=ask, ask_any=AsyncMock(return_value=found), capabilities=AsyncMock())
     )
     assert await groups.has_pending_commit("g") is is_pending
     results = await groups.commits_of(["g", "hidden"])

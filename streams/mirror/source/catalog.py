@@ -170,7 +170,7 @@ class Catalog:
         """Return the ACLs of our topics, or why we cannot say."""
         try:
             return await self._log.topic_acls(), ""
-        except KafkaAccessError as error:
+        except LogError as error:
             return [], f"{error.reason}: at the source: {error}"
 
 

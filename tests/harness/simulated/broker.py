@@ -25,6 +25,7 @@ from types import SimpleNamespace
 from aiokafka import errors
 from aiokafka.protocol.produce import ProduceRequest_v7
 
+from connectors.kafka.capabilities import Capabilities
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.error_codes import CORRECTED, broker_error, explain
 from connectors.kafka.errors import mapped
@@ -109,6 +110,7 @@ class FakeBroker:
         self.throttle_s = self.throttled_until_s = 0.0
         self.produced = []
         self.break_count = 0
+        self.capabilities = Capabilities()
         self._last_arrival_s = self._line_free_s = 0.0
         self._size_limits = defaultdict(SizeLimit)
         self._transactions = {}
@@ -154,6 +156,9 @@ class FakeBroker:
 
     def is_connected(self, *_):
         return True
+
+    def forget_all_but(self, _addresses):
+        """There is one broker."""
 
     async def close(self):
         """What was sent still arrives."""
@@ -379,10 +384,10 @@ class FakeBroker:
         """A writer reads uncommitted, or asks for no bytes; so aborted transactions go unnamed."""
         names = {self.cluster.topic_id(name): name for name in self.cluster.topics()}
         partitions = {}
-        for topic_id, number, _, offset, _, bytes_max in request.partitions:
+        for topic, number, topic_id, _, offset, _, bytes_max in request.partitions:
             read = partial(self._read, (names.get(topic_id), number), offset, bytes_max)
             code, data = _attempt(read)
-            partitions[topic_id, number] = data or PartitionData(code, -1, -1, [], b"", None)
+            partitions[topic, number] = data or PartitionData(code, -1, -1, [], b"", None)
         return FetchResponse(0, 0, partitions)
 
     def _read(self, tp, offset, bytes_max):
