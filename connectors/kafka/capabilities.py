@@ -1,6 +1,6 @@
 """What a cluster can do, derived from the request versions that its brokers announce. Pure."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from enum import IntEnum
 from typing import NamedTuple, Self
 
@@ -56,6 +56,8 @@ class Capabilities(NamedTuple):
         has_leader_epochs: A leader says where an epoch ends, which reveals truncation.
         has_transactions: Also with a way to renew an epoch that fences nobody (KIP-360).
         has_stable_offsets: A group's offsets in an open transaction can be seen (KIP-447).
+        has_transaction_list: A lost commit marker can be traced to its transactional id.
+        has_settings: Topics' settings can be read.
         has_group_batches: One request can ask about many groups.
     """
 
@@ -64,6 +66,8 @@ class Capabilities(NamedTuple):
     has_leader_epochs: bool = True
     has_transactions: bool = True
     has_stable_offsets: bool = True
+    has_transaction_list: bool = True
+    has_settings: bool = True
     has_group_batches: bool = True
 
     @classmethod
@@ -81,6 +85,8 @@ class Capabilities(NamedTuple):
                 has(Api.InitProducerId, 3) and has(Api.AddPartitionsToTxn) and has(Api.EndTxn)
             ),
             has_stable_offsets=has(Api.OffsetFetch, 7),
+            has_transaction_list=has(Api.ListTransactions),
+            has_settings=has(Api.DescribeConfigs, 1),
             has_group_batches=has(Api.FindCoordinator, 4) and has(Api.OffsetFetch, 8),
         )
 
@@ -88,6 +94,22 @@ class Capabilities(NamedTuple):
     def common(cls, brokers: Iterable[Self]) -> Self:
         """Return what all of these have; they differ during a rolling upgrade."""
         return cls(*map(all, zip(*brokers, strict=True)))
+
+    def limits(self, *, is_target: bool) -> Iterator[str]:
+        """Say which of the mirror's guarantees are weaker than on current Kafka."""
+        if not self.has_topic_ids:
+            yield (
+                "its topics have no ids: a recreated one is noticed by its records and offsets, "
+                "and may go unnoticed"
+            )
+        if not self.has_leader_epochs:
+            yield "it has no leader epochs: a truncated log that grows again may go unnoticed"
+        if not self.has_stable_offsets:
+            yield "it hides offset commits in open transactions: stop a group before it fails over"
+        if not self.has_settings:
+            yield "it does not tell topic settings: retention and compaction are not compared"
+        if is_target and self.has_transactions and not self.has_transaction_list:
+            yield "it does not list transactions: a lost commit marker may need an operator"
 
 
 def lack_text(api_key: int, versions: Versions, wanted: Iterable[int]) -> str:

@@ -18,6 +18,7 @@ from connectors.kafka.error_codes import broker_error, raise_for
 from connectors.kafka.errors import is_transient, log_error
 from connectors.kafka.topic_ids import TopicQuestion
 from connectors.log import TopicPartition
+from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, NoLeaderError, UnknownPartitionError
 
 NEXT_BROKER_S: Final = 0.5  # without an answer, before another broker is asked as well
@@ -96,6 +97,13 @@ class Cluster:
         if not self.brokers:
             await self.refresh([])
         return self.connections.capabilities
+
+    def limits(self, *, is_target: bool) -> list[str]:
+        """See `Capabilities.limits`; by what is known so far."""
+        capabilities = self.connections.capabilities
+        if any(t.topic_id == NO_TOPIC_ID and not t.error_code for t in self.topics.values()):
+            capabilities = capabilities._replace(has_topic_ids=False)
+        return [*capabilities.limits(is_target=is_target)]
 
     async def ensure(self, topics: Iterable[str]) -> None:
         """Refresh the topics whose metadata is missing or in doubt."""

@@ -129,6 +129,10 @@ class KafkaLog:
         with mapped("create topics"):
             return await admin.create_and_check(self._cluster, specs)
 
+    def limits(self, *, is_target: bool) -> list[str]:
+        """Say which of the mirror's guarantees are weaker on this cluster, as far as is known."""
+        return self._cluster.limits(is_target=is_target)
+
     async def require_access(self, wanted: Sequence[Access]) -> None:
         """Check that the cluster lets us in and do what is wanted; topics may be missing yet.
 

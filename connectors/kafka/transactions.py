@@ -66,6 +66,8 @@ class Transactions(IdempotentProducer):
             NoTransactionsError: The cluster has none.
         """
         await self.cluster.refresh([])
+        if not (await self.cluster.capabilities()).has_transactions:
+            raise NoTransactionsError("it lacks InitProducerId v3, AddPartitionsToTxn or EndTxn")
         for name in names:
             self.name, self._coordinator = name, None
             try:

@@ -224,6 +224,7 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
     groups = not_synced_groups(answers)
     overrides = {row["text"]: row for answer in answers for row in answer.get("overrides", ())}
     kernels = dict(pair for answer in answers for pair in answer.get("batch_kernel", {}).items())
+    limits = dict(pair for answer in answers for pair in answer.get("kafka_limits", {}).items())
     if as_json:
         emit_json(
             {
@@ -234,12 +235,14 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
                 "groups_not_synced": groups,
                 "overrides": [*overrides.values()],
                 "batch_kernel": kernels,
+                "kafka_limits": limits,
             }
         )
     else:
         _show_status(rows, residency, is_complete=not silent)
         show_left_out(left_out.values(), groups)
-        _show_warnings({"warnings": [*overrides]})
+        notes = [f"Kafka in {region}: {text}" for region in limits for text in limits[region]]
+        _show_warnings({"warnings": [*overrides, *notes]})
         for region, kernel in kernels.items():
             console.print(f"batch kernel in {region}: {kernel}", style="dim")
     report_silent(silent)

@@ -20,6 +20,7 @@ the field "to" does not name refuses. A topic that a pattern covers gets a rule 
 is paused or resumed. Answers add "warnings", "resumed" and "unchanged" where they apply.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from aiohttp import web
@@ -42,7 +43,13 @@ from streams.web.server.forwarding import FORWARDED, KNOWN_S, SILENCE_S, Forward
 from streams.web.translate import add_translate_route
 
 
-def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: Forwarder) -> None:
+def add_routes(
+    app: web.Application,
+    mirror: Mirror,
+    region: str,
+    forwarder: Forwarder,
+    kafka_limits: Callable[[], dict[str, list[str]]] = dict,
+) -> None:
     """Add the routes.
 
     Args:
@@ -50,6 +57,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
         mirror: The node's mirror.
         region: Its region.
         forwarder: Asks the region's other nodes.
+        kafka_limits: Returns the guarantees that are weaker, for each cluster that has any.
     """
 
     async def show(request: web.Request) -> web.Response:
@@ -61,6 +69,7 @@ def add_routes(app: web.Application, mirror: Mirror, region: str, forwarder: For
             "rules": _rules(mirror, region),
             "residency": {region: kept},
             "batch_kernel": {region: ", ".join(sorted({KERNEL_NAME.value, *kernels}))},
+            "kafka_limits": kafka_limits(),
             "left_out": mirror.status.left_out(),
             "overrides": [
                 {

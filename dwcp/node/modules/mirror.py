@@ -30,11 +30,11 @@ class MirrorModule(Module):
             avoid_transactions(node.log)
         self._node = node
         self._roles = {MIRROR, str(self.mirror.label)}  # the label says what our file selects
-        self._source_logs: list[KafkaLog] = []
+        self._source_logs: dict[str, KafkaLog] = {}
         self._sources: list[DirectSource] = []
         for name, source in config.mirror.sources.items():
             kafka = KafkaConfig(bootstrap=source.bootstrap, client=source.client)
-            self._source_logs.append(log := KafkaLog(kafka_client(kafka, f"mirror.sources.{name}")))
+            log = self._source_logs[name] = KafkaLog(kafka_client(kafka, f"mirror.sources.{name}"))
             prefix = f"{config.region}." if source.reverse_prefix is None else source.reverse_prefix
             self._sources.append(DirectSource(self.mirror, name, log, prefix))
 
@@ -44,7 +44,7 @@ class MirrorModule(Module):
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Serve the sources that have no node."""
-        for log in self._source_logs:
+        for log in self._source_logs.values():
             stack.push_async_callback(log.close)
         jobs = (source.run() for source in self._sources)
         await stack.enter_async_context(running(jobs, self._node.fail))
@@ -53,7 +53,9 @@ class MirrorModule(Module):
         """See `Module`."""
         follow_assignment(server.app, self.mirror.assign)
         add_task(server.app, self.mirror.run, self._node.fail)
-        add_routes(server.web, self.mirror, self._node.config.region, server.forwarder)
+        add_routes(
+            server.web, self.mirror, self._node.config.region, server.forwarder, self._kafka_limits
+        )
         server.console.mirror = self.mirror
 
     def announce(self, member: Member) -> Member:
@@ -72,3 +74,8 @@ class MirrorModule(Module):
     async def hand_over(self) -> None:
         """Save the offset maps before a successor fences our writers."""
         self.mirror.hold(frozenset())
+
+    def _kafka_limits(self) -> dict[str, list[str]]:
+        limits = {name: log.limits(is_target=False) for name, log in self._source_logs.items()}
+        limits[self._node.config.region] = self._node.log.limits(is_target=True)
+        return {region: texts for region, texts in limits.items() if texts}

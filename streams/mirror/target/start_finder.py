@@ -1,8 +1,9 @@
 """Finds the first offset of partitions that do not simply begin at the source's earliest record.
 
-That is after `dwcp mirror reverse`, after MirrorMaker 2, or under a rule with `at`, or after
-a write without a transaction whose position was not stored. A search reads records and asks the
-source, so it runs apart from the writers while the partition stays idle.
+That is after `dwcp mirror reverse`, after MirrorMaker 2, under a rule with `at`, or after a write
+without a transaction whose position was not stored. A position in a topic without an id is
+confirmed here too. A search reads records and asks the source, so it runs apart from the writers
+while the partition stays idle.
 """
 
 import asyncio
@@ -15,9 +16,11 @@ import structlog
 
 from connectors.log import EpochOffset, PartitionOffsets
 from connectors.record_batch import read_header
+from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.pairing import Pairing, pair
+from streams.mirror.inspection.same_topic import holds_other_records
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, ReversedPartition, Seam
 from streams.mirror.model.timing import now_s, wall_ms
@@ -82,7 +85,9 @@ class StartFinder:
             )
         else:
             next_target = position.next_target
-            is_unusual = next_target is not None and bounds.high_watermark > next_target
+            is_unusual = position.topic_id == NO_TOPIC_ID or (
+                next_target is not None and bounds.high_watermark > next_target
+            )
         if not is_unusual and self._due_reversal(partition) is None:
             return False
         partition.find_start()
@@ -129,6 +134,10 @@ class StartFinder:
         if (reversal := self._due_reversal(partition)) is not None:
             return await self._after_reversal(partition, reversal)
         if (position := partition.valid_position) is not None:
+            if position.topic_id == NO_TOPIC_ID and (
+                outcome := await self._without_id(partition, position, bounds)
+            ):
+                return outcome
             return await self._after_position(partition, position, bounds)
         is_local = topic.has_records and not topic.is_ours
         if (is_local or bounds.high_watermark > 0) and (
@@ -169,11 +178,41 @@ class StartFinder:
             partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
         return planned.seam
 
+    async def _without_id(
+        self, partition: Partition, position: Position, bounds: PartitionOffsets
+    ) -> Outcome:
+        """Stop if the source topic is another one now; adopt an id that an upgrade has given it."""
+        topic, region = partition.topic, partition.topic.rule.source
+        if self._is_linked() and not self._inspector.queries.reaches(region):
+            return None
+        spans = self._context.stores.of(region).offset_map(partition.tp).spans
+        last = next((span for span in reversed(spans) if span.record_count), None)
+        if last is not None and last.source_end <= position.offset:
+            # `resume --at latest` may have accepted another topic, of which nothing is copied yet.
+            passed = LogRange(*partition.tp, last.source_end, position.offset)
+            is_accepted = (
+                topic.rule.resume_at == AT_LATEST
+                and (await self._inspector.window(region, passed, 1)).records
+            )
+            if not is_accepted and await holds_other_records(
+                self._inspector, region, partition.tp, partition.target, last
+            ):
+                text = (
+                    f"{topic.name}/{partition.number} holds other records before offset "
+                    f"{last.source_end} than were copied: it was deleted and created again, or "
+                    "was truncated"
+                )
+                return Problem(Cause.TOPIC_RECREATED, text)
+        if topic.source.info.topic_id == NO_TOPIC_ID:
+            return None
+        # The offset map begins anew, so earlier offsets are translated as after a takeover.
+        return Seam(Before.MIRRORMAKER, position.offset, bounds.high_watermark)
+
     async def _after_position(
         self, partition: Partition, position: Position, bounds: PartitionOffsets
     ) -> Outcome | Decision:
         """Pass the records that were copied beyond the position; in doubt, repeat them."""
-        if position.next_target is None:  # it was a reversal, and is due no more
+        if position.next_target is None or bounds.high_watermark <= position.next_target:
             return None
         if bounds.last_stable_offset < bounds.high_watermark:
             text = "a transaction is open in {}/{}".format(*partition.target)

@@ -173,3 +173,9 @@ def test_config_providers(login, variable, tmp_path, monkeypatch):
     (tmp_path / "all").write_text("user=a\npassword=s3cret\n")
     (tmp_path / "one").write_text("s3cret\n")
     assert translate(result.path, needs_secrets=True).secrets["MM2_B_PASSWORD"].value == "s3cret"
+
+
+@pytest.mark.parametrize("prefix", ["A.", "A.consumer.", "A->B.consumer."])
+def test_the_source_is_read_from_a_rack(flow, prefix):
+    config = flow(f"{prefix}client.rack = zone-b").config
+    assert config["mirror"]["sources"]["a"]["client"]["rack"] == "zone-b"
