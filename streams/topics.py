@@ -60,6 +60,17 @@ _DAY: Final = {"cleanup.policy": "compact,delete", "retention.ms": str(24 * _HOU
 # By size, never by time: after a long stop the entries behind the last snapshot must be there. A
 # group writes a snapshot each 32 MiB at the latest.
 _LOG_BYTES: Final = 1 << 30
+_AWAY: Final = "a region that is away for longer cannot catch up from the log"
+# What the cluster's own `retention.ms` costs, for the topics that still work with it.
+_RETENTION_COSTS: Final = {
+    STATE: _AWAY,
+    REPLICA: _AWAY,
+    DEADLETTER: "dead letters expire after that time",
+    LINKS: "the history of links reaches back only that far",
+    BASELINES: "baselines expire after that time",
+    WANTED: "requests for whole documents expire after that time",
+    AUDIT: "acts expire, and `dwcp audit verify` then reports them as missing: export them in time",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +186,10 @@ def topic_specs(settings: TopicSettings) -> list[TopicSpec]:
         (WANTED, 1, {"retention.ms": str(_WANTED_MS), "cleanup.policy": "delete"}),
     ]
     return [
-        TopicSpec(name, count, settings.replication_factor, own | durable)
+        TopicSpec(name, count, settings.replication_factor, own | durable, _dispensable(name))
         for name, count, own in each
     ]
+
+
+def _dispensable(topic: str) -> dict[str, str]:
+    return {"retention.ms": _RETENTION_COSTS[topic]} if topic in _RETENTION_COSTS else {}

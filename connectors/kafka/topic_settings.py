@@ -4,7 +4,9 @@ import asyncio
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, NamedTuple
+from weakref import WeakSet
 
+import structlog
 from aiokafka import errors
 from aiokafka.admin.config_resource import ConfigResourceType
 from aiokafka.protocol.admin import AlterConfigsRequest
@@ -16,6 +18,8 @@ from connectors.kafka.protocol import DescribeConfigs, IncrementalAlterConfigs
 from connectors.log import MANAGED_BYTES_MAX, RefusedSettings, SettingSource
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, UnknownPartitionError
+
+log = structlog.get_logger(__name__)
 
 TOPICS_PER_REQUEST: Final = 100  # decoding a larger response would stall the event loop
 POLL_S: Final = 0.05
@@ -36,6 +40,7 @@ SETTINGS_REFUSED: Final = frozenset(
         errors.InvalidRequestError,
     )
 )
+_WARNED: Final = WeakSet[Cluster]()
 
 Changes = Mapping[str, str | None]
 Validate = Callable[[Changes], Awaitable[str | None]]
@@ -57,11 +62,25 @@ class Settings(NamedTuple):
 async def describe_settings(
     cluster: Cluster, topics: Sequence[str], names: Sequence[str] | None = None
 ) -> dict[str, Settings | LogError]:
-    """Return the settings of each topic, all or the named ones, or why Kafka withholds them."""
+    """Return the settings of each topic, all or the named ones, or why Kafka withholds them.
+
+    If the cluster has no request for that, each topic is there without any.
+    """
     results: dict[str, Settings | LogError] = {}
     for start in range(0, len(topics), TOPICS_PER_REQUEST):
         resources = [(_TOPIC, topic, names) for topic in topics[start : start + TOPICS_PER_REQUEST]]
-        response = await cluster.ask_any(DescribeConfigs(resources=resources, with_synonyms=False))
+        request = DescribeConfigs(resources=resources, with_synonyms=False)
+        try:
+            response = await cluster.ask_any(request)
+        except errors.UnsupportedVersionError:
+            if cluster not in _WARNED:
+                _WARNED.add(cluster)
+                text = (
+                    "the brokers lack DescribeConfigs, so retention and compaction of their topics "
+                    "are neither copied nor checked: set those of mirror topics yourself"
+                )
+                log.warning("topic.settings_unknown", text=text)
+            return {topic: Settings({}, {}) for topic in topics}
         for code, text, _, topic, entries in response.resources:
             if code:
                 results[topic] = topic_error("DESCRIBE_CONFIGS", topic, code, text)
@@ -107,7 +126,11 @@ async def alter_settings(cluster: Cluster, topic: str, changes: Changes) -> Refu
             raise topic_error("ALTER_CONFIGS", topic, code, text)
         return explain(broker_error(code, text)) if code else None
 
-    accepted, refused = await negotiate(changes, alter)
+    try:
+        accepted, refused = await negotiate(changes, alter)
+    except errors.UnsupportedVersionError:
+        # The older AlterConfigs would undo what an operator sets between our reading and writing.
+        return dict.fromkeys(changes, "the brokers lack IncrementalAlterConfigs: alter the topic")
     if accepted:
         await alter(accepted, validate_only=False)
         await _wait_until(

@@ -5,14 +5,18 @@ which `connectors.kafka.log` maps.
 """
 
 import asyncio
-from collections.abc import Collection, Iterator, Sequence
-from typing import Final
+from collections.abc import Collection, Hashable, Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final, NamedTuple
 
+import structlog
 from aiokafka import errors
 from aiokafka.protocol.admin import CreatePartitionsRequest, CreateTopicsRequest
 
-from connectors.kafka.cluster import Cluster
+from connectors.kafka.cluster import RETRY_S, Cluster
 from connectors.kafka.error_codes import broker_error, explain
+from connectors.kafka.own_topics import KEEPING_MORE, POLICY, lack_error, weaknesses
 from connectors.kafka.topic_settings import (
     POLL_S,
     SETTINGS_REFUSED,
@@ -27,7 +31,6 @@ from connectors.log import (
     TopicDescription,
     TopicInfo,
     TopicSpec,
-    check_topic,
 )
 from schemas.errors import (
     DwcpError,
@@ -37,10 +40,21 @@ from schemas.errors import (
     UnknownPartitionError,
 )
 
+log = structlog.get_logger(__name__)
+
 TOPICS_READY_S: Final = 30.0
 COPIES: Final = 3  # survive the loss of one, and still acknowledge
 PARTITIONS_PER_REQUEST: Final = 250  # the controller limits what one request may create
-_ESSENTIAL: Final = frozenset({"message.timestamp.type", *KEPT_AS_SHIPPED})
+_COPIES_MAX: Final = 6  # that are offered to a policy which refuses fewer
+_CONTROLLER_TRIES: Final = 8
+
+
+class _Terms(NamedTuple):
+    """What a cluster accepts of a new topic, and why not the other settings."""
+
+    copies: int
+    accepted: Changes
+    refused: RefusedSettings
 
 
 async def inspect_topics(
@@ -90,50 +104,44 @@ async def topic_ids(cluster: Cluster, names: Sequence[str]) -> dict[str, str]:
 async def create_and_check(cluster: Cluster, specs: Sequence[TopicSpec]) -> list[str]:
     """See `Log.create_topics`."""
     refused = {}
-    for name, result in (await create_each(cluster, specs, _ESSENTIAL)).items():
+    for name, result in (await create_each(cluster, specs, are_own=True)).items():
         if isinstance(result, DwcpError):
             raise result
         refused[name] = result
-    topics, warnings = await _when_known(cluster, [*refused]), []
+    topics = await _when_known(cluster, [*refused])
+    warnings: list[str] = []
     for spec in specs:
-        topic = topics[spec.name]
-        if isinstance(topic, LogError):
+        if isinstance(topic := topics[spec.name], LogError):
             raise topic
-        settings = topic.effective_settings
-        warnings += check_topic(
-            spec, topic.info.partition_count, topic.replication_factor, settings
-        )
-        warnings += (
-            f"{spec.name} was created without {name}: {reason}"
-            for name, reason in refused[spec.name].items()
-            if name not in settings  # `check_topic` reports the others
-        )
+        warnings += weaknesses(spec, topic, refused[spec.name])
     return warnings
 
 
 async def create_each(
-    cluster: Cluster, specs: Sequence[TopicSpec], required: Collection[str] = ()
+    cluster: Cluster, specs: Sequence[TopicSpec], *, are_own: bool = False
 ) -> dict[str, RefusedSettings | DwcpError]:
-    """See `Log`; no topic is created without its `required` settings."""
+    """See `Log`; none of DWCP's own topics is created without a setting that it needs."""
     metadata = await cluster.refresh(spec.name for spec in specs)
     missing = {spec.name: spec for spec in specs if metadata[spec.name].error_code}
     results: dict[str, RefusedSettings | DwcpError] = {spec.name: {} for spec in specs}
-    negotiated: dict[frozenset[tuple[str, str]], tuple[Changes, RefusedSettings]] = {}
+    negotiated: dict[Hashable, _Terms] = {}
     for chunk in _chunks(missing.values()):
         failures = await _create(cluster, [(spec, spec.settings) for spec in chunk])
         again = []
-        for name in [name for name, (code, _) in failures.items() if code in SETTINGS_REFUSED]:
-            key = frozenset(missing[name].settings.items())
-            accepted, refused = negotiated.get(key) or await _negotiate(cluster, missing[name])
-            if accepted:  # else the cause may be this topic's name or size
-                negotiated[key] = (accepted, refused)
-            if not refused.keys() & required:
-                again.append((missing[name], accepted))
-                results[name] = dict(refused)
-                del failures[name]
+        for spec in [s for s in chunk if failures.get(s.name, (0,))[0] in SETTINGS_REFUSED]:
+            key = (spec.replication_factor, frozenset(spec.settings.items()))
+            terms = negotiated.get(key) or await _negotiate(cluster, spec, is_own=are_own)
+            if terms is None:  # the cause may be this topic's name or size
+                continue
+            copies, accepted, refused = negotiated[key] = terms
+            del failures[spec.name]
+            error = lack_error(spec, accepted, refused) if are_own else None
+            results[spec.name] = error or dict(refused)
+            if error is None:
+                again.append((replace(spec, replication_factor=copies), accepted))
         if again:
             failures |= await _create(cluster, again)
-        results |= {name: _creation_error(name, *failure) for name, failure in failures.items()}
+        results |= {name: _creation_error(missing[name], *why) for name, why in failures.items()}
     await _when_known(cluster, [n for n in missing if not isinstance(results[n], DwcpError)])
     return results
 
@@ -181,30 +189,58 @@ async def _create(
         for spec, settings in topics
     ]
     request = CreateTopicsRequest(rows, round(cluster.timeout_s * 1_000), validate_only)
+    for attempt in range(1, _CONTROLLER_TRIES + 1):
+        answers = (await cluster.administer(request)).topic_errors
+        if all(code != errors.NotControllerError.errno for _, code, _ in answers):
+            break
+        await asyncio.sleep(attempt * RETRY_S)  # under ZooKeeper: another broker is taking over
     return {
         name: (code, text)
-        for name, code, text in (await cluster.administer(request)).topic_errors
+        for name, code, text in answers
         if code not in (0, errors.TopicAlreadyExistsError.errno)
     }
 
 
-async def _negotiate(cluster: Cluster, spec: TopicSpec) -> tuple[Changes, RefusedSettings]:
-    async def validate(settings: Changes) -> str | None:
-        failure = (await _create(cluster, [(spec, settings)], validate_only=True)).get(spec.name)
-        if failure is None:
-            return None
-        if (error := broker_error(*failure)).retriable:
-            raise error
-        return explain(error)
+async def _negotiate(cluster: Cluster, spec: TopicSpec, *, is_own: bool) -> _Terms | None:
+    """Return how Kafka would create a topic, if at all; never with fewer copies than asked for."""
+    asked, most = spec.replication_factor, max(COPIES, min(len(cluster.brokers), _COPIES_MAX))
+    for copies in range(asked, max(asked, most) + 1):
+        validate = partial(_refusal, cluster, replace(spec, replication_factor=copies))
+        accepted, refused = await negotiate_creation(spec.settings, validate)
+        if not accepted and await validate({}):
+            continue
+        if is_own and POLICY in refused and (other := KEEPING_MORE.get(spec.settings[POLICY])):
+            keeping_more = {**accepted, POLICY: other}
+            accepted = accepted if await validate(keeping_more) else keeping_more
+        if copies != asked:
+            text = f"Kafka refuses replication factor {asked}, so new topics get {copies}"
+            log.warning("topic.more_copies", topic=spec.name, text=text)
+        return _Terms(copies, accepted, refused)
+    return None
 
-    return await negotiate_creation(spec.settings, validate)
+
+async def _refusal(cluster: Cluster, spec: TopicSpec, settings: Changes) -> str | None:
+    """Return why Kafka would not create a topic with these settings."""
+    failure = (await _create(cluster, [(spec, settings)], validate_only=True)).get(spec.name)
+    if failure is None:
+        return None
+    if (error := broker_error(*failure)).retriable:
+        raise error
+    return explain(error)
 
 
-def _creation_error(name: str, code: int, text: str | None) -> DwcpError:
+def _creation_error(spec: TopicSpec, code: int, text: str | None) -> DwcpError:
     error = broker_error(code, text)
     if error.retriable or isinstance(error, errors.TopicAuthorizationFailedError):
-        return topic_error("CREATE", name, code, text)
-    return TopicMismatchError(f"{name} could not be created: {explain(error)}")
+        return topic_error("CREATE", spec.name, code, text)
+    cause = f"{spec.name} could not be created: {explain(error)}"
+    if isinstance(error, errors.PolicyViolationError | errors.InvalidReplicationFactorError):
+        cause += (
+            f"; it has {spec.partition_count} partitions and replication factor "
+            f"{spec.replication_factor}: set state.replication_factor (or a mirror source's) to "
+            "what the cluster allows, or have its administrator create the topic"
+        )
+    return TopicMismatchError(cause)
 
 
 async def _when_known(

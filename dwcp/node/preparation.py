@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -15,7 +16,7 @@ from dwcp.deprecated.topics import upgrade_topics
 from schemas.errors import ConfigError
 from streams.audit import write_act
 from streams.kafka_access import node_access
-from streams.topics import BASELINES, MIRROR, STATE, TopicSettings, topic_specs
+from streams.topics import AUDIT, BASELINES, MIRROR, STATE, TopicSettings, topic_specs
 
 log = structlog.get_logger(__name__)
 
@@ -69,6 +70,8 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
         )
     settings = TopicSettings(state.partition_count, copies, state.retention_hours)
     specs = [spec for spec in topic_specs(settings) if spec.name in names]
+    if config.compliance:  # its audit log must not expire
+        specs = [replace(spec, dispensable={}) if spec.name == AUDIT else spec for spec in specs]
     if BASELINES in names:
         specs = await upgrade_topics(log_, specs)
     # Check before creating: with a wrong `state.partition_count`, the new topics would not fit the

@@ -1,0 +1,197 @@
+"""DWCP's own topics on a broker with a create-topic policy, or without some admin requests."""
+
+import shutil
+import subprocess
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from aiokafka import errors
+from aiokafka.protocol.admin import CreateTopicsRequest
+from structlog.testing import capture_logs
+
+from connectors.embedded import launch
+from connectors.embedded.jars import ensure_jars
+from connectors.kafka.connections import Connections
+from connectors.kafka.log import KafkaLog
+from connectors.kafka.protocol import DescribeConfigs, IncrementalAlterConfigs
+from connectors.log import TopicSpec
+from dwcp.config.region import parse_config
+from dwcp.node.preparation import prepare_topics
+from schemas.errors import TopicMismatchError
+from streams import topics
+from tests.harness.kafka import unique_topic
+from tests.harness.regions import new_broker, running
+from tests.harness.repository import ROOT
+
+pytestmark = pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")
+
+SPECS = {spec.name: spec for spec in topics.topic_specs(topics.TopicSettings(1))}
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("policy")
+    (rules := folder / "rules").touch()
+    (clients,) = (jar for jar in ensure_jars() if jar.name.startswith("kafka-clients"))
+    compiler = ["javac", "-J-XX:TieredStopAtLevel=1", "--release", "17", "-cp", clients]
+    subprocess.run([*compiler, "-d", folder, ROOT / "tests/harness/FilePolicy.java"], check=True)
+    settings = {"create.topic.policy.class.name": "FilePolicy", "file.policy.rules": str(rules)}
+    command = launch.broker_command
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            launch,
+            "broker_command",
+            lambda java, jars, *rest: command(java, [*jars, folder], *rest),
+        )
+        with running(new_broker(folder / "broker", settings)) as broker:
+            patch.undo()
+            yield SimpleNamespace(bootstrap=broker.bootstrap, rules=rules)
+
+
+@pytest.fixture
+async def log(site):
+    site.rules.write_text("")
+    async with KafkaLog({"bootstrap_servers": site.bootstrap}) as log:
+        yield log
+
+
+def like(spec):
+    return replace(spec, name=unique_topic(spec.name))
+
+
+def intercept(monkeypatch, kind, answer):
+    """Let `answer(request)` stand in for the broker, unless it returns None."""
+    send = Connections.send
+
+    async def sending(self, address, request, *rest):
+        answered = answer(request) if isinstance(request, kind) else None
+        return answered or await send(self, address, request, *rest)
+
+    monkeypatch.setattr(Connections, "send", sending)
+
+
+def lacking(_):
+    raise errors.UnsupportedVersionError
+
+
+async def test_a_region_starts_with_what_is_allowed_and_logs_the_cost_of_the_rest(site, log):
+    site.rules.write_text(
+        "dwcp.* (retention|segment|min|max.compaction|unclean).*\n"
+        "dwcp.* max.message.bytes=\\d{8}\n"
+        "dwcp.* cleanup.policy=(delete|compact,delete)\n"
+        "dwcp.* message.timestamp.(type=CreateTime|after.*)\n"
+    )
+    config = parse_config({"region": "b", "state": {"partition_count": 1}})
+    with pytest.raises(TopicMismatchError, match=r"dwcp.audit cannot do without retention.ms = -1"):
+        await prepare_topics(config.model_copy(update={"compliance": True}), log, [topics.AUDIT])
+
+    for is_new in (True, False):
+        with capture_logs() as lines:
+            await prepare_topics(config, log, SPECS)
+
+        texts = {
+            " ".join(line["text"].split()[:3]): line["text"] for line in lines if "text" in line
+        }
+        audit = texts["dwcp.audit has retention.ms"]
+        assert "= 604800000, configured is -1" in audit
+        assert audit.endswith("export them in time")
+        assert ("POLICY_VIOLATION: not in your plan" in audit) == is_new
+        assert "= 8388608, " in texts["dwcp.snapshots has max.message.bytes"]
+        assert texts["dwcp.mirror has segment.ms"].endswith("longer to start")
+        if is_new:
+            assert texts["dwcp.baselines has cleanup.policy"].endswith("do not expire")
+    assert SPECS.keys() <= {*await log.list_topics()}
+
+
+@pytest.mark.parametrize(
+    ("spec", "name", "value"),
+    [
+        (SPECS[topics.MIRROR], "cleanup.policy", "compact"),
+        (SPECS[topics.BASELINES], "cleanup.policy", "compact,delete"),
+        (SPECS[topics.STATE], "message.timestamp.type", "LogAppendTime"),
+        (topics.log_specs(1, 1)[0], "retention.ms", "-1"),
+        (topics.service_log_spec("dwcp.wal.a", 1), "retention.ms", "-1"),
+    ],
+)
+async def test_a_needed_setting_is_named_and_its_topic_is_not_created(site, log, spec, name, value):
+    site.rules.write_text(f"dwcp.* ({name}|segment.ms)=.*")
+    spec = like(spec)
+
+    with pytest.raises(TopicMismatchError) as caught:
+        await log.create_topics([spec])
+
+    cause, command = str(caught.value).split("kafka-topics.sh ")
+    assert cause.startswith(f"{spec.name} cannot do without {name} = {value}, which Kafka refuses")
+    assert f"--config {name}={value}" in command
+    assert "segment.ms" not in command
+    assert spec.name not in await log.list_topics()
+
+
+async def test_a_refused_name_blames_no_setting_and_no_other_topic(site, log):
+    refused, other = like(SPECS[topics.MIRROR]), like(SPECS[topics.MIRROR])
+    site.rules.write_text(f"{refused.name} .*\ndwcp.* segment.ms=.*")
+
+    results = await log.create_each([refused, other])
+
+    assert "not in your plan; it has 1 partitions and replication factor 1: set" in str(
+        results[refused.name]
+    )
+    assert [*results[other.name]] == ["segment.ms"]
+
+
+async def test_a_policy_gets_more_copies_but_never_fewer(site, log, monkeypatch):
+    site.rules.write_text("dwcp.* segment.ms=.*")
+    created = []
+
+    def only_three(request):  # the one broker then holds them
+        name, count, copies, *rest = request.create_topic_requests[0]
+        if copies != 3:
+            return SimpleNamespace(topic_errors=[(name, errors.PolicyViolationError.errno, "3")])
+        created.extend([] if request.validate_only else [name])
+        request.create_topic_requests = [(name, count, 1, *rest)]
+        return None
+
+    intercept(monkeypatch, CreateTopicsRequest, only_three)
+    spec = like(SPECS[topics.MIRROR])
+    with capture_logs() as lines:
+        (warning,) = await log.create_topics([spec])
+    with pytest.raises(TopicMismatchError, match=r"factor 4: set state.replication_factor"):
+        await log.create_topics([replace(like(spec), replication_factor=4)])
+
+    assert created == [spec.name]
+    assert "segment.ms" in warning
+    assert "Kafka refuses replication factor 1, so new topics get 3" in str(lines)
+
+
+async def test_a_change_of_the_controller_is_waited_for(log, monkeypatch):
+    name = unique_topic("moved")
+    answers = [SimpleNamespace(topic_errors=[(name, errors.NotControllerError.errno, None)])] * 2
+    intercept(monkeypatch, CreateTopicsRequest, lambda _: answers and answers.pop())
+
+    assert await log.create_topics([TopicSpec(name, 1)]) == []
+    assert not answers
+
+
+async def test_without_describe_configs_needed_settings_are_called_unknown(log, monkeypatch):
+    intercept(monkeypatch, DescribeConfigs, lacking)
+    spec = like(SPECS[topics.MIRROR])
+
+    with capture_logs() as lines:
+        warnings = await log.create_topics([spec])
+
+    assert [line["event"] for line in lines] == ["topic.settings_unknown"]
+    assert warnings == [
+        f"Kafka does not tell cleanup.policy of {spec.name}: make sure that it is compact"
+    ]
+    description = (await log.inspect_topics([spec.name]))[spec.name]
+    assert (description.info.partition_count, description.effective_settings) == (1, {})
+
+
+async def test_without_incremental_alter_configs_changes_count_as_refused(log, monkeypatch):
+    await log.create_topics([spec := TopicSpec(unique_topic("fixed"), 1)])
+    intercept(monkeypatch, IncrementalAlterConfigs, lacking)
+
+    refused = await log.alter_topic_settings(spec.name, {"retention.ms": "5"})
+
+    assert "lack IncrementalAlterConfigs" in refused["retention.ms"]
