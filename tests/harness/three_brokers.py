@@ -29,6 +29,7 @@ REPLICATED: Final = {
     "transaction.state.log.replication.factor": "3",
     "transaction.state.log.min.isr": "2",
     "min.insync.replicas": "2",
+    "replica.selector.class": "org.apache.kafka.common.replica.RackAwareReplicaSelector",
     "replica.lag.time.max.ms": "3000",
     # Leaders go back to a broker that returned after some seconds, not minutes.
     "leader.imbalance.check.interval.seconds": "5",
@@ -92,6 +93,7 @@ class ThreeBrokers:
         for number, broker in enumerate(self.brokers, start=1):
             text = broker_properties(broker.port, controllers[number - 1], REPLICATED)
             text += f"node.id={number}\ncontroller.quorum.voters={voters}\n"  # the last word counts
+            text += f"broker.rack={broker.name}\n"
             await broker.prepare(java, jars, cluster_id, text)
         await asyncio.gather(*(broker.start() for broker in self.brokers))
         await self.wait_for_all()
