@@ -8,7 +8,8 @@ resume: under that load the process at the target is killed; from its restart un
 partition has a record that was written after the kill.
 
 `DWCP` is a linked node in each region, `DWCP run` is `dwcp mirror run` on the file of `MM2`.
-At the end a stock consumer compares every record.
+`DWCP run, no transactions` writes at least once, as MirrorMaker does. At the end a stock consumer
+compares every record.
 """
 
 import argparse
@@ -28,6 +29,7 @@ from benchmarks.mm2.replicators import (
     MM2,
     MM2_VERSION,
     RUN,
+    RUN_UNFENCED,
     WAN_SETTINGS,
     Job,
     Replicator,
@@ -53,7 +55,7 @@ SIZES: Final = (30, 300, 3_000)
 COPY_MAX_S: Final = 300.0
 POLL_S: Final = 0.2
 POLLED_TOPICS: Final = 10  # at a time, so that waiting costs the broker little
-REPLICATORS: Final = (LINKED, RUN, MM2)
+REPLICATORS: Final = (LINKED, RUN, RUN_UNFENCED, MM2)
 SETTINGS: Final = WAN_SETTINGS | {
     "SOURCE->b.topics": "wide-.*",
     "SOURCE->b.groups": "app-.*",
@@ -101,7 +103,8 @@ class OneProcess:
         """Start it, or start it again."""
         folder = self._folder / ("resumed" if self.processes else "started")
         folder.mkdir(parents=True)
-        write_properties(self._site, Job("a", "wide-*", SETTINGS, folder), {})
+        variant = {"dwcp.topics.without.transactions": ".*"} if self._name == RUN_UNFENCED else {}
+        write_properties(self._site, Job("a", "wide-*", SETTINGS, folder), variant)
         start = start_mm2 if self._name == MM2 else start_mirror_run
         self.processes.clear()  # the killed one is no failure of the new one
         self.processes.append(await start(folder, "--clusters", "b"))

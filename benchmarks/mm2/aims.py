@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from benchmarks.mm2.audit import FAULTS
-from benchmarks.mm2.replicators import FLOOR, MM2, MM2_QUICK, RAW, RUN, WINDOW
+from benchmarks.mm2.replicators import FLOOR, MM2, MM2_QUICK, RAW, RUN, RUN_UNFENCED, WINDOW
 from benchmarks.mm2.site import Row
 
 LINKED: Final = "DWCP"  # the linked nodes of the wide run
@@ -57,7 +57,7 @@ def case_of(row: Row) -> str:
 
 def has_failed(row: Row) -> bool:
     """Tell whether a turn failed or its copy is wrong; who promises at least once may repeat."""
-    may_repeat = row["replicator"] in (MM2, MM2_QUICK, FLOOR)
+    may_repeat = row["replicator"] in (MM2, MM2_QUICK, FLOOR, RUN_UNFENCED)
     faults = [name for name in FAULTS if name != "repeated" or not may_repeat]
     return "error" in row or any(row.get(name) for name in faults)
 

@@ -23,6 +23,7 @@ MM2: Final = "MM2"
 MM2_QUICK: Final = "MM2, quick"  # for a short delay
 MM2_EXACT: Final = "MM2, exactly once"
 RUN: Final = "DWCP run"  # `dwcp mirror run` on the file of MM2
+RUN_UNFENCED: Final = "DWCP run, no transactions"  # only in the wide run
 RAW: Final = "DWCP raw"
 WINDOW: Final = "DWCP window"
 STATE: Final = "DWCP state"

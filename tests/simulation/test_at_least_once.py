@@ -154,7 +154,7 @@ async def test_a_fault_at_any_request_loses_and_repeats_nothing(is_mixed, is_kil
             break
         requests = names
 
-    assert requests.count("Produce") >= 8
+    assert requests.count("Produce") >= 6, "a claim, a first position, and two writes with theirs"
     assert ("EndTxnRequest" in requests) == is_mixed
 
 
@@ -284,7 +284,8 @@ async def test_verify_counts_repeats_and_still_finds_a_loss(regions):
     assert (result["ok"], result["records"], result["repeated"]) == (True, 5, 2)
     assert "2 repeats" in [*mirror_verify._lines(result)][-1]
 
-    regions.west.abort(SOURCE, 0, 1)
+    for offset in (2, 4):  # both copies of `c`; a repeat of `b` stays
+        regions.west.abort(SOURCE, offset, offset + 1)
     assert not (await verify(regions))["ok"]
 
 

@@ -95,6 +95,19 @@ def test_the_cli_names_each_partition_with_its_cause():
         assert text in capture.get()
 
 
+def test_the_cli_shows_the_delivery_once_a_topic_is_written_without_transactions():
+    rows = [UP | {"topic": "history", "transactions": False}, UP | {"transactions": True}]
+    with console.capture() as mixed:
+        show_rows(rows)
+    with console.capture() as usual:
+        show_rows(rows[1:])
+
+    words = " ".join(mixed.get().split())
+    assert "history west east at least once" in words
+    assert "orders west east exactly once" in words
+    assert "delivery" not in usual.get()
+
+
 def test_the_cli_counts_partitions_beyond_the_first_few_of_a_cause():
     partitions = {
         str(p): {"cause": "NoLeader", "reason": f"NoLeader: no broker leads orders/{p}"}

@@ -5,13 +5,14 @@ source record is never passed without its copy, however many records are equal. 
 in the copy is a repeat, or another producer's.
 """
 
+import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from streams.mirror.inspection.alignment import Digest
-from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.inspector import CHECKSUM_S, Inspector, LogRange
 
 PAGE: Final = 10_000  # records per query
 FIRST_PAGE: Final = 100  # most searches are about the few records of one write
@@ -76,11 +77,18 @@ async def first_foreign(
 async def count_repeats(
     inspector: Inspector, region: str, source: LogRange, copy: LogRange
 ) -> int | None:
-    """Return how many repeats a range of the copy has; None if it differs in anything else."""
-    pairing = await pair(inspector, region, source, copy)
-    if pairing.lacks_records or pairing.is_cut:
+    """Return how many repeats a range of the copy has; None if it differs in anything else.
+
+    It is None too if the comparison takes longer than a checksum may.
+    """
+    try:
+        async with asyncio.timeout(CHECKSUM_S):
+            pairing = await pair(inspector, region, source, copy)
+            if pairing.lacks_records or pairing.is_cut:
+                return None
+            foreign = await first_foreign(inspector, region, source, pairing.extras)
+    except TimeoutError:
         return None
-    foreign = await first_foreign(inspector, region, source, pairing.extras)
     return len(pairing.extras) if foreign is None else None
 
 

@@ -40,3 +40,25 @@ def test_debezium_recovers_a_promoted_schema_history_after_the_remedy(two_cluste
     recovered = applications.schema_history(b, topic, "recover", "fourth", "recover")
     expected = ["first second third", "first second third fourth"]
     assert recovered.stdout.splitlines() == expected, recovered.stderr
+
+
+def test_debezium_recovers_a_schema_history_that_was_written_without_transactions(
+    two_clusters, tmp_path
+):
+    applications = Applications(tmp_path)
+    a, b, topic = two_clusters.a, two_clusters.b, "schema-history.depot"
+    a.create(topic, 1, {"retention.ms": "-1"})
+    a.create("depot", 1)
+    a.write("depot", [b"row"])
+    written = applications.schema_history(a, topic, "first", "second", "third")
+    assert written.returncode == 0, written.stderr
+    lines = f"{IDENTITY}\ntopics = .*depot\ndwcp.topics.without.transactions = {topic}"
+    with two_clusters.mirror_run(two_clusters.properties(lines)) as run:
+        run.until(lambda: len(b.values(topic)) == 3 and b.values("depot"), "the copies")
+        promotion = two_clusters.dwcp("mirror", "promote", topic, *A_TO_B, "--wait", str(WAIT_S))
+
+    assert b.offsets("depot", OffsetSpec.latest()) == [2], "the other topic has its marker"
+    (note,) = promotion["notes"]
+    assert "cannot fence" in note
+    recovered = applications.schema_history(b, topic, "recover")
+    assert recovered.stdout.splitlines() == ["first second third"], recovered.stderr

@@ -8,13 +8,14 @@ from streams.mirror.rules.patterns import Pattern
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
-from tests.harness.releases import SECOND, unpack_release
+from tests.harness.releases import SECOND, THIRD, unpack_release
 
 EXTENDED = [
     Rule("east", "a.*", regex=True),
     Rule("east", "b*", exclude=("b1",)),
     Rule("east", "c", at="latest", added_ms=5),
     Rule("east", "d", rename="x"),
+    Rule("east", "d2", transactions=False),
 ]
 PROMOTED = Rule("east", "e", same_name=True, paused=True, promoted=True)
 READER = """
@@ -31,6 +32,15 @@ for key, value in settings:
 homes = Homes(Home(pattern, "east") for pattern in patterns)
 print(json.dumps([{rule.topic: rule.paused for rule in rules.all()}, bool(homes.of("g.1"))]))
 """
+THIRD_READER = """
+import json, sys
+from streams.mirror.rules import RULES, Rule, Rules, stored_rule
+
+rules = Rules()
+for key, value in json.load(sys.stdin):
+    rules.load(key.removeprefix(RULES), value)
+print(json.dumps([[rule.topic for rule in rules.all()], stored_rule("east/d2", None)]))
+"""
 
 
 def settings_after_plain_rules():
@@ -46,6 +56,22 @@ def test_it_ignores_new_rules_and_keeps_a_promoted_topic_paused(tmp_path):
         env=unpack_release(SECOND, tmp_path).env,
     )
     assert json.loads(output) == [{"e": True}, False]
+
+
+def test_release_0_2_ignores_a_rule_without_transactions_and_can_remove_it(tmp_path):
+    settings = settings_after_plain_rules()
+    output = subprocess.check_output(
+        [sys.executable, "-c", THIRD_READER],
+        input=json.dumps(settings).encode(),
+        env=unpack_release(THIRD, tmp_path).env,
+    )
+    topics, removal = json.loads(output)
+    assert topics == ["a.*", "b*", "c", "d", "e"]
+
+    loader = RuleLoader(rules := Rules())
+    for key, value in (*settings, *removal.items()):
+        loader.load(key.removeprefix(RULES), value)
+    assert [rule.topic for rule in rules.all()] == topics
 
 
 def test_they_return_with_the_next_upgrade_and_can_be_removed():

@@ -2,7 +2,9 @@
 
 import pytest
 
+from dwcp.config.region import parse_config
 from streams.mirror.rules.patterns import Pattern
+from streams.mirror.rules.rules import match_rules
 
 IDENTITY = "replication.policy.class=org.apache.kafka.connect.mirror.IdentityReplicationPolicy\n"
 AWS_POLICY = "com.amazonaws.kafka.samples.CustomMM2ReplicationPolicy"
@@ -73,6 +75,36 @@ def test_patterns_and_the_precedence_of_keys(flow, lines, expected):
 )
 def test_options_of_the_rules(flow, lines, option, value):
     assert flow(lines).config["mirror"]["topics"][0].get(option) == value
+
+
+@pytest.mark.parametrize(
+    ("topics", "listed", "unfenced"),
+    [
+        (".*", "", set()),
+        ("h.*, orders", ".*", {"h.a", "h.b", "orders"}),
+        (".*", "h.a", {"h.a"}),
+        ("h.*, orders", r"orders, h\\.b", {"orders", "h.b"}),
+        (".*, h.*, h.a.*", "h.*", {"h.a", "h.b"}),
+    ],
+)
+def test_topics_are_chosen_for_writing_without_transactions(flow, topics, listed, unfenced):
+    def rules(lines):
+        config = parse_config(flow(f"topics = {topics}\n{lines}").config)
+        return match_rules(config.mirror.rules("b"), ["h.a", "h.b", "orders", "other"])
+
+    before, after = rules(""), rules(f"dwcp.topics.without.transactions = {listed}")
+    assert {name for name, rule in after.items() if not rule.transactions} == unfenced
+    assert {name: rule.options() | {"transactions": True} for name, rule in after.items()} == {
+        name: rule.options() for name, rule in before.items()
+    }
+
+
+def test_writing_without_transactions_selects_no_further_topic(flow):
+    key = "dwcp.topics.without.transactions"
+    unselected = flow(f"topics = a\n{key} = b")
+    assert [rule["topic"] for rule in unselected.config["mirror"]["topics"]] == ["a"]
+    assert "b is not among" in unselected.warnings[key]
+    assert "add b.* there" in flow(f"topics = a.*\n{key} = b.*").error
 
 
 def test_groups_are_followed_only_for_checkpoints_or_synced_offsets(flow):

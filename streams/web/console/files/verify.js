@@ -54,7 +54,10 @@ async function compare({ from, topic }, onProgress, signal) {
     const [there, here] = await checksums(range, from, signal);
     if (!there || !here) gone += 1;
     else if (there.join() === here.join()) result.records += there[0];
-    else
+    else if (range.may_repeat && (await ask("/mirror/repeats", { from, ...range }, signal)).repeats) {
+      result.records += there[0];
+      result.notes.push(`Partition ${range.partition} has ${plural(here[0] - there[0], "repeat")}: it is written at least once.`);
+    } else
       result.differences.push(
         `Partition ${range.partition}, offsets ${count(range.from_offset)} to ${count(range.to_offset)}: ` +
           `${plural(there[0], "record")} at the source, ${count(here[0])} in the mirror topic.`,
