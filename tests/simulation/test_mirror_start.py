@@ -151,6 +151,17 @@ async def test_a_takeover_with_other_names_and_an_idle_partition(
     assert regions.read(regions.west, (name, 1)) == ("" if "at" in fields else "first")
 
 
+@pytest.mark.parametrize(("timed", "stored"), [("", 1), ("", None), ("c", 1)])
+async def test_a_takeover_finds_records_that_got_their_timestamp_from_mirrormaker(
+    regions, timed, stored
+):
+    regions.produce(regions.east, "a b", time_ms=-1)  # as messages of format v0
+    left_by_mirrormaker(regions, f"{timed} d", f"a b {timed}", stored)
+    await add(regions)
+    assert regions.read(regions.west, COPY) == regions.read(regions.east)
+    assert (state(regions), regions.row()["warnings"]) == (("up", ""), [])
+
+
 async def test_a_takeover_waits_for_mirrormaker_and_warns_if_it_comes_back(regions):
     left_by_mirrormaker(regions, "a", "a", 1)
     adding = asyncio.create_task(add(regions))

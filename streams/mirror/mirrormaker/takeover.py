@@ -150,15 +150,19 @@ class Takeover:
         stored: int | None,
     ) -> int | None:
         topic = partition.topic
-        tail, oldest_ms = await self._tail(tail_range)
-        if not tail:
-            return None
-        (start,) = await self._inspector.offsets_at(topic.rule.source, *partition.tp, [oldest_ms])
-        if oldest_ms <= 0:  # Kafka's time index skips records without a timestamp
+        region = topic.rule.source
+        # MirrorMaker gives a record that has no timestamp, as in format v0, the time of its copy.
+        for has_times in (True, False):
+            tail, oldest_ms = await self._tail(tail_range, has_times=has_times)
+            if not tail:
+                return None
             start = source.start_offset
-        start = max(start, (stored or 0) - 4 * max(len(tail), TAILS[0]))
-        source_range = LogRange(*partition.tp, start, source.last_stable_offset)
-        records = await self._around(topic.rule.source, source_range, tail)
+            if oldest_ms > 0:  # Kafka's time index skips records without a timestamp
+                (start,) = await self._inspector.offsets_at(region, *partition.tp, [oldest_ms])
+            start = max(start, (stored or 0) - 4 * max(len(tail), TAILS[0]))
+            source_range = LogRange(*partition.tp, start, source.last_stable_offset)
+            if records := await self._around(region, source_range, tail):
+                break
         if not records and stored == source.start_offset:
             return stored  # retention has removed exactly what was mirrored
         is_compacted = topic.tombstone_ms is not None
@@ -172,12 +176,13 @@ class Takeover:
             partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
         return offset
 
-    async def _tail(self, range_: LogRange) -> tuple[list[Digest], int]:
+    async def _tail(self, range_: LogRange, *, has_times: bool) -> tuple[list[Digest], int]:
         """Return the records of a range here, and their lowest timestamp."""
         digests, times_ms = [], set()
         async with contextlib.aclosing(self._inspector.batches(range_)) as batches:
             async for batch in batches:
-                for record in read_records(batch):
+                for stored in read_records(batch):
+                    record = stored if has_times else stored._replace(record_time_ms=-1)
                     digests.append(digest(record))
                     times_ms.add(record.record_time_ms)
                 await asyncio.sleep(0)  # hashing must not hold up heartbeats
