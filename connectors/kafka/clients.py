@@ -24,10 +24,14 @@ from aiokafka.cluster import ClusterMetadata
 from aiokafka.conn import AIOKafkaConnection, CloseReason, create_conn
 from aiokafka.consumer.fetcher import Fetcher
 from aiokafka.producer.sender import Sender, SendProduceReqHandler
+from aiokafka.protocol.coordination import FindCoordinatorRequest
+from aiokafka.protocol.group import HeartbeatRequest, JoinGroupRequest, SyncGroupRequest
 from aiokafka.protocol.metadata import MetadataRequest
+from aiokafka.protocol.produce import ProduceRequest
+from aiokafka.protocol.transaction import InitProducerIdRequest
 from aiokafka.util import wait_for
 
-from connectors.kafka.capabilities import Capabilities, Versions
+from connectors.kafka.capabilities import Capabilities, Versions, lack_text
 from connectors.kafka.credentials import RotatingContext, RotatingPassword
 from connectors.kafka.error_codes import error_class
 from connectors.kafka.frames import FrameReceiver
@@ -39,6 +43,33 @@ from connectors.kafka.versioned import Prepared
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
 SESSION_SHARE: Final = 0.85  # of a SASL session's lifetime; then its connection is replaced
+# What aiokafka's producers and group members cannot do without.
+_REQUIRED: Final = (
+    MetadataRequest,
+    ProduceRequest,
+    InitProducerIdRequest,
+    FindCoordinatorRequest,
+    JoinGroupRequest,
+    SyncGroupRequest,
+    HeartbeatRequest,
+)
+
+
+def unsupported(kind: Any, versions: Versions) -> errors.UnsupportedVersionError:
+    """Return the error for a broker that has no version of one of aiokafka's requests."""
+    return errors.UnsupportedVersionError(lack_text(kind.API_KEY, versions, _versions_of(kind)))
+
+
+def require_versions(versions: Versions) -> None:
+    """Raise if aiokafka's clients cannot work with a broker; they would crash or hang later."""
+    for kind in _REQUIRED:
+        oldest, newest = versions.get(kind.API_KEY, (0, -1))
+        if not any(oldest <= version <= newest for version in _versions_of(kind)):
+            raise unsupported(kind, versions)
+
+
+def _versions_of(kind: Any) -> list[int]:
+    return [struct.API_VERSION for struct in kind._CLASSES]
 
 
 def using(function: Any, **replacements: Any) -> Any:

@@ -8,14 +8,14 @@ from typing import Any, Final, NamedTuple
 
 from aiokafka import errors
 from aiokafka.conn import collect_hosts
-from aiokafka.protocol.coordination import FindCoordinatorRequest
 
 from connectors.errors import for_partition
-from connectors.kafka.capabilities import Capabilities
+from connectors.kafka.capabilities import Capabilities, Versions
 from connectors.kafka.coalescer import Coalescer
 from connectors.kafka.connections import FAILURES, Address, Connections, Lane, shared_task
 from connectors.kafka.error_codes import broker_error, raise_for
 from connectors.kafka.errors import is_transient, log_error
+from connectors.kafka.group_requests import FindCoordinator
 from connectors.kafka.topic_ids import TopicQuestion
 from connectors.log import TopicPartition
 from connectors.topic_ids import NO_TOPIC_ID
@@ -97,6 +97,12 @@ class Cluster:
         if not self.brokers:
             await self.refresh([])
         return self.connections.capabilities
+
+    async def versions(self) -> Versions:
+        """Return what a broker announces that answers."""
+        await self.refresh([])
+        assert self._preferred is not None, "a broker has answered"
+        return (await self.connections.connect(self._preferred, Lane.QUICK)).versions
 
     def limits(self, *, is_target: bool) -> list[str]:
         """See `Capabilities.limits`; by what is known so far."""
@@ -197,7 +203,7 @@ class Cluster:
 
     async def coordinator(self, kind: int, key: str) -> Address:
         """Find the coordinator of a group or a transactional id."""
-        response = await self.ask_any(FindCoordinatorRequest(key, kind))
+        response = await self.ask_any(FindCoordinator(key, kind))
         raise_for(response.error_code, key)
         return response.host, response.port
 

@@ -15,8 +15,8 @@ import aiokafka
 from aiokafka import errors
 from aiokafka.conn import CloseReason
 
-from connectors.kafka.capabilities import Capabilities, lack_text
-from connectors.kafka.clients import Connection, open_connection
+from connectors.kafka.capabilities import Capabilities
+from connectors.kafka.clients import Connection, open_connection, unsupported
 
 IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
 FAILURES: Final = (errors.KafkaError, OSError)  # all that sending raises
@@ -126,9 +126,7 @@ class Connections:
                 f"no answer from {address[0]}:{address[1]}"
             ) from error
         except (NotImplementedError, errors.IncompatibleBrokerVersion) as error:
-            known = (kind.API_VERSION for kind in request._CLASSES)  # noqa: SLF001 - aiokafka's own
-            text = lack_text(request.API_KEY, connection.versions, known)
-            raise errors.UnsupportedVersionError(text) from error
+            raise unsupported(type(request), connection.versions) from error
         except asyncio.CancelledError:
             # Otherwise callers with short deadlines would queue behind a lost request for ever.
             waiting = connection._requests  # noqa: SLF001 - nothing public tells

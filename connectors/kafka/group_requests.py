@@ -67,6 +67,29 @@ class DescribeGroups(VersionedRequest):
         )
 
 
+class FindCoordinator(VersionedRequest):
+    """Finds that of one group or transactional id."""
+
+    API, VERSIONS = Api.FindCoordinator, (1, 2)
+
+    @staticmethod
+    def request(v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        return schema(key=v.text, kind=Int8)
+
+    @staticmethod
+    def response(v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        return schema(
+            throttle_time_ms=Int32,
+            error_code=Int16,
+            message=v.text,
+            node_id=Int32,
+            host=v.text,
+            port=Int32,
+        )
+
+
 class FindCoordinators(VersionedRequest):
     """Version 4 takes many keys (KIP-699)."""
 

@@ -5,7 +5,6 @@ from typing import Final, TypeVar
 
 from aiokafka.client import CoordinationType
 from aiokafka.protocol.commit import OffsetCommitRequest
-from aiokafka.protocol.coordination import FindCoordinatorRequest
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_cancel
@@ -14,6 +13,7 @@ from connectors.kafka.errors import log_error, mapped
 from connectors.kafka.group_requests import (
     DescribeGroups,
     DescribeShareGroupOffsets,
+    FindCoordinator,
     FindCoordinators,
     ListGroups,
     OffsetFetch,
@@ -141,7 +141,7 @@ class KafkaGroups:
             response = await self._cluster.ask_any(FindCoordinators(kind, groups, {}))
             rows = [(row[0], row[4], (row[2], row[3])) for row in response.coordinators]
         else:
-            response = await self._cluster.ask_any(FindCoordinatorRequest(groups[0], kind))
+            response = await self._cluster.ask_any(FindCoordinator(groups[0], kind))
             rows = [(groups[0], response.error_code, (response.host, response.port))]
         return {
             group: _read_error(group, broker_error(code)) if code else address

@@ -34,7 +34,7 @@ from connectors.kafka.access import Access, missing_access, named
 from connectors.kafka.acls import change_topic_acls, topic_acls
 from connectors.kafka.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, make_batches, offsets_of
-from connectors.kafka.clients import FETCH_WAIT_MS, Producer
+from connectors.kafka.clients import FETCH_WAIT_MS, Producer, require_versions
 from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.groups import KafkaGroups
@@ -138,9 +138,11 @@ class KafkaLog:
 
         Raises:
             KafkaAccessError: It does not: says all that is missing.
+            UnsupportedApiError: It lacks a request that every node needs.
             LogUnavailableError: It is not there.
         """
         with mapped("ask what we may do"):
+            require_versions(await self._cluster.versions())
             if missing := await missing_access(self._cluster, wanted):
                 raise KafkaAccessError(
                     f"Kafka does not allow us {named(missing)}: `dwcp kafka acls` lists all we need"

@@ -31,7 +31,7 @@ THEIRS = {
     AIOKafkaClient: "bootstrap force_metadata_update _get_conn _metadata_update _conns _sync_task"
     " _md_update_fut",
     ClusterMetadata: "_brokers",
-    MetadataRequest: "_allow_auto_topic_creation",
+    MetadataRequest: "_allow_auto_topic_creation _CLASSES",
     AIOKafkaProducer: "_sender _message_accumulator",
     Sender: "_send_produce_req",
     SendProduceReqHandler: "handle_response",
@@ -55,7 +55,7 @@ THEIRS = {
 }
 # The files that reach into them, each with its own private names.
 OURS = {
-    "connectors/kafka/clients.py": "_replace_at_s _send_in_parts",
+    "connectors/kafka/clients.py": "_replace_at_s _send_in_parts _versions_of",
     "connectors/kafka/faust_transport.py": "",
     "connectors/kafka/producers.py": "_give_up _end_waiting",
     "streams/faust_driver.py": "_has_room _unpack_or_mark",

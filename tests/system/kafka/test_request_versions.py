@@ -114,6 +114,7 @@ async def test_all_versions_give_the_same_results(kafka_broker, written, newest,
     ("api", "cap", "text"),
     [
         (Api.Metadata, 3, "has Metadata v0 to v3, and DWCP needs v4 to v12"),
+        (Api.JoinGroup, None, "has no JoinGroup request"),
         (Api.DescribeAcls, None, "has no DescribeAcls request"),
     ],
 )
@@ -121,5 +122,5 @@ async def test_what_is_missing_is_named(kafka_broker, newest, api, cap, text):
     newest[api] = cap
     async with log_of(kafka_broker) as log:
         with pytest.raises(UnsupportedApiError, match=text):
-            await (log.list_topics() if api is Api.Metadata else log.topic_acls())
+            await (log.topic_acls() if api is Api.DescribeAcls else log.require_access([]))
         assert log._cluster.connections.break_count == 0
