@@ -427,6 +427,11 @@ class KafkaBatchReader:
         if followed.replica and (data.error_code or data.diverging):
             self._retry(tp, followed, LogUnavailableError(f"a follower refuses {tp[0]}/{tp[1]}"))
             return
+        is_by_id = not self._is_by_name(followed.topic_id)
+        is_refused = data.error_code == errors.OffsetOutOfRangeError.errno
+        if is_by_id and is_refused and followed.leader_epoch is not None:
+            followed.leader_epoch = None  # a log in an old format refuses every epoch that way
+            return
         if error := _fetch_error(tp, at, data):
             self._fail(tp, followed, error)
             return

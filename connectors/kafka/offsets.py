@@ -253,8 +253,12 @@ async def _list(
 ) -> dict[TopicPartition, int | LogError]:
     rows = {tp: (tp[1], leader.epoch, times_ms[tp]) for tp, leader in leaders.items()}
     response = await cluster.ask(address, ListOffsets(CONSUMER, isolation_level, by_topic(rows)))
-    return {
-        (topic, partition): leader_error((topic, partition), broker_error(code)) if code else offset
-        for topic, partitions in response.topics
-        for partition, code, _, offset in partitions
-    }
+    results: dict[TopicPartition, int | LogError] = {}
+    for topic, partitions in response.topics:
+        for partition, code, _, offset in partitions:
+            tp = (topic, partition)
+            if code == errors.UnsupportedForMessageFormatError.errno:
+                results[tp] = -1  # format v0 has no timestamps, so no record is that late
+            else:
+                results[tp] = leader_error(tp, broker_error(code)) if code else offset
+    return results
