@@ -16,6 +16,7 @@ from connectors.log import NewRecord
 from connectors.record_batch import build_batch
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogUnavailableError
+from tests.harness.waiting import pause_s
 
 LEADER, FOLLOWER = 1, 2
 BATCH = build_batch([NewRecord(None, b"v")])
@@ -41,7 +42,7 @@ class Brokers:
         pass
 
     async def send(self, address, request, _lane):
-        await asyncio.sleep(0.01)
+        await pause_s(0.01)
         if isinstance(request, Fetch):
             return await self._fetch(address[1], request)
         if isinstance(request, OffsetForLeaderEpoch):
@@ -64,7 +65,7 @@ class Brokers:
             data = data._replace(error_code=self.follower_error)
         elif request.partitions[0].offset or request.wait_ms < self.read_ms:
             self.served_by.append(broker)
-            await asyncio.sleep(request.wait_ms / 1_000)
+            await pause_s(request.wait_ms / 1_000)
         else:
             self.served_by.append(broker)
             data = data._replace(records=BATCH)
