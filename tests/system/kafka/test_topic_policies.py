@@ -20,7 +20,9 @@ from dwcp.config.region import parse_config
 from dwcp.node.preparation import prepare_topics
 from schemas.errors import TopicMismatchError
 from streams import topics
+from tests.harness import zookeeper
 from tests.harness.kafka import unique_topic
+from tests.harness.kafka_versions import jars_of
 from tests.harness.regions import new_broker, running
 from tests.harness.repository import ROOT
 
@@ -44,6 +46,7 @@ def site(tmp_path_factory):
             "broker_command",
             lambda java, jars, *rest: command(java, [*jars, folder], *rest),
         )
+        patch.setattr(zookeeper, "jars_of", lambda version: [*jars_of(version), folder])
         with running(new_broker(folder / "broker", settings)) as broker:
             patch.undo()
             yield SimpleNamespace(bootstrap=broker.bootstrap, rules=rules)
