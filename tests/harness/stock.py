@@ -65,12 +65,15 @@ class StockKafka:
     def create(self, topic, partitions=1, settings=None, replication_factor=1):
         """Create a topic; return False if it exists."""
         spec = NewTopic(topic, partitions, replication_factor, config=settings or {})
-        try:
-            _wait(self.admin.create_topics([spec]))
-        except KafkaException as error:
-            if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
-                raise
-            return False
+        for _ in polls(TIMEOUT_S):
+            try:
+                _wait(self.admin.create_topics([spec]))
+                break
+            except KafkaException as error:
+                if error.args[0].code() != KafkaError.TOPIC_ALREADY_EXISTS:
+                    raise
+                if self.partition_count(topic):  # else ZooKeeper is still deleting it
+                    return False
         wait_until(lambda: self.partition_count(topic) >= partitions, TIMEOUT_S, topic)
         return True
 

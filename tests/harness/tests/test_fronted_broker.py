@@ -17,6 +17,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from tests.harness.clusters import impatient, new_topic
+from tests.harness.faults.api_versions import EVERYTHING, changed
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.faults.signals import paused
 from tests.harness.regions import running
@@ -59,6 +60,16 @@ async def test_clients_stay_behind_the_link(fronted: FrontedBroker, log: KafkaLo
     await log.append(topic, 0, [NewRecord(None, DATA)])
 
     assert fronted.proxy.forward_bytes - before > len(DATA)
+
+
+def test_a_request_that_was_not_announced_fails_the_test(fronted: FrontedBroker) -> None:
+    client = StockKafka(fronted.bootstrap)
+    client.topics()  # it learns the broker's versions before the cap
+    with (
+        pytest.raises(AssertionError, match=r"not announced: .*METADATA"),
+        fronted.proxy.capped(changed(EVERYTHING, METADATA=4)),
+    ):
+        client.topics()
 
 
 async def test_a_swallowed_answer_leaves_one_record(fronted: FrontedBroker, log: KafkaLog) -> None:

@@ -286,11 +286,13 @@ def open_transaction_is_named(regions, topic):
 
 @case
 def tombstone_expires_during_a_pause(regions, topic):
-    settings = COMPACT_AT_ONCE | {"delete.retention.ms": "1000"}
+    settings = COMPACT_AT_ONCE | {"delete.retention.ms": "1000", "segment.bytes": str(1 << 20)}
     oracle = mirrored(regions, topic, [(b"user", b"name")], settings)
     oracle.is_compacted = True
     pause(regions, topic)
     regions.source.kafka.write(topic, [(b"user", None)])
+    # Before Kafka 3.1, a tombstone expires only if its segment is not merged with the newest.
+    regions.source.kafka.write(topic, [(key, bytes(600_000)) for key in numbered("pad", 2)])
     until_compacted(regions.source.kafka, topic, lambda records: records[0].key != b"user")
     regions.mirror("resume", topic)
     until_status(regions, topic, lambda row: row["state"] in ("up", "stopped"), "the resume")
