@@ -9,14 +9,16 @@ fetches of many partitions are sent less often.
 
 Each fetch names the topic's id and the leader epoch of the last batch read, so the broker never
 returns records of a recreated topic, or of a log that was truncated and has grown again.
-Older brokers check neither. There both are looked up before the first fetch, after each error, and
-after a pause; a recreated topic and a new leader fail the fetch in flight.
+Older brokers check neither. There a new leader has to confirm the position before the first fetch,
+and the id is looked up after each response. A topic without an id cannot be confirmed here: it ends
+whenever it may have been replaced, so that the caller compares its records.
 
 With a rack, a leader may send us to a follower (KIP-392). That is read while it stays in sync, and
 whatever it refuses is asked of the leader.
 """
 
 import asyncio
+import math
 from collections.abc import Container, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -28,6 +30,7 @@ from connectors.errors import (
     TopicIdChangedError,
     for_partition,
 )
+from connectors.kafka.by_name import confirming_leaders, ids_at
 from connectors.kafka.cluster import Cluster, ClusterPool, Leader
 from connectors.kafka.connections import FAILURES, Address, Lane
 from connectors.kafka.error_codes import broker_error, raise_for
@@ -35,12 +38,13 @@ from connectors.kafka.errors import leader_error
 from connectors.kafka.fetch import NO_REPLICA, PartitionData, PartitionFetch
 from connectors.kafka.fetch_session import SESSION_ERRORS, FetchSession
 from connectors.kafka.followed import Followed
-from connectors.kafka.offsets import Leaders, ask_leaders, compare, epoch_ends, outdated_leader
+from connectors.kafka.offsets import outdated_leader
 from connectors.kernel.selection import KERNEL_NAME, KernelName
 from connectors.log import EpochOffset, FetchedBatches, ReadStatus, TopicPartition
 from connectors.old_formats import is_old
 from connectors.record_batch import JOINED_BYTES, first_batch_bytes, scan_fetch
 from connectors.topic_ids import NO_TOPIC_ID
+from schemas.access_errors import UnsupportedApiError
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
 
 SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
@@ -56,7 +60,6 @@ PACE_S: Final = 0.000_3  # between two fetches from a broker, for each partition
 PACE_MAX_S: Final = 0.5
 WAIT_MAX_MS: Final = 2_000  # an idle fetch is held for a millisecond for each partition
 SETTLED_S: Final = 10.0  # but only if no partition was added for so long
-UNWATCHED_S: Final = 1.0  # after so long a pause, a topic that is fetched by name is looked up
 REPLICAS_S: Final = 5.0  # between checks that the followers which are read are in sync
 LEADERS_S: Final = 15.0  # only leaders are read for so long after a follower has failed
 
@@ -162,9 +165,6 @@ class KafkaBatchReader:
         """See `BatchReader`."""
         if followed := self._followed.get((topic, partition)):
             followed.is_paused = False
-            idle_s = asyncio.get_running_loop().time() - (followed.answered_s or 0.0)
-            if idle_s > UNWATCHED_S and self._is_by_name(followed.topic_id):
-                self._look_up(followed)
             self._came.set()
             self._changed.set()
 
@@ -230,19 +230,13 @@ class KafkaBatchReader:
                 else:
                     self._assign(followed, leader)
         self._changed.set()
-        asked: dict[TopicPartition, Leader] = {}
-
-        async def ask(address: Address, leaders: Leaders) -> Mapping[TopicPartition, Any]:
-            asked.update(leaders)
-            return await epoch_ends(self._cluster, address, leaders, positions)
-
-        for tp, end in (await ask_leaders(self._cluster, positions, ask)).items():
+        for tp, confirming in (await confirming_leaders(self._cluster, positions)).items():
             if self._followed.get(tp) is not (followed := lost[tp]):
                 continue
-            if error := end if isinstance(end, LogError) else compare(tp, positions[tp], end):
-                self._fail(tp, followed, error)
-            elif self._leader_of(tp, followed) == asked[tp]:
-                self._assign(followed, asked[tp])
+            if isinstance(confirming, LogError):
+                self._fail(tp, followed, confirming)
+            elif self._leader_of(tp, followed) == confirming:
+                self._assign(followed, confirming)
             else:
                 self._needs_leaders.set()
 
@@ -270,8 +264,10 @@ class KafkaBatchReader:
         self._added_s = asyncio.get_running_loop().time()
         self._sessions.setdefault(leader.address, FetchSession())
 
-    def _is_by_name(self, topic_id: str) -> bool:
-        return topic_id == NO_TOPIC_ID or not self._cluster.connections.capabilities.has_fetch_by_id
+    def _is_by_name(self, *topic_ids: str) -> bool:
+        return (
+            NO_TOPIC_ID in topic_ids or not self._cluster.connections.capabilities.has_fetch_by_id
+        )
 
     async def _watch_replicas(self) -> None:
         """A follower that has lost its leader goes on answering that there is nothing new."""
@@ -364,6 +360,7 @@ class KafkaBatchReader:
             if response.error_code in SESSION_ERRORS and session.is_incremental:
                 return  # the next fetch is a full one
             raise_for(response.error_code)
+            await self._confirm_topics(address, fetches, response.partitions, wait_ms)
         except FAILURES as error:
             if isinstance(error, errors.RequestTimedOutError):  # perhaps too much for a slow link
                 self._response_bytes = max(RESPONSE_BYTES_MIN, self._response_bytes // 4)
@@ -375,6 +372,30 @@ class KafkaBatchReader:
                 await asyncio.sleep(due_s - loop.time())
         elif loop.time() - began_s < self._cluster.timeout_s / 4:
             self._response_bytes = min(RESPONSE_BYTES, 2 * self._response_bytes)
+
+    async def _confirm_topics(
+        self,
+        address: Address,
+        fetches: _Fetches,
+        partitions: Mapping[TopicPartition, PartitionData],
+        wait_ms: int,
+    ) -> None:
+        """Fail the partitions that were fetched by name, and may have come from another topic."""
+        if not self._is_by_name(*(fetch.topic_id for _, fetch in fetches.values())):
+            return
+        since_s = asyncio.get_running_loop().time() - wait_ms / 1_000 - self._cluster.timeout_s
+        answered = []
+        for tp, (followed, _) in fetches.items():
+            data = partitions.get(tp)
+            if followed.ends_on_error and (followed.answered_s or math.inf) < since_s:
+                text = f"{tp[0]}/{tp[1]} was not fetched for a while, and has to be confirmed"
+                self._retry(tp, followed, LogUnavailableError(text))
+            elif followed.topic_id != NO_TOPIC_ID and data and (data.records or data.error_code):
+                answered.append((tp[0], followed))
+        ids = await ids_at(self._cluster, address, {topic for topic, _ in answered})
+        for topic, followed in answered:
+            if ids.get(topic) != followed.topic_id:
+                self._look_up(followed)
 
     async def _take_all(
         self,
@@ -484,7 +505,7 @@ class KafkaBatchReader:
     def _retry(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
         if followed.replica:
             self._leaders_until_s = asyncio.get_running_loop().time() + LEADERS_S
-        if not followed.ends_on_error:
+        if not (followed.ends_on_error or isinstance(error, UnsupportedApiError)):
             followed.error = error
             self._look_up(followed)
         elif self._followed.get(tp) is followed and not followed.has_ended:

@@ -1,6 +1,7 @@
 """The reader against what other clusters do: followers, slow reads, and fetches by name."""
 
 import asyncio
+import math
 import uuid
 from types import SimpleNamespace
 
@@ -30,7 +31,7 @@ class Brokers:
         self.topic_id, self.epoch, self.epoch_end = "ab" * 16, 0, (0, 1)
         self.in_sync, self.unreachable = [LEADER, FOLLOWER], set()
         self.follower_error = self.read_ms = 0
-        self.served_by = []
+        self.served_by, self.fetch_versions = [], (4, 13)
 
     async def connect(self, *_):
         pass
@@ -56,6 +57,7 @@ class Brokers:
         )
 
     async def _fetch(self, broker, request):
+        request.prepare({1: self.fetch_versions})
         if broker in self.unreachable:
             raise errors.KafkaConnectionError
         data = PartitionData(0, 1, 1, [], b"", None)
@@ -148,15 +150,26 @@ async def test_a_new_leader_confirms_a_position_that_is_fetched_by_name(
     assert bool(brokers.served_by) != is_truncated
 
 
-async def test_a_topic_that_is_fetched_by_name_is_looked_up_after_a_pause(brokers, open_reader):
-    brokers.capabilities, reader = Capabilities(has_fetch_by_id=False), open_reader()
-    reader.follow("t", 0, 1)
+async def test_records_that_came_by_name_from_another_topic_are_dropped(brokers, open_reader):
+    brokers.capabilities, brokers.read_ms = Capabilities(has_fetch_by_id=False), math.inf
+    reader = open_reader()
+    reader.follow("t", 0, 0)
     await idles(reader, 1)
+    brokers.topic_id, brokers.read_ms = "cd" * 16, 0
+    result = await next_result(reader)
+    assert (result.batches, type(result.error)) == ([], TopicIdChangedError)
+
+
+async def test_after_a_long_pause_the_caller_has_to_confirm_a_topic_without_id(
+    brokers, open_reader
+):
+    brokers.topic_id, reader = NO_TOPIC_ID, open_reader()
+    reader.follow("t", 0, 1, topic_id=NO_TOPIC_ID)
+    await idles(reader, 60)
     reader.pause("t", 0)
-    await idles(reader, 5)
-    brokers.topic_id = "cd" * 16
+    await idles(reader, 15)
     reader.resume("t", 0)
-    assert isinstance((await next_result(reader)).error, TopicIdChangedError)
+    assert "has to be confirmed" in str((await next_result(reader)).error)
 
 
 async def test_after_an_error_the_caller_has_to_confirm_a_topic_without_id(brokers, open_reader):
@@ -165,3 +178,9 @@ async def test_after_an_error_the_caller_has_to_confirm_a_topic_without_id(broke
     await next_result(reader)
     brokers.unreachable = {LEADER}
     assert isinstance((await next_result(reader)).error, LogUnavailableError)
+
+
+async def test_a_broker_without_our_fetch_versions_is_named(brokers, open_reader):
+    brokers.fetch_versions, reader = (0, 4), open_reader()
+    reader.follow("t", 0, 0)
+    assert "has Fetch v0 to v4" in str((await next_result(reader)).error)
