@@ -67,7 +67,7 @@ test-go: warm-up ## The Go client and its Raft example against real regions; par
 test-install: $(VENV)/.dev ## The quick start and guides from a wheel, an sdist, a git URL and a clone.
 	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest tests/system/programs/test_first_hour.py $(ARGS)
 
-test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=2.8.2; with ZooKeeper before 3.6.
+test-kafka: $(VENV)/.dev ## The broker tests on another version of Kafka: KAFKA=3.6.2; with ZooKeeper before 3.6.
 	DWCP_TEST_KAFKA=$(KAFKA) $(BIN)/python -m pytest tests/system/contracts tests/system/kafka tests/system/smoke $(ARGS)
 
 test-containers: $(VENV)/.dev ## Kafka and nodes in containers, if an engine is available.
