@@ -79,7 +79,7 @@ _NOT_NEEDED: Final = {
     r"tasks\.max|replicas": "start more processes to share the work",
     r"refresh\.(topics|groups)\..*|interval\.seconds": _PROMPT,
     r"exactly\.once\..*|isolation\.level|transaction\..*|enable\.idempotence|acks": (
-        "DWCP always copies committed records exactly once"
+        "DWCP copies committed records exactly once, except for dwcp.topics.without.transactions"
     ),
     r"compression\..*": "batches keep their producer's compression",
     r"errors\..*": "a record that Kafka refuses stops its partition, and status names it",
