@@ -91,7 +91,7 @@ spec:
           ports: [{name: http, containerPort: 6066}, {name: link, containerPort: 7400}]
           readinessProbe: {httpGet: {path: /ready, port: http}, periodSeconds: 5}
           livenessProbe: {tcpSocket: {port: http}, initialDelaySeconds: 60, periodSeconds: 20}
-          # For a million small entities, which either node must hold alone: docs/limits.md#memory
+          # For a million small entities, which either node must hold alone: docs/reference/limits.md#memory
           resources: {requests: {cpu: "1", memory: 2Gi}, limits: {memory: 2Gi}}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           volumeMounts:

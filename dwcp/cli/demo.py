@@ -89,7 +89,7 @@ Examples:
     "settings",
     multiple=True,
     metavar="SECTION.NAME=VALUE",
-    help="Override a setting on every node (docs/configuration.md); may be repeated.",
+    help="Override a setting on every node (docs/reference/configuration.md); may be repeated.",
 )
 @click.option(
     "--keep",

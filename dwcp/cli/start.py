@@ -27,7 +27,7 @@ Examples:
     "config_path",
     type=click.Path(path_type=Path, dir_okay=False),
     required=True,
-    help="The region's YAML file; see docs/configuration.md.",
+    help="The region's YAML file; see docs/reference/configuration.md.",
 )
 @click.option("--bootstrap", help="Use this Kafka instead of one of our own.")
 @click.option(

@@ -17,7 +17,7 @@ Examples:
 """
 )
 def topics() -> None:
-    """Recover from truncated or recreated internal topics: see docs/log-trouble.md."""
+    """Recover from truncated or recreated internal topics: see docs/state/log-trouble.md."""
 
 
 @topics.command()

@@ -41,7 +41,7 @@ class LocalConfig(Section):
 
 
 class ConsensusConfig(Section):
-    """Which promises the region's key-spaces have; see docs/consensus.md."""
+    """Which promises the region's key-spaces have; see docs/state/consensus.md."""
 
     enabled: bool = Field(
         default=True,

@@ -284,7 +284,7 @@ def limit_values() -> dict[str, Any]:
 
 
 def limits_table() -> str:
-    """Return the table of `docs/configuration.md`; a test fails when the page is stale."""
+    """Return the table of docs/reference/limits.md; a test fails when the page is stale."""
     lines = ["| limit | value | meaning |", "|---|---|---|"]
     lines += [f"| `{n}` | {limit.value:,} | {limit.meaning} |" for n, limit in LIMITS.items()]
     return "\n".join(lines) + "\n"

@@ -1,4 +1,7 @@
-"""DWCP in your own Faust app: merged state and service logs in, changes out. See docs/faust.md."""
+"""DWCP in your own Faust app: merged state and service logs in, changes out.
+
+See docs/state/faust.md.
+"""
 
 from dwcp.faust.app import App
 from dwcp.faust.models import Change, MergedEntity

@@ -1,1 +1,1 @@
-"""Linearizable keys, locks and leader election over one replicated log; see docs/consensus.md."""
+"""Linearizable keys, locks and leader election over one log; see docs/state/consensus.md."""

@@ -5,5 +5,5 @@ from which offsets; the source follows them and ships their batches; the target 
 transaction, together with the source offsets they reach to. After a crash of either side the
 target begins where its last transaction ended.
 
-A folder is a job; docs/architecture.md shows how they fit together.
+A folder is a job; docs/internals/architecture.md shows how they fit together.
 """

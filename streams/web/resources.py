@@ -1,4 +1,4 @@
-"""HTTP routes of resource sharing; see docs/resources.md."""
+"""HTTP routes of resource sharing; see docs/state/resources.md."""
 
 import json
 from collections.abc import Callable, Collection

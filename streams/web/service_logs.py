@@ -1,4 +1,4 @@
-"""HTTP routes of the consensus logs that services replicate; see docs/service-logs.md."""
+"""HTTP routes of the consensus logs that services replicate; see docs/state/service-logs.md."""
 
 import asyncio
 import base64

@@ -28,7 +28,7 @@ MANUAL: Final = [path for path in DOCUMENTS if path.name not in ("CHANGELOG.md",
 
 
 def test_there_are_documents() -> None:
-    assert {"README.md", "docs/configuration.md"} <= set(NAMES)
+    assert {"README.md", "docs/reference/configuration.md"} <= set(NAMES)
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=NAMES)
@@ -183,9 +183,9 @@ def settings(model: type[BaseModel], prefix: str = "") -> Iterator[str]:
 
 
 def test_the_table_of_settings_is_the_configuration_s_own() -> None:
-    document = (ROOT / "docs" / "configuration.md").read_text()
+    document = (ROOT / "docs/reference/configuration.md").read_text()
     _, _, table = document.partition("| setting | default | meaning |")
     rows = [line for line in table.splitlines() if line.startswith("| `")]
 
     assert rows == list(settings(RegionConfig))
-    assert original_table() in (ROOT / "docs" / "novacron.md").read_text()
+    assert original_table() in (ROOT / "docs/reference/novacron.md").read_text()

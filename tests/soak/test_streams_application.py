@@ -1,4 +1,4 @@
-"""Real Kafka Streams moves to another cluster, as docs/applications.md describes."""
+"""Real Kafka Streams moves to another cluster, as docs/reference/applications.md describes."""
 
 import collections
 import random

@@ -20,7 +20,7 @@ def test_a_limit_is_a_number_that_the_code_enforces(name: str) -> None:
 
 
 def test_the_table_of_limits_is_the_code_s_own() -> None:
-    document = (ROOT / "docs" / "limits.md").read_text()
+    document = (ROOT / "docs/reference/limits.md").read_text()
 
     assert limits_table() in document
 

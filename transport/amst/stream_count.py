@@ -26,7 +26,7 @@ DECISIONS_MAX: Final = 256
 _SECONDS: Final = 10  # that are looked at: a stream's start and a pause are over sooner
 _GROWTH: Final = 1.25
 _FULL_RTT_RATIO: Final = 1.25  # an empty path shows 1.00 to 1.06, a full one 1.2 to 2
-_USABLE_BUFFER_SHARE: Final = 0.4  # measured: docs/transport.md
+_USABLE_BUFFER_SHARE: Final = 0.4  # measured: docs/internals/transport.md
 _MSS_BYTES: Final = 1_448
 
 

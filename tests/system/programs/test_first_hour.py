@@ -42,7 +42,7 @@ INSTALLS = {
 }
 
 _UNLESS_IT_HANGS = ("timeout", "--signal=ABRT", "600")  # Python then says where it stood
-GUIDES = [path for path in sorted(ROOT.glob("docs/*.md")) if transcript(path.read_text())]
+GUIDES = [path for path in sorted(ROOT.glob("docs/**/*.md")) if transcript(path.read_text())]
 
 
 class Stranger:
