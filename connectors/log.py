@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final, NamedTuple, Protocol
 
+from connectors.acls import Acl, Authorizer
 from connectors.errors import RecordRefusedError
 from schemas.errors import DwcpError, LogError, TopicMismatchError
 
@@ -761,6 +762,14 @@ class Log(Protocol):
         self, added: Sequence[TopicAcl], removed: Sequence[TopicAcl]
     ) -> None:
         """Add ACLs and remove others."""
+        ...
+
+    async def authorizer(self) -> Authorizer | None:
+        """Return the ACLs of topics, groups and transactional ids; None without an authorizer."""
+        ...
+
+    async def change_acls(self, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
+        """Add ACLs, then remove others. After an error, some of that may be done."""
         ...
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:

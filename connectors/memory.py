@@ -19,6 +19,7 @@ from collections.abc import (
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 
+from connectors.acls import Acl, Authorizer, Resource
 from connectors.errors import CorruptBatchError, NoTransactionsError, for_partition
 from connectors.log import (
     Append,
@@ -291,6 +292,21 @@ class MemoryLog:
         """See `Log`."""
         self._cluster.acls |= {*added}
         self._cluster.acls -= {*removed}
+
+    async def authorizer(self) -> Authorizer | None:
+        """See `Log`."""
+        cluster = self._cluster
+        acls = [*(Acl(Resource.TOPIC, *acl) for acl in cluster.acls), *cluster.other_acls]
+        return Authorizer(acls, cluster.is_open, "User:dwcp") if cluster.has_authorizer else None
+
+    async def change_acls(self, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
+        """See `Log`."""
+        self._cluster.other_acls |= {acl for acl in added if acl.resource != Resource.TOPIC}
+        self._cluster.other_acls -= {*removed}
+        await self.change_topic_acls(
+            [TopicAcl(*acl[1:]) for acl in added if acl.resource == Resource.TOPIC],
+            [TopicAcl(*acl[1:]) for acl in removed if acl.resource == Resource.TOPIC],
+        )
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""

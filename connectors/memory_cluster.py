@@ -11,6 +11,7 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Final
 
+from connectors.acls import Acl
 from connectors.errors import (
     LogDivergedError,
     RecordRefusedError,
@@ -95,6 +96,9 @@ class MemoryCluster:
         self.group_protocols: dict[str, str] = {}
         self.share_topics: dict[str, tuple[str, ...]] = {}  # by share group
         self.acls: set[TopicAcl] = set()
+        self.other_acls: set[Acl] = set()  # of groups and transactional ids
+        self.has_authorizer = False  # it is reported, but enforces nothing
+        self.is_open: bool | None = False
         self.leaderless: set[TopicPartition] = set()
         self.denied_topics: set[str] = set()
         self.refused_settings: set[str] = set()

@@ -27,11 +27,12 @@ from typing import Any, ClassVar, Final, Self
 from aiokafka import TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
 
+from connectors.acls import Acl, Authorizer
 from connectors.decompression import OPEN_BYTES
 from connectors.kafka import offsets as leaders
 from connectors.kafka import topics as admin
 from connectors.kafka.access import Access, missing_access, named
-from connectors.kafka.acls import change_topic_acls, topic_acls
+from connectors.kafka.acls import change_acls, change_topic_acls, describe_authorizer, topic_acls
 from connectors.kafka.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, make_batches, offsets_of
 from connectors.kafka.clients import FETCH_WAIT_MS, Producer, require_versions
@@ -374,6 +375,16 @@ class KafkaLog:
         """See `Log`."""
         with mapped("change the ACLs of topics"):
             await change_topic_acls(self._cluster, added, removed)
+
+    async def authorizer(self) -> Authorizer | None:
+        """See `Log`."""
+        with mapped("read ACLs, which needs DESCRIBE on the cluster"):
+            return await describe_authorizer(self._cluster, self._client)
+
+    async def change_acls(self, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
+        """See `Log`."""
+        with mapped("change ACLs, which needs ALTER on the cluster"):
+            await change_acls(self._cluster, added, removed)
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""
