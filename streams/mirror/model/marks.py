@@ -14,6 +14,8 @@ from collections.abc import Collection, Container, Iterator, Sequence
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
+from connectors.topic_ids import may_be_same
+
 MARKS: Final = "mirror-mark/"  # of keys in dwcp.settings
 HOPS_MAX: Final = 64
 CREATION_MS: Final = 60_000  # a mark without a topic id holds off other rules for this long
@@ -41,6 +43,10 @@ class Mark(NamedTuple):
     lineage: tuple[TopicRef, ...]
     marked_ms: int = 0
 
+    def covers(self, topic_id: str) -> bool:
+        """Tell whether it may be for the topic with this id."""
+        return not self.target_id or may_be_same(self.target_id, topic_id)
+
 
 def mark_key(target: str, source_ref: SourceRef) -> str:
     """Return the key of a mark; neither topics nor regions have a slash in their names."""
@@ -63,7 +69,7 @@ class Marks:
         fields = dict(value)
         lineage = tuple(TopicRef(*ref) for ref in fields.get("lineage", ())[:HOPS_MAX])
         mark = Mark(str(fields.get("target_id")), lineage, int(fields.get("marked_ms", 0)))
-        if source_ref in marks and marks[source_ref].target_id not in ("", mark.target_id):
+        if source_ref in marks and not marks[source_ref].covers(mark.target_id):
             del marks[source_ref]  # it queues anew for another topic of this name
         marks[source_ref] = mark
 
@@ -83,14 +89,14 @@ class Marks:
         """Return who has marked a topic first; its id is empty if it does not exist."""
         for source_ref, mark in self._marks.get(target, {}).items():
             is_creating = not mark.target_id and now_ms - mark.marked_ms < CREATION_MS
-            if is_creating or mark.target_id == target_id != "":
+            if is_creating or (target_id and may_be_same(mark.target_id, target_id)):
                 return source_ref
         return None
 
     def lineage(self, name: str, topic_id: str) -> tuple[TopicRef, ...]:
         """Return the topics upstream of one in this cluster; nothing unless it is mirrored."""
         marks = self._marks.get(name, {}).values()
-        refs = (ref for mark in marks if mark.target_id in ("", topic_id) for ref in mark.lineage)
+        refs = (ref for mark in marks if mark.covers(topic_id) for ref in mark.lineage)
         return (*dict.fromkeys(refs),)[:HOPS_MAX]
 
     def of_source(self, region: str) -> Iterator[tuple[str, str]]:

@@ -10,6 +10,7 @@ from typing import Final
 
 from connectors.log import ConsumerGroups, GroupCommit, GroupCommits, Log, TopicPartition
 from connectors.records import records_until
+from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
 from streams.kafka_access import group_of
 from streams.mirror.groups.home_positions import HomePosition, IsMirrored
@@ -218,7 +219,7 @@ class StoredGroups:
         seam = carried.copy and carried.copy.position.seam
         # MirrorMaker's own name no topic id, but a takeover vouches for what lies before it.
         is_inherited = seam and seam.before == Before.MIRRORMAKER and not checkpoint.topic_id
-        if checkpoint.topic_id != topic_id and not is_inherited:
+        if not may_be_same(checkpoint.topic_id, topic_id) and not is_inherited:
             raise NotTranslatableError(f"it may be for an earlier topic named {carried.target}")
         bounds = or_raise(self._bounds[carried.tp])
         if checkpoint.downstream > bounds.high_watermark:

@@ -3,6 +3,7 @@
 from typing import NamedTuple
 
 from connectors.log import EpochOffset, TopicPartition
+from connectors.topic_ids import NO_TOPIC_ID
 from streams.mirror.model.problems import BAD_RECORD, Cause, Problem
 from streams.mirror.model.seams import Seam
 from streams.mirror.protocol.units import EARLIEST, LATEST
@@ -17,6 +18,7 @@ class Decision(NamedTuple):
         seam: To be stored with the position.
         lost_from: It passes an overrun that begins here.
         target_end: It passes records that were copied without a position, and end here.
+        is_new_topic: The source topic may have been replaced, even if no id shows that.
     """
 
     offset: int
@@ -25,6 +27,7 @@ class Decision(NamedTuple):
     seam: Seam | None = None
     lost_from: int | None = None
     target_end: EpochOffset | None = None
+    is_new_topic: bool = False
 
     def past_overrun(self, purged_to: int | None) -> "Decision":
         """Go on in the same topic. A seam or a choice that is not stored yet stays part of it."""
@@ -40,13 +43,20 @@ def decide(
     """Return what `resume --at` means after a stop, if anything, given the source topic's ids."""
     is_about_target = problem.cause in (Cause.TARGET_TRUNCATED, Cause.UNKNOWN_POSITION)
     accepts_any_end = is_about_target or (earlier is not None and earlier.accepts_any_end)
+    # Without an id, a new topic that is still shorter than the old one looks truncated.
+    is_new_topic = (
+        problem.cause == Cause.TOPIC_RECREATED
+        or (problem.cause == Cause.LOG_TRUNCATED and stored_id == NO_TOPIC_ID)
+        or present_id != stored_id
+        or (earlier is not None and earlier.is_new_topic)
+    )
     if at == "latest":
-        return Decision(LATEST, present_id, accepts_any_end)
+        return Decision(LATEST, present_id, accepts_any_end, is_new_topic=is_new_topic)
     refills = at == "earliest" and problem.cause == Cause.TARGET_TRUNCATED
     if (at == "next" or refills) and problem.resume_offset is not None:
         return Decision(problem.resume_offset, stored_id, accepts_any_end)
     if at == "earliest" and problem.cause not in BAD_RECORD:
-        return Decision(EARLIEST, present_id, accepts_any_end)
+        return Decision(EARLIEST, present_id, accepts_any_end, is_new_topic=is_new_topic)
     return None
 
 

@@ -22,6 +22,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from connectors.log import EpochOffset, Headers, LogRecord, NewRecord, TopicPartition
+from connectors.topic_ids import may_be_same
 from streams.mirror.model.seams import Reversal, ReversedPartition, Seam, Standing
 from streams.mirror.positions.offset_map import OffsetMap
 
@@ -152,7 +153,7 @@ def read_positions(
                 increments[(topic, partition), number] = (record.offset, record.value)
     maps = {}
     for tp, (stored_at, (ids, spans, *_)) in stored_maps.items():
-        if tp in positions and tuple(ids) == positions[tp].ids:
+        if tp in positions and all(map(may_be_same, ids, positions[tp].ids)):
             offset_map = maps[tp] = OffsetMap(spans)
             while increment := increments.get((tp, offset_map.increment_count)):
                 offset, value = increment

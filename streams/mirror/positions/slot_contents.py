@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import LogRecord, NewRecord, TopicPartition, Written
 from connectors.record_batch import read_header
+from connectors.topic_ids import may_be_same
 from streams.mirror.positions.offset_map import OffsetMap, spans_of
 from streams.mirror.positions.records import (
     Position,
@@ -26,6 +27,7 @@ class PendingWrite(NamedTuple):
     batches: Sequence[bytes]
     position: Position
     is_transactional: bool = True
+    is_new_topic: bool = False  # see `Decision`
 
 
 @dataclass(slots=True)
@@ -121,7 +123,7 @@ class SlotContents:
 
     def _needs_new_map(self, write: PendingWrite) -> bool:
         has_spans = write.tp in self.maps and self.maps[write.tp].spans
-        is_first = bool(write.batches) and not has_spans
+        is_first = write.is_new_topic or (bool(write.batches) and not has_spans)
         return is_first or _invalidates_map(self.positions.get(write.tp), write.position)
 
 
@@ -145,4 +147,4 @@ def _invalidates_map(before: Position | None, now: Position) -> bool:
     """Tell whether the offsets mean other records: of another topic, or of a log that was cut."""
     if before is None or now.seam not in (None, before.seam):
         return True
-    return before.ids != now.ids or now.offset < before.offset
+    return not all(map(may_be_same, before.ids, now.ids)) or now.offset < before.offset

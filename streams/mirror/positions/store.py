@@ -201,7 +201,7 @@ class PositionStore:
         results: dict[TopicPartition, Written] = {}
         appends: dict[TopicPartition, Append] = {}
         for writes in by_slot.values():
-            for tp, target, batches, position, is_transactional in writes:
+            for tp, target, batches, position, is_transactional, _ in writes:
                 if batches:
                     topic_id = position.target_id
                     appends[tp] = Append(target, tp[1], (), batches, topic_id, is_transactional)

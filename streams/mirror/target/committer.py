@@ -165,12 +165,16 @@ class Committer:
         for partition in self._ready_to_write(by_slot):
             part, position = partition.next_write(0)
             parts[partition] = part
-            target, is_transactional = (
-                partition.topic.target_name,
-                partition.topic.rule.transactions,
-            )
+            topic = partition.topic
             writes.append(
-                PendingWrite(partition.tp, target, part.batches, position, is_transactional)
+                PendingWrite(
+                    partition.tp,
+                    topic.target_name,
+                    part.batches,
+                    position,
+                    topic.rule.transactions,
+                    partition.is_new_topic,
+                )
             )
         loaded, began_s = self._loaded_slots(), now_s()
         try:

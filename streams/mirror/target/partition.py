@@ -26,6 +26,7 @@ from enum import Enum, auto
 from typing import Final
 
 from connectors.log import EpochOffset, TopicPartition, Written
+from connectors.topic_ids import NO_TOPIC_ID, may_be_same
 from schemas.errors import MalformedMessageError
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Seam
@@ -112,8 +113,14 @@ class Partition:
     @property
     def valid_position(self) -> Position | None:
         """The stored position, unless it belongs to an earlier mirror topic."""
-        is_valid = self.position is not None and self.position.target_id == self.topic.target_id
-        return self.position if is_valid else None
+        position = self.position
+        is_valid = position is not None and may_be_same(position.target_id, self.topic.target_id)
+        return position if is_valid else None
+
+    @property
+    def is_new_topic(self) -> bool:
+        """Whether its next position ends the stored offset map and seam."""
+        return self.decision is not None and self.decision.is_new_topic
 
     @property
     def target_end(self) -> EpochOffset | None:
@@ -169,6 +176,8 @@ class Partition:
         if self.decision is not None and self._next_offset is not None:
             # Stored at once, because perhaps no record follows.
             self.enqueue(Range(*self.tp, self.request_id, offset, offset, ()))
+        elif position and not self.decision and position.target_id != self.topic.target_id:
+            self._enqueue_position()
         self._caught_up_ms = self._caught_up_ms or now_ms
         self._next_target = target_offset
         is_searched = position is not None and position.is_at_least_once  # up to that offset
@@ -190,7 +199,7 @@ class Partition:
         self.decision = Decision(seam.source, topic_id, accepts_any_end=True, seam=seam)
 
     def continue_at(self, decision: Decision) -> None:
-        """Pass the records that a search has found in the mirror partition."""
+        """Take what a search has found: records that are copied already, or a topic id."""
         self._enter(Phase.IDLE)
         self.decision = decision
 
@@ -223,6 +232,10 @@ class Partition:
             self.rewind()
             self.problem, self.active_s = None, now_s
             return
+        had_no_id = self.request is not None and self.request.topic_id == NO_TOPIC_ID
+        if problem.cause == Cause.TOPIC_RECREATED and had_no_id and self.decision is None:
+            text = f"{self.topic.name} has an id now: its records will show if it is the same topic"
+            problem = Problem(Cause.FINDING_START, text)
         if problem.cause == Cause.RETENTION_OVERRUN and self.evidence.hashes_beyond_position:
             text = f"{self.topic.target_name} also holds records beyond its stored position"
             problem = problem._replace(text=f"{problem.text}; {text}, so only you can decide")
@@ -345,9 +358,7 @@ class Partition:
         """Join the first queued ranges into one; returns it and the position that it reaches."""
         assert self.request is not None, "it has writes"
         if not self.queue:
-            assert self.position is not None, "only its position is stored again"
-            offset, epoch = self.position.offset, self.position.leader_epoch
-            self.enqueue(Range(*self.tp, self.request_id, offset, offset, (), leader_epoch=epoch))
+            self._enqueue_position()
         seam = None if self.decision is None else self.decision.seam
         is_announcing = not self.topic.rule.transactions and not self._is_announced()
         if is_announcing and self.queue[0].batches:
@@ -373,7 +384,7 @@ class Partition:
             target_end=self.target_end,
             caught_up_ms=self._caught_up_ms,
             warnings=self._warnings_after(joined),
-            seam=seam or self._stored_seam(self.request),
+            seam=seam or self._stored_seam(),
             next_target=self._next_target if self.is_at_least_once else None,
         )
 
@@ -398,6 +409,11 @@ class Partition:
             self.fail(problem, now_s)
         elif written.rest:
             self._queue.appendleft(part._replace(from_offset=position.offset, batches=written.rest))
+
+    def _enqueue_position(self) -> None:
+        assert self.position is not None, "only its position is stored again"
+        offset, epoch = self.position.offset, self.position.leader_epoch
+        self.enqueue(Range(*self.tp, self.request_id, offset, offset, (), leader_epoch=epoch))
 
     def _is_announced(self) -> bool:
         """Tell whether the stored position leads a successor to the records that we write next."""
@@ -424,10 +440,10 @@ class Partition:
             return self.warnings
         return with_gap(self.warnings, self.tp, range(self.decision.lost_from, part.from_offset))
 
-    def _stored_seam(self, request: Start) -> Seam | None:
+    def _stored_seam(self) -> Seam | None:
         """Keep the seam unless a decision goes back before it, or to another topic."""
         position = self.valid_position
-        if position is None or position.seam is None or position.topic_id != request.topic_id:
+        if position is None or position.seam is None or self.is_new_topic:
             return None
         return position.seam if self.queue[0].from_offset >= position.seam.source else None
 

@@ -134,10 +134,8 @@ class StartFinder:
         if (reversal := self._due_reversal(partition)) is not None:
             return await self._after_reversal(partition, reversal)
         if (position := partition.valid_position) is not None:
-            if position.topic_id == NO_TOPIC_ID and (
-                outcome := await self._without_id(partition, position, bounds)
-            ):
-                return outcome
+            if position.topic_id == NO_TOPIC_ID and not self._is_mute(topic.rule.source):
+                return await self._without_id(partition, position, bounds)
             return await self._after_position(partition, position, bounds)
         is_local = topic.has_records and not topic.is_ours
         if (is_local or bounds.high_watermark > 0) and (
@@ -180,33 +178,32 @@ class StartFinder:
 
     async def _without_id(
         self, partition: Partition, position: Position, bounds: PartitionOffsets
-    ) -> Outcome:
+    ) -> Outcome | Decision:
         """Stop if the source topic is another one now; adopt an id that an upgrade has given it."""
         topic, region = partition.topic, partition.topic.rule.source
-        if self._is_linked() and not self._inspector.queries.reaches(region):
-            return None
+        topic_id = topic.source.info.topic_id
         spans = self._context.stores.of(region).offset_map(partition.tp).spans
         last = next((span for span in reversed(spans) if span.record_count), None)
-        if last is not None and last.source_end <= position.offset:
-            # `resume --at latest` may have accepted another topic, of which nothing is copied yet.
-            passed = LogRange(*partition.tp, last.source_end, position.offset)
-            is_accepted = (
-                topic.rule.resume_at == AT_LATEST
-                and (await self._inspector.window(region, passed, 1)).records
-            )
-            if not is_accepted and await holds_other_records(
+        if (
+            last is not None
+            and last.source_end <= position.offset
+            and await holds_other_records(
                 self._inspector, region, partition.tp, partition.target, last
-            ):
-                text = (
-                    f"{topic.name}/{partition.number} holds other records before offset "
-                    f"{last.source_end} than were copied: it was deleted and created again, or "
-                    "was truncated"
-                )
-                return Problem(Cause.TOPIC_RECREATED, text)
-        if topic.source.info.topic_id == NO_TOPIC_ID:
-            return None
-        # The offset map begins anew, so earlier offsets are translated as after a takeover.
-        return Seam(Before.MIRRORMAKER, position.offset, bounds.high_watermark)
+            )
+        ):
+            text = (
+                f"{topic.name}/{partition.number} holds other records before offset "
+                f"{last.source_end} than were copied: it was deleted and created again, or "
+                "was truncated"
+            )
+            return Problem(Cause.TOPIC_RECREATED, text)
+        outcome = await self._after_position(
+            partition, position._replace(topic_id=topic_id), bounds
+        )
+        return outcome or (None if topic_id == NO_TOPIC_ID else Decision(position.offset, topic_id))
+
+    def _is_mute(self, region: str) -> bool:
+        return self._is_linked() and not self._inspector.queries.reaches(region)
 
     async def _after_position(
         self, partition: Partition, position: Position, bounds: PartitionOffsets
@@ -235,8 +232,7 @@ class StartFinder:
         """Pair nothing if the source cannot be asked, or no longer has the position."""
         topic, tries = partition.topic, self._tries.pop(partition, 0) + self._is_linked()
         region = topic.rule.source
-        is_mute = self._is_linked() and not self._inspector.queries.reaches(region)
-        if is_mute or position.topic_id != topic.source.info.topic_id:
+        if self._is_mute(region) or position.topic_id != topic.source.info.topic_id:
             return Pairing()
         try:
             source = LogRange(*partition.tp, position.offset)

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, NoReturn
 import structlog
 
 from connectors.log import PartitionOffsets, TopicDescription, TopicInfo
+from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import Position, is_position_key, read_positions
@@ -107,7 +108,7 @@ class StoredTopics:
             for target, description in (await self._log.inspect_topics([*candidates])).items()
             if isinstance(description, TopicDescription)
             and (position := contents.positions.get((candidates[target], 0)))
-            and position.target_id == description.info.topic_id
+            and may_be_same(position.target_id, description.info.topic_id)
         }
 
     async def run(self) -> NoReturn:
@@ -151,7 +152,7 @@ class StoredTopics:
                 partitions = {
                     number: stored
                     for number, stored in by_topic[name].items()
-                    if stored.position.target_id == info.topic_id
+                    if may_be_same(stored.position.target_id, info.topic_id)
                 }
                 if partitions or mark is not None:
                     result[name] = StoredTopic(target, info.partition_count, partitions)

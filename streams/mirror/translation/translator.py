@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import TopicDescription, TopicPartition
 from connectors.record_batch import BatchHeader, read_header, read_records
+from connectors.topic_ids import NO_TOPIC_ID, may_be_same
 from schemas.errors import LogError
 from streams.mirror.inspection import pairing
 from streams.mirror.inspection.alignment import align, first_unread
@@ -136,10 +137,14 @@ class Translator:
         position, offset_map = contents.positions.get(tp), contents.map(tp).snapshot()
         if position is None:
             raise NothingMirroredError(f"nothing has been mirrored to {name} yet")
-        if position.target_id != topic.info.topic_id:
+        if not may_be_same(position.target_id, topic.info.topic_id):
             raise NotTranslatableError(f"{name} was recreated and has not been refilled yet")
         status = self.status(origin)
-        if status is not None and status.cause in (Cause.LOG_TRUNCATED, Cause.TARGET_TRUNCATED):
+        if status is not None and (
+            status.cause in (Cause.LOG_TRUNCATED, Cause.TARGET_TRUNCATED)
+            # Callers compare the source topic's id, if it has one.
+            or (status.cause == Cause.TOPIC_RECREATED and position.topic_id == NO_TOPIC_ID)
+        ):
             raise NotTranslatableError(status.reason)
         return Copy(origin, name, position, offset_map, status)
 
