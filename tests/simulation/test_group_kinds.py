@@ -49,8 +49,6 @@ async def test_groups_with_nothing_to_sync_are_named_and_harmless(regions, is_di
     reasons = {
         "new": "no committed offsets",
         "workers": "protocol type connect",
-        "dwcp-east": "DWCP's own",
-        "dwcp-east-from-north": "DWCP's own",
         "queue": "not mirrored",
     }
     if is_direct:
@@ -71,6 +69,24 @@ async def test_groups_with_nothing_to_sync_are_named_and_harmless(regions, is_di
         report = await regions.ask(regions.target, "/mirror/failover", {"group": "*"})
         assert (report["problems"], report["exact"]) == ([], True)
         assert regions.west.group_offsets == {"billing": {COPY: 1}}
+
+
+@either_route
+async def test_our_own_group_is_explained_only_when_it_is_named(regions, is_direct):
+    regions.east.groups_with_members.add("dwcp-east")
+    async with syncing(regions, is_direct=is_direct):
+        assert await in_status(regions) == {}
+        report = await regions.ask(regions.target, "/mirror/failover", {"group": "dwcp-east"})
+        assert "DWCP's own" in report["problems"][0]
+
+
+@either_route
+async def test_a_pattern_still_matches_after_its_last_group_has_failed_over(regions, is_direct):
+    async with syncing(regions, is_direct=is_direct):
+        await regions.ask(regions.target, "/mirror/failover", {"group": "billing"})
+        await pause_s(15)
+        assert await in_status(regions) == {}
+        assert [*await rows(regions)] == ["billing"]
 
 
 @either_route

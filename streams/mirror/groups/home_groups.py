@@ -109,10 +109,12 @@ class HomeGroups:
                 # Members first: the offsets of a group that had none are final.
                 listed = await kafka.listed()
                 hidden = await self._hidden(kafka, listed, patterns, is_poll=is_poll)
+                named = self._homes.spelled(patterns)
                 active = {
                     name: ListedGroup(False, OWN) if self._is_own(name) else group  # noqa: FBT003
                     for name, group in (listed | hidden).items()
                     if self._is_selected(name, patterns)
+                    and (name in named or not self._is_own(name))
                 }
                 due = self._rotation.due(active) if is_poll and share == self._share else {*active}
                 due |= active.keys() - self._only_local

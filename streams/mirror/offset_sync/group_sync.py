@@ -13,7 +13,7 @@ from schemas.errors import LogError
 from streams.kafka_access import group_of
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup, IsMirrored
-from streams.mirror.groups.homes import matches
+from streams.mirror.groups.homes import matches, spelled_group
 from streams.mirror.groups.remote_groups import RemoteGroups
 from streams.mirror.groups.rotation import Rotation
 from streams.mirror.groups.rounds import Rounds, for_each
@@ -154,6 +154,13 @@ class GroupSync:
             rows = [rule | stalled for rule in unmatched_rules(rules, (), ())]
         else:
             groups = [{"group": result.group, "home": result.home} for result in results]
+            groups += [  # a rule whose groups have all failed over has no spelling mistake
+                {"group": name, "home": home.region}
+                for home in self.homes.all()
+                if home.region == self._region
+                and home.before
+                and (name := spelled_group(home.group))
+            ]
             rows = unmatched_rules(rules, groups, self.remote.silent)
             troubled = (result.to_json() for result in results if result.state != "synced")
             rows += [row | sync_state(row, self._region) for row in troubled]
