@@ -14,12 +14,14 @@ def for_partition(error: _E, tp: tuple[str, int]) -> _E:
 
 
 class NoTransactionsError(LogError):
-    """A cluster does not offer transactions."""
+    """A cluster has no transactions, or none that fence safely."""
 
     is_retryable = False
 
     def __init__(self, cause: str, remedy: str = "") -> None:
-        super().__init__(f"this Kafka has no transactions ({cause})" + (remedy and f": {remedy}"))
+        super().__init__(
+            f"DWCP cannot use transactions on this Kafka ({cause})" + (remedy and f": {remedy}")
+        )
         self.cause = cause
 
 

@@ -1,6 +1,6 @@
 """What a cluster can do, derived from the request versions that its brokers announce. Pure."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple, Self
 
@@ -95,7 +95,7 @@ class Capabilities(NamedTuple):
         """Return what all of these have; they differ during a rolling upgrade."""
         return cls(*map(all, zip(*brokers, strict=True)))
 
-    def limits(self, *, is_target: bool) -> Iterator[str]:
+    def limits(self, old_format_topics: Sequence[str] = (), *, is_target: bool) -> Iterator[str]:
         """Say which of the mirror's guarantees are weaker than on current Kafka."""
         if not self.has_topic_ids:
             yield (
@@ -104,6 +104,13 @@ class Capabilities(NamedTuple):
             )
         if not self.has_leader_epochs:
             yield "it has no leader epochs: a truncated log that grows again may go unnoticed"
+        elif old_format_topics:
+            first, *others = old_format_topics
+            names = f"{first} and {len(others):,} more" if others else first
+            yield (
+                f"message format v0 or v1 (in {names}) has no leader epochs: a truncated log that "
+                "grows again may go unnoticed"
+            )
         if not self.has_stable_offsets:
             yield "it hides offset commits in open transactions: stop a group before it fails over"
         if not self.has_settings:

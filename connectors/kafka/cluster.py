@@ -78,6 +78,7 @@ class Cluster:
 
     Attributes:
         topics: The last metadata of the topics that were asked for.
+        old_format_topics: Those that stored message format v0 or v1 when they were last inspected.
         refresh: Asks for the brokers and some topics, and returns the topics' metadata.
     """
 
@@ -85,6 +86,7 @@ class Cluster:
         self.timeout_s: float = settings["request_timeout_ms"] / 1_000
         self.brokers: dict[int, Address] = {}
         self.topics: dict[str, TopicMetadata] = {}
+        self.old_format_topics: set[str] = set()
         self.refresh = Coalescer(self._load_metadata)
         self._fresh: set[str] = set()  # topics refreshed since a connection last failed
         self.connections = Connections(settings, self._fresh.clear)
@@ -109,7 +111,7 @@ class Cluster:
         capabilities = self.connections.capabilities
         if any(t.topic_id == NO_TOPIC_ID and not t.error_code for t in self.topics.values()):
             capabilities = capabilities._replace(has_topic_ids=False)
-        return [*capabilities.limits(is_target=is_target)]
+        return [*capabilities.limits(sorted(self.old_format_topics), is_target=is_target)]
 
     async def ensure(self, topics: Iterable[str]) -> None:
         """Refresh the topics whose metadata is missing or in doubt."""

@@ -46,7 +46,13 @@ TOPICS_READY_S: Final = 30.0
 COPIES: Final = 3  # survive the loss of one, and still acknowledge
 PARTITIONS_PER_REQUEST: Final = 250  # the controller limits what one request may create
 _COPIES_MAX: Final = 6  # that are offered to a policy which refuses fewer
-_CONTROLLER_TRIES: Final = 8
+_CREATION_TRIES: Final = 16  # in 12 s
+_EXISTS: Final = errors.TopicAlreadyExistsError.errno
+_UNLISTED: Final = (
+    errors.UnknownTopicOrPartitionError.errno,
+    "it exists, but the brokers do not list it: it may still be being deleted",
+)
+_OLD_FORMATS: Final = ("0.8.", "0.9.", "0.10.")  # of `message.format.version`
 
 
 class _Terms(NamedTuple):
@@ -65,11 +71,14 @@ async def inspect_topics(
     topics = {name: metadata[name] for name in names if not metadata[name].is_missing}
     all_settings = await describe_settings(cluster, [n for n in topics if not topics[n].error_code])
     results: dict[str, TopicDescription | LogError] = {}
+    cluster.old_format_topics.difference_update(names)
     for name, topic in topics.items():
         settings = all_settings.get(name) or topic_error("DESCRIBE", name, topic.error_code)
         if isinstance(settings, LogError):
             results[name] = settings
             continue
+        if settings.effective.get("message.format.version", "").startswith(_OLD_FORMATS):
+            cluster.old_format_topics.add(name)
         unusual = {k: v for k, v in settings.effective.items() if v != KEPT_AS_SHIPPED.get(k, v)}
         info = TopicInfo(name, topic.topic_id, len(topic.partitions), unusual | settings.own)
         short = tuple(
@@ -188,17 +197,20 @@ async def _create(
         (spec.name, spec.partition_count, spec.replication_factor, (), [*settings.items()])
         for spec, settings in topics
     ]
-    request = CreateTopicsRequest(rows, round(cluster.timeout_s * 1_000), validate_only)
-    for attempt in range(1, _CONTROLLER_TRIES + 1):
+    outcomes: dict[str, tuple[int, str | None]] = {}
+    for attempt in range(_CREATION_TRIES):
+        await asyncio.sleep(attempt * RETRY_S)
+        request = CreateTopicsRequest(rows, round(cluster.timeout_s * 1_000), validate_only)
         answers = (await cluster.administer(request)).topic_errors
-        if all(code != errors.NotControllerError.errno for _, code, _ in answers):
+        outcomes |= {name: (code, text) for name, code, text in answers}
+        existing = [name for name, code, _ in answers if code == _EXISTS and not validate_only]
+        metadata = await cluster.refresh(existing) if existing else {}
+        outcomes |= {name: _UNLISTED for name in existing if metadata[name].is_missing}
+        # Under ZooKeeper, another controller may be taking over, and a deletion takes time.
+        again = (errors.NotControllerError.errno, _UNLISTED[0])
+        if not (rows := [row for row in rows if outcomes[row[0]][0] in again]):
             break
-        await asyncio.sleep(attempt * RETRY_S)  # under ZooKeeper: another broker is taking over
-    return {
-        name: (code, text)
-        for name, code, text in answers
-        if code not in (0, errors.TopicAlreadyExistsError.errno)
-    }
+    return {name: outcome for name, outcome in outcomes.items() if outcome[0] not in (0, _EXISTS)}
 
 
 async def _negotiate(cluster: Cluster, spec: TopicSpec, *, is_own: bool) -> _Terms | None:

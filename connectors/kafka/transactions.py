@@ -63,11 +63,13 @@ class Transactions(IdempotentProducer):
         """Take the first transactional id whose last transaction ends; its last owner is fenced.
 
         Raises:
-            NoTransactionsError: The cluster has none.
+            NoTransactionsError: The cluster has none that we can use.
         """
         await self.cluster.refresh([])
         if not (await self.cluster.capabilities()).has_transactions:
-            raise NoTransactionsError("it lacks InitProducerId v3, AddPartitionsToTxn or EndTxn")
+            raise NoTransactionsError(
+                "it needs AddPartitionsToTxn, EndTxn, and the InitProducerId v3 of Kafka 2.5"
+            )
         for name in names:
             self.name, self._coordinator = name, None
             try:

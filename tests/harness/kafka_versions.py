@@ -20,6 +20,11 @@ def as_numbers(version):
     return tuple(map(int, version.split(".")))
 
 
+def is_before(version):
+    """Tell whether `make test-kafka` has chosen an older version."""
+    return bool(CHOSEN_KAFKA) and as_numbers(CHOSEN_KAFKA) < as_numbers(version)
+
+
 def jars_of(version, **options):
     """Return a version's jars, fetched on first use; `options` are those of `ensure_jars`."""
     name = f"kafka-{version}"

@@ -9,10 +9,11 @@ import pytest
 from connectors.errors import LogDivergedError, TopicIdChangedError
 from connectors.log import EpochOffset, TopicSpec
 from connectors.record_batch import read_records
-from schemas.errors import UnknownPartitionError, WriterFencedError
+from schemas.errors import OffsetOutOfRangeError, UnknownPartitionError, WriterFencedError
 from tests.harness.clusters import InMemory, flat, new_topic, take, values
 from tests.harness.copying import copy, in_batches, source_records, stored
 from tests.harness.kafka import unique_topic
+from tests.harness.kafka_versions import is_before
 from tests.harness.waiting import until
 
 OTHER_ID = "ab" * 16
@@ -104,7 +105,10 @@ async def test_a_stored_position_is_checked_by_topic_id_and_epoch(log, reader):
 
     failures = await log.check_positions({(topic, 0): EpochOffset(5, epoch)})
     reader.follow(topic, 0, 5, leader_epoch=epoch)
-    for error in (failures[topic, 0], (await reader.read())[0].error):
+    (fetched,) = await reader.read()
+    assert isinstance(fetched.error, OffsetOutOfRangeError)
+    # A fetch by name says no more than that, unless the leader has changed.
+    for error in (failures[topic, 0], *([] if is_before("3.1") else [fetched.error])):
         assert isinstance(error, LogDivergedError)
         assert error.diverged_at == 2
     reader.follow(topic, 0, 0, topic_id=OTHER_ID)

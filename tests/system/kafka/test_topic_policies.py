@@ -167,9 +167,10 @@ async def test_a_policy_gets_more_copies_but_never_fewer(site, log, monkeypatch)
     assert "Kafka refuses replication factor 1, so new topics get 3" in str(lines)
 
 
-async def test_a_change_of_the_controller_is_waited_for(log, monkeypatch):
+@pytest.mark.parametrize("error", [errors.NotControllerError, errors.TopicAlreadyExistsError])
+async def test_a_new_controller_or_the_end_of_a_deletion_is_waited_for(log, monkeypatch, error):
     name = unique_topic("moved")
-    answers = [SimpleNamespace(topic_errors=[(name, errors.NotControllerError.errno, None)])] * 2
+    answers = [SimpleNamespace(topic_errors=[(name, error.errno, None)])] * 2
     intercept(monkeypatch, CreateTopicsRequest, lambda _: answers and answers.pop())
 
     assert await log.create_topics([TopicSpec(name, 1)]) == []

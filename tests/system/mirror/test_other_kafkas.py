@@ -84,6 +84,7 @@ def test_a_migration_from_zookeeper_with_old_formats_aborted_records_and_a_group
 
     with site.mirror_run(path) as run:
         run.until(is_copied, "the copies")
+        assert "v0 or v1 (in legacy)" in run.get("/mirror")["kafka_limits"]["a"][0]
         run.process.kill()
     write_in_format(2)
     write_transactions("late")
