@@ -12,8 +12,6 @@ import argparse
 import asyncio
 import contextlib
 import json
-import os
-import shlex
 import signal
 import subprocess
 import sys
@@ -41,7 +39,15 @@ AWAY: Final = "us-east"
 TOPICS: Final = {HOME: "orders", AWAY: f"{HOME}.orders"}
 PARTITIONS: Final = 4
 GROUP: Final = "billing"
-RUNBOOK: Final = Path(__file__).parents[1] / "docs" / "failover.md"
+COMMANDS: Final = {  # of `dwcp mirror`, each with the region that is asked
+    "Prepare": [
+        (AWAY, f"add orders --from {HOME} --to {AWAY}"),
+        (HOME, f"add-group {GROUP} --home {HOME}"),
+    ],
+    "Planned switch": [(AWAY, f"failover {GROUP} --to {AWAY}")],
+    "Back again": [(HOME, f"failback {GROUP} --to {HOME}")],
+    "A region is lost": [(AWAY, f"failover {GROUP} --to {AWAY} --force")],
+}
 SETTLE_S: Final = 10.0
 IDLE_S: Final = 8.0  # a consumer that gets nothing for so long has read everything
 START_S: Final = 120.0
@@ -236,7 +242,7 @@ class Site(Protocol):
 
 
 class DwcpSite:
-    """Two regions with DWCP, run by the commands of the runbook."""
+    """Two regions with DWCP, run by its commands."""
 
     def __init__(self, cluster: DemoCluster) -> None:
         self.bootstraps = cluster.bootstraps
@@ -244,20 +250,16 @@ class DwcpSite:
 
     async def do(self, step: str) -> str:
         """See `Site`."""
-        text = RUNBOOK.read_text().partition(f"\n## {step}\n")[2]
-        script = text.partition("```sh\n")[2].partition("```")[0]
-        assert script, f"the runbook has no commands for {step!r}"
-        names = {
-            region.replace("-", "_").upper(): url for region, url in self._cluster.urls.items()
-        }
-        dwcp = f'dwcp() {{ {shlex.quote(sys.executable)} -m dwcp "$@"; }}; set -ex\n'
-        running = await asyncio.create_subprocess_exec(
-            "bash", "-c", dwcp + script, env={**os.environ, **names}, stdout=subprocess.PIPE
-        )
-        said, _ = await running.communicate()
-        if running.returncode:
-            raise SystemExit(f"{step}: {said.decode()}")
-        return said.decode()
+        output = ""
+        for region, command in COMMANDS[step]:
+            words = [*command.split(), "--url", self._cluster.urls[region]]
+            running = await asyncio.create_subprocess_exec(
+                sys.executable, "-m", "dwcp", "mirror", *words, stdout=subprocess.PIPE
+            )
+            output += (await running.communicate())[0].decode()
+            if running.returncode:
+                raise SystemExit(f"{step}: {output}")
+        return output
 
     def lose_home(self) -> None:
         """See `Site`."""

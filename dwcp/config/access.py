@@ -106,9 +106,7 @@ class TlsConfig(Section):
 class WebTlsConfig(Section):
     """PEM files of the web server's encryption."""
 
-    ca: Path | None = Field(
-        None, description="authorities of clients; given: a client's certificate gives rights"
-    )
+    ca: Path | None = Field(None, description="CA for client certificates; enables mutual TLS")
     cert: Path | None = Field(None, description="the server's certificate; read anew on change")
     key: Path | None = Field(None, description="its key, unencrypted")
 

@@ -32,6 +32,15 @@ class Limit(NamedTuple):
 
 
 _PLACES: Final = {
+    "mirror.batch_bytes": (
+        "streams.mirror.rules.rule:BATCH_BYTES_MAX",
+        "mirrored batch; a larger record stops its partition",
+    ),
+    "mirror.exclusions": ("streams.mirror.rules.patterns:EXCLUDES_MAX", "exclusions of a rule"),
+    "mirror.translated_partitions": (
+        "streams.mirror.translation.partition_offsets:PARTITIONS_MAX",
+        "partitions per request to translate offsets",
+    ),
     "record.bytes": (
         "streams.topics:RECORD_BYTES_MAX",
         "record in `dwcp.state`; batches are split, a larger single change is refused",
@@ -272,6 +281,8 @@ _PLACES: Final = {
         "line in a METIS file",
     ),
     "file.metis_edges": ("streams.placement.metis:EDGES_MAX", "edges in a METIS file"),
+    "file.clusters": ("dwcp.mirrormaker.properties:CLUSTERS_MAX", "clusters in MirrorMaker's file"),
+    "file.keys": ("dwcp.mirrormaker.reading:KEYS_MAX", "keys in MirrorMaker's file"),
     "file.tasks": ("streams.placement.graph:TASKS_MAX", "tasks in a graph"),
 }
 

@@ -210,7 +210,8 @@ def _translate(translation: Translation, origin: str, value: Any) -> None:
 def original_table() -> str:
     """Return the table of `docs/reference/novacron.md`; a test fails when the page is stale."""
     rows = [
-        f"| {key} | {'yes' if key in _SWITCHES or key in _CONVERSIONS else 'no'} | {advice} |"
+        f"| {key} | {advice.removeprefix('write ')} |"
         for key, advice in ORIGINAL_KEYS.items()
+        if key in _SWITCHES or key in _CONVERSIONS
     ]
-    return "\n".join(["| key | translated | replacement |", "|---|---|---|", *rows]) + "\n"
+    return "\n".join(["| key | replacement |", "|---|---|", *rows]) + "\n"

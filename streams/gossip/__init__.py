@@ -1,4 +1,4 @@
-"""How state reaches every region of a connected federation; see docs/internals/gossip.md.
+"""How state reaches every region of a connected federation; see docs/state/federation.md.
 
 ===================  ===============================================================
 module               holds

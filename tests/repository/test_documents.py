@@ -12,9 +12,11 @@ import click
 import pytest
 import yaml
 from pydantic import BaseModel
-from pydantic_core import PydanticUndefined
 
 from dwcp.cli import _COMMANDS, main
+from dwcp.config.access import SecretConfig
+from dwcp.config.kafka_client import StoreConfig
+from dwcp.config.mirror import MirroredTopic
 from dwcp.config.novacron import original_table
 from dwcp.config.region import RegionConfig, load_config
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
@@ -171,15 +173,47 @@ def test_every_command_of_the_overview_can_be_loaded_and_says_the_same(name: str
     assert command.help
 
 
-def settings(model: type[BaseModel], prefix: str = "") -> Iterator[str]:
+SHAPES: Final = {SecretConfig: "a secret", StoreConfig: "a store"}
+
+
+def settings(model: type[BaseModel], prefix: str = "", listed=None) -> Iterator[str]:
+    """Yield the table's rows. A section that extends an earlier one lists only what differs."""
+    listed = {} if listed is None else listed
+    base = next(
+        (kind for kind in listed if issubclass(model, kind) or issubclass(kind, model)), None
+    )
+    if base:
+        yield f"| `{prefix}*` | | as `{listed[base]}*` |"
+    listed.setdefault(model, prefix)
     for name, field in model.model_fields.items():
         kind = field.annotation
-        if isinstance(kind, type) and issubclass(kind, BaseModel):
-            yield from settings(kind, f"{prefix}{name}.")
+        if base and repr(base.model_fields.get(name)) == repr(field):
             continue
-        is_required = field.default is PydanticUndefined
-        default = "required" if is_required else f"`{field.default}`"
-        yield f"| `{prefix}{name}` | {default} | {field.description} |"
+        if kind in SHAPES:
+            yield f"| `{prefix}{name}` | | {SHAPES[kind]} |"
+        elif isinstance(kind, type) and issubclass(kind, BaseModel):
+            yield from settings(kind, f"{prefix}{name}.", listed)
+        else:
+            default = "" if field.default in (None, "", (), [], {}) else f"`{field.default}` "
+            default = "required " if field.is_required() else default
+            yield f"| `{prefix}{name}` | {default}| {field.description} |"
+
+
+def test_every_field_of_a_mirror_rule_is_listed():
+    document = (ROOT / "docs/reference/configuration.md").read_text()
+    section = document.partition("## Mirror rules")[2].partition("\n## ")[0]
+    names = {field.alias or name for name, field in MirroredTopic.model_fields.items()}
+
+    assert names <= set(inline_code(section))
+
+
+def test_pages_that_the_source_names_exist():
+    suffixes = (".py", ".js", ".css", ".yaml", ".service", ".txt")
+    texts = [path.read_text() for path in committed_files() if path.suffix in suffixes]
+    pages = set(re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", "\n".join(texts)))
+
+    assert len(pages) > 10
+    assert [page for page in pages if not leads_somewhere(ROOT / "README.md", page)] == []
 
 
 def test_the_table_of_settings_is_the_configuration_s_own() -> None:

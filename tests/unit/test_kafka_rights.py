@@ -1,6 +1,7 @@
 """The least rights in Kafka: the list for operators is the one that nodes check."""
 
 import json
+from fnmatch import fnmatchcase
 
 import pytest
 from click.testing import CliRunner
@@ -9,7 +10,7 @@ from connectors.kafka.access import Access, named
 from dwcp.cli import main
 from streams.kafka_access import node_access, producer_access
 from streams.topics import TopicSettings, log_specs, topic_specs
-from tests.harness.repository import ROOT
+from tests.harness.acl_table import documented_access
 
 
 def test_every_topic_of_a_region_is_in_the_list() -> None:
@@ -19,18 +20,21 @@ def test_every_topic_of_a_region_is_in_the_list() -> None:
     assert {spec.name for spec in specs} == listed - {"dwcp."}
 
 
-@pytest.mark.parametrize("one", node_access("<region>"), ids=str)
-def test_the_table_for_operators_says_the_same(one: Access) -> None:
-    """Each resource is named in a row that has its rights in the nodes' column."""
-    lines = (ROOT / "docs" / "security.md").read_text().splitlines()
-    name = one.name + ("*" if one.is_prefix else "")
-    (row,) = [line for line in lines if line.startswith("| ") and f"`{name}`" in line]
-    rights = row.split("|")[2]
+@pytest.mark.parametrize(
+    ("role", "needed"),
+    [("node", access) for access in node_access("eu-west", merged_topic=True)]
+    + [("service", access) for access in producer_access(merged_topic=True)],
+    ids=str,
+)
+def test_the_table_for_operators_grants_it(role: str, needed: Access) -> None:
+    granted = {
+        operation
+        for row in documented_access({role})
+        if row.kind == needed.kind and fnmatchcase(needed.name, row.name + "*" * row.is_prefix)
+        for operation in row.operations
+    }
 
-    assert all(operation in rights for operation in one.operations)
-    assert len(one.operations) == len(
-        [word for word in rights.split() if word.strip(",").isupper()]
-    )
+    assert set(needed.operations) <= granted
 
 
 def test_the_command_prints_lines_for_kafka_s_own_tool_and_json() -> None:
