@@ -15,7 +15,9 @@ from dwcp.cli.client import (
 )
 from dwcp.cli.literal import styled
 from dwcp.cli.mirror_cutover import CUTOVER_COMMANDS
+from dwcp.cli.mirror_drill import drill
 from dwcp.cli.mirror_groups import GROUP_COMMANDS, exclude_option, regex_option
+from dwcp.cli.mirror_planned_move import cutover
 from dwcp.cli.mirror_readiness import readiness
 from dwcp.cli.mirror_run import run
 from dwcp.cli.mirror_status import is_well, join_ends, not_synced_groups, show_left_out, show_rows
@@ -45,7 +47,16 @@ def mirror() -> None:
     """
 
 
-for _command in (run, readiness, verify, translate, *CUTOVER_COMMANDS, *GROUP_COMMANDS):
+for _command in (
+    run,
+    readiness,
+    drill,
+    cutover,
+    verify,
+    translate,
+    *CUTOVER_COMMANDS,
+    *GROUP_COMMANDS,
+):
     mirror.add_command(_command)
 
 

@@ -12,6 +12,7 @@ from dwcp.cli.literal import styled, visible
 from dwcp.cli.mirror_status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client.http import NodeAccess, get_from_all
+from streams.mirror.rights.comparison import right_text
 
 SHOWN: Final = 10  # topics, and groups
 _COLOURS: Final = {"ready": "green", "at risk": "red"}
@@ -62,7 +63,12 @@ def _show(result: Json) -> None:
                 f"{duration(row['stored_age_s'])} ago: a failover now lacks all that was written "
                 "since, and any backlog of that time"
             )
-    for kind, notes in (("topics", [*_topic_notes(result)]), ("groups", [*_group_notes(result)])):
+    for kind, find in (
+        ("topics", _topic_notes),
+        ("groups", _group_notes),
+        ("rights", _rights_notes),
+    ):
+        notes = [*find(result)]
         for note in notes[:SHOWN]:
             console.print(visible(note))
         if len(notes) > SHOWN:
@@ -100,6 +106,17 @@ def _records(total: int | None, known: int) -> str:
     if total is None:
         return f"at least {known:,}" if known else "unknown"
     return f"{total:,}"
+
+
+def _rights_notes(result: Json) -> Iterator[str]:
+    for row in result["directions"]:
+        if count := row["rights_missing"]:
+            command = f"dwcp mirror drill --from {row['from']} --to {row['to']}"
+            yield f"missing rights in {row['to']}: {count:,}; `{command}` shows how to grant them"
+        if row["rights_doubt"]:
+            yield f"the applications' rights in {row['to']} are in doubt: {row['rights_doubt']}"
+    for right in result["missing_rights"]:
+        yield f"missing in {right['to']}: {right_text(right)}"
 
 
 def _topic_notes(result: Json) -> Iterator[str]:

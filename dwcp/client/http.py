@@ -152,16 +152,23 @@ async def _ask_text(
 
 
 async def get_lines(
-    url: str, path: str, params: dict[str, str], access: NodeAccess = _NOTHING
+    url: str,
+    path: str,
+    params: dict[str, str],
+    access: NodeAccess = _NOTHING,
+    body: dict[str, Any] | None = None,
 ) -> AsyncGenerator[dict[str, Any], None]:
-    """GET JSON lines as they come.
+    """GET JSON lines as they come; with a `body`, POST it.
 
     Raises:
         NodeError: As `get_json`, or the node ends the lines with an error.
     """
-    async with _session(access, url) as session:
+    method = "GET" if body is None else "POST"
+    async with _session(access, url, method) as session:
         try:
-            async with session.get(url.rstrip("/") + path, params=params) as answer:
+            async with session.request(
+                method, url.rstrip("/") + path, params=params, json=body
+            ) as answer:
                 async for line in answer.content:
                     if line.strip():
                         value = json.loads(line)

@@ -38,5 +38,6 @@ def idle_status() -> dict[str, Any]:
         "fallbacks": {},
         "links_in": [],
         "group_sync": [],
+        "drills": [],
         "copies": [],
     }

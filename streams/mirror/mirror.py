@@ -10,8 +10,11 @@ from connectors.log import Log
 from schemas.errors import DwcpError, first_error
 from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
+from streams.mirror.cutover.clusters import Clusters
+from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.cutover.settling import Settler
+from streams.mirror.cutover.standby_rights import StandbyRights
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
@@ -116,6 +119,9 @@ class Mirror:
         }
         self.reverser = Reverser(log_, self.rules, translator)
         self.settler = Settler(log_, region, stores, self.rule_store)
+        self.clusters = Clusters(log_, self.inspector, settings.node)
+        self.journal = Journal(view)
+        self.standby_rights = StandbyRights(self.clusters, self.rules, self.journal)
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
         self.verification_plan = partial(verification_plan, log_, stores, self.rules, copies)
         self._lags = PeerLags(log_, self._workload)
@@ -133,6 +139,7 @@ class Mirror:
             tasks.create_task(self._lags.run())
             tasks.create_task(self.status.outlook.run())
             tasks.create_task(self.group_sync.run())
+            tasks.create_task(self.standby_rights.run())
             tasks.create_task(self._workload.run())
             tasks.create_task(self._stores.run())
             tasks.create_task(self._trim_check.run())
@@ -294,6 +301,7 @@ class Mirror:
     def _on_rules(self) -> None:
         self.rule_store.log_new_overrides()
         self._stores.follow_rules()
+        self.standby_rights.wakeup.set()
         for rule in self.rules.all():  # a lost source has a status, too
             self._task(rule.source)
         for task in self._tasks.values():

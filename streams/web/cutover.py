@@ -10,6 +10,7 @@ GET  /mirror/settled          answers once this node can commit nothing of the r
 ============================  ==========================================================
 
 The first two take {"from": "eu-west", "topic": "orders"}, "force": true and ?dry_run=true.
+"only" narrows a pattern to a list of names.
 """
 
 from collections.abc import Awaitable, Callable
@@ -18,7 +19,8 @@ from urllib.parse import urlencode
 
 from aiohttp import web
 
-from schemas.errors import InvalidChangeError
+from schemas.access_errors import KafkaAccessError, UnsupportedApiError
+from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.cutover.commands import Order, promote, reverse
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import Row
@@ -36,25 +38,19 @@ def add_cutover_routes(
     """Add the routes; `status` returns the mirror's rows on all nodes of the region."""
     region = mirror.inspector.region
 
-    async def read_order(request: web.Request) -> Order:
-        fields: Json = {"force": False} | await read_fields(request, region)
-        types = {"from": str, "topic": str, "force": bool}
-        for name in (*types, *fields):
-            if not isinstance(fields.get(name), types.get(name, ())):
-                remedy = "give from and topic as text, and optionally force as true or false"
-                raise InvalidChangeError(name, fields.get(name), remedy)
-        return Order(fields["from"], fields["topic"], fields["force"], is_dry_run(request))
-
     def answer(order: Order, report: Json) -> web.Response:
         return web.json_response(
             {"topic": order.topic, "from": order.source, "to": region} | report
         )
 
     async def on_promote(request: web.Request) -> web.Response:
-        order = await read_order(request)
+        order = await _read_order(request, region)
         settle = partial(settle_region, mirror, forwarder, order.source)
         rows = partial(status, request)
-        return answer(order, await promote(mirror.rule_store, mirror.reverser, order, rows, settle))
+        report = await promote(mirror.rule_store, mirror.reverser, order, rows, settle)
+        if report["promoted"] and not order.dry_run:
+            report["warnings"] += await _lift_fence(mirror, report["topics"])
+        return answer(order, report)
 
     async def on_settled(request: web.Request) -> web.Response:
         source = request.query.get("from", "")
@@ -64,7 +60,7 @@ def add_cutover_routes(
         return web.json_response({"from": source, "to": region})
 
     async def on_reverse(request: web.Request) -> web.Response:
-        order, peers = await read_order(request), sorted(mirror.regions - {region})
+        order, peers = await _read_order(request, region), sorted(mirror.regions - {region})
         if order.source not in peers:
             remedy = f"name a linked region: {', '.join(peers) or 'there is none'}"
             raise InvalidChangeError("from", order.source, remedy)
@@ -74,6 +70,31 @@ def add_cutover_routes(
     app.router.add_post("/mirror/promote", on_promote)
     app.router.add_post("/mirror/reverse", on_reverse)
     app.router.add_get("/mirror/settled", on_settled)
+
+
+async def _read_order(request: web.Request, region: str) -> Order:
+    fields: Json = {"force": False} | await read_fields(request, region)
+    only = fields.pop("only", [])
+    if not isinstance(only, list) or {*map(type, only)} - {str}:
+        raise InvalidChangeError("only", only, "give a list of topic names")
+    types = {"from": str, "topic": str, "force": bool}
+    for name in (*types, *fields):
+        if not isinstance(fields.get(name), types.get(name, ())):
+            remedy = "give from and topic as text, and optionally force as true or false"
+            raise InvalidChangeError(name, fields.get(name), remedy)
+    return Order(fields["from"], fields["topic"], fields["force"], is_dry_run(request), only)
+
+
+async def _lift_fence(mirror: Mirror, topics: list[str]) -> list[str]:
+    """Let producers write again to topics that a cutover once took from here; returns warnings."""
+    changes, fence = mirror.clusters.changes(mirror.clusters.region), []
+    try:
+        await changes.lift(fence := await changes.fence_of(topics))
+    except LogError as error:
+        # Where DWCP cannot even read ACLs, it has fenced nothing.
+        if fence or not isinstance(error, KafkaAccessError | UnsupportedApiError):
+            return [f"the ACLs of a cutover may still deny writes; repeat the command: {error}"]
+    return []
 
 
 async def settle_region(mirror: Mirror, forwarder: Forwarder, source: str) -> None:

@@ -72,6 +72,10 @@ class GroupRoutes:
         app.router.add_post("/mirror/failback", self._fail_back)
         app.router.add_get("/mirror/moves", self._moves)
 
+    async def current_rows(self, request: web.Request) -> list[dict[str, Any]]:
+        """Return all groups after a round of the sync on all nodes; raises LogError."""
+        return [*(await self._survey(request, ["*"], check=False))["groups"]]
+
     async def _show(self, request: web.Request) -> web.Response:
         homes = [home.described() for home in self._mirror.homes.all() if home.region]
         pattern = self._mirror.homes.rule_named(request.query.get("group", "*"))

@@ -10,7 +10,7 @@ from schemas.errors import DwcpError, EventError, ProtocolError
 from streams.health import STATES
 from streams.web.deprecated import deprecated_metrics
 from streams.web.merged_metrics import merged_metrics
-from streams.web.mirror_metrics import group_metrics, mirror_metrics
+from streams.web.mirror_metrics import drill_metrics, group_metrics, mirror_metrics
 
 _LINK_COUNTERS = {
     "units": "Units sent",
@@ -126,6 +126,7 @@ class StatusCollector(Collector):
         yield from _received(status["links_in"])
         yield from mirror_metrics(status["region"], status["copies"])
         yield from group_metrics(status.get("group_sync", ()))
+        yield from drill_metrics(status.get("drills", ()))
         yield from merged_metrics(status.get("merged_topic"))
         yield from _flows(status)
         yield from deprecated_metrics(status)

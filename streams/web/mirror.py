@@ -21,6 +21,7 @@ is paused or resumed. Answers add "warnings", "resumed" and "unchanged" where th
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -37,7 +38,9 @@ from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.rules.rule import Rule
 from streams.web.checksums import add_checksum_routes
 from streams.web.cutover import add_cutover_routes, settle_region
+from streams.web.drill import Survey, add_drill_route
 from streams.web.groups import GroupRoutes
+from streams.web.planned_move import add_planned_move_routes
 from streams.web.server.body import read_fields
 from streams.web.server.forwarding import FORWARDED, KNOWN_S, SILENCE_S, Forwarder
 from streams.web.translate import add_translate_route
@@ -140,10 +143,24 @@ def add_routes(
     app.router.add_post("/mirror/remove", remove)
     app.router.add_post("/mirror/pause", pause)
     app.router.add_post("/mirror/resume", resume)
-    GroupRoutes(mirror, region, forwarder).add_to(app)
-    add_cutover_routes(app, mirror, forwarder, lambda request: _copies(request, mirror, forwarder))
+    _add_move_routes(app, mirror, region, forwarder)
     add_checksum_routes(app, mirror, forwarder)
     add_translate_route(app, mirror, forwarder)
+
+
+def _add_move_routes(
+    app: web.Application, mirror: Mirror, region: str, forwarder: Forwarder
+) -> None:
+    groups = GroupRoutes(mirror, region, forwarder)
+    topics = partial(_copies, mirror=mirror, forwarder=forwarder)
+
+    def survey(request: web.Request) -> Survey:
+        return Survey(partial(topics, request), partial(groups.current_rows, request))
+
+    groups.add_to(app)
+    add_cutover_routes(app, mirror, forwarder, topics)
+    add_drill_route(app, mirror, survey)
+    add_planned_move_routes(app, mirror, survey)
 
 
 async def _remove(

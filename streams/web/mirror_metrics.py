@@ -69,6 +69,18 @@ def group_metrics(rows: Sequence[Row]) -> Iterator[Metric]:
     yield gauge
 
 
+def drill_metrics(drills: Sequence[Row]) -> Iterator[Metric]:
+    """Yield age and verdict of each source's last drill."""
+    for field, name, text in (
+        ("age_s", "dwcp_mirror_drill_age_seconds", "Time since the last drill"),
+        ("ok", "dwcp_mirror_drill_ok", "1 if the last drill passed, else 0"),
+    ):
+        gauge = GaugeMetricFamily(name, text, labels=["origin"])
+        for drill in drills:
+            gauge.add_metric([drill["from"]], float(drill[field]))
+        yield gauge
+
+
 def _state_and_lag(prefix: str, label: str, key: str, rows: Sequence[Row]) -> Iterator[Metric]:
     labels = [label, "topic"]
     text = "1 for the worst state among this node's partitions of a topic"

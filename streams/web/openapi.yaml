@@ -361,6 +361,23 @@ paths:
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topic: orders, force: false}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/drill:
+    post:
+      summary: Rehearse the loss of a source; answers with JSON lines of progress, and last the report
+      requestBody: {content: {application/json: {schema: {type: object}, example: {from: eu-west, grant: false}}}}
+      responses: {"200": {description: JSON lines, content: {application/x-ndjson: {}}}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/cutover:
+    post:
+      summary: Store the step that a cutover has reached; grant and aborting are also carried out
+      parameters: [{name: dry_run, in: query, description: Return the plan, schema: {type: boolean}}]
+      requestBody: {content: {application/json: {schema: {type: object}, example: {from: eu-west, topic: orders, step: fence, begin: true}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/fence:
+    post:
+      summary: Deny producers their writes to topics, or lift that
+      parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
+      requestBody: {content: {application/json: {schema: {type: object}, example: {region: eu-west, topics: [orders], lift: false}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/settled:
     get:
       summary: Answers once this node can commit nothing that the rules forbid; nodes ask each other

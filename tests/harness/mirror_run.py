@@ -156,7 +156,7 @@ class TwoClusters:
         done = subprocess.run(
             command, env=self._environment, capture_output=True, text=True, check=False
         )
-        assert done.returncode == exit_code, done.stdout + done.stderr
+        assert exit_code in (None, done.returncode), done.stdout + done.stderr
         return json.loads(done.stdout)
 
 

@@ -101,7 +101,7 @@ class SecuredKafka:
 
 
 @contextlib.contextmanager
-def secured_kafka(folder: Path) -> Iterator[SecuredKafka]:
+def secured_kafka(folder: Path, *, is_open: bool = False) -> Iterator[SecuredKafka]:
     """Run a broker with its authorizer on."""
     authority = Authority(folder / "certs")
     ca = authority.init("kafka").path
@@ -124,6 +124,8 @@ def secured_kafka(folder: Path) -> Iterator[SecuredKafka]:
         f"{way}.ssl.truststore.type": "PEM",
         f"{way}.ssl.truststore.location": str(ca),
     }
+    if is_open:
+        settings["allow.everyone.if.no.acl.found"] = "true"
     more = Listener(port, "SASL_SSL")
     with running(new_broker(folder / "kafka", settings, more=more)) as broker:
         kafka = SecuredKafka(broker, port, ca)

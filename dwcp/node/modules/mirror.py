@@ -65,7 +65,11 @@ class MirrorModule(Module):
     def status(self) -> Json:
         """See `Module`."""
         mirror = self.mirror
-        return {"group_sync": mirror.group_sync.state_counts(), "copies": mirror.to_json()}
+        return {
+            "group_sync": mirror.group_sync.state_counts(),
+            "copies": mirror.to_json(),
+            "drills": mirror.journal.drills(),
+        }
 
     def troubles(self) -> Json:
         """See `Module`."""

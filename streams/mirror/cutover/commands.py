@@ -14,6 +14,7 @@ from streams.mirror.model.copy_status import CATCHING_UP, UP, Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.queries import Json, QueryError
+from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import match_rules, selection
 from streams.mirror.rules.store import RuleStore
 
@@ -33,10 +34,40 @@ class Order(NamedTuple):
     topic: str
     force: bool = False
     dry_run: bool = False
+    only: Collection[str] = ()  # narrows `topic` to these names
 
     def goes_ahead(self, problems: Sequence[str]) -> bool:
         """Tell whether anything is to be changed."""
         return not self.dry_run and (self.force or not problems)
+
+
+async def promotable(
+    store: RuleStore, reverser: Reverser, source: str, text: str, rows: Sequence[Row]
+) -> dict[str, Rule]:
+    """Return the same-named mirror topics of a command's argument, promoted or not.
+
+    Raises:
+        InvalidChangeError: There is none, or a node is too old to promote.
+    """
+    names = await reverser.same_named(source, text)
+    # A topic that has no mirror topic yet is the one that lacks the most.
+    selected = selection(store.rules.of(source), text)
+    unfilled = (
+        row["topic"]
+        for row in rows
+        if row["from"] == source and row["partitions"] and row["cause"] != Cause.REFUSED
+    )
+    names = sorted({*names, *filter(selected.matches, unfilled)})
+    rules = match_rules(store.rules.of(source), names)
+    rules = {name: rule for name, rule in rules.items() if rule.same_name}
+    if not rules:
+        remedy = (
+            f"no such topic is mirrored from {source} with --same-name; "
+            "other mirror topics need no promotion: use `dwcp mirror remove`"
+        )
+        raise InvalidChangeError("topic", text, remedy)
+    store.require_current_nodes("topic", text)
+    return rules
 
 
 async def promote(
@@ -54,24 +85,10 @@ async def promote(
     """
     source, inspector = order.source, reverser.inspector
     await store.catch_up()
-    names = await reverser.same_named(source, order.topic)
-    # A topic that has no mirror topic yet is the one that lacks the most.
-    selected = selection(store.rules.of(source), order.topic)
-    unfilled = (
-        row["topic"]
-        for row in await status()
-        if row["from"] == source and row["partitions"] and row["cause"] != Cause.REFUSED
-    )
-    names = sorted({*names, *filter(selected.matches, unfilled)})
-    rules = match_rules(store.rules.of(source), names)
-    topics = [name for name, rule in rules.items() if rule.same_name]
+    rules = await promotable(store, reverser, source, order.topic, await status())
+    topics = [name for name in rules if not order.only or name in order.only]
     if not topics:
-        remedy = (
-            f"no such topic is mirrored from {source} with --same-name; "
-            "other mirror topics need no promotion: use `dwcp mirror remove`"
-        )
-        raise InvalidChangeError("topic", order.topic, remedy)
-    store.require_current_nodes("topic", order.topic)
+        raise InvalidChangeError("only", order.only, f"name topics that {order.topic} selects")
     earlier = _ends(await _source_partitions(inspector, source, topics))
 
     async def report() -> Json:
@@ -113,7 +130,7 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
     source = order.source
     store.require_current_nodes("topic", order.topic)
     await store.catch_up()
-    topics = await reverser.promoted_topics(source, order.topic)
+    topics = await reverser.promoted_topics(source, order.topic, order.only)
     # Under an earlier rule, a takeover may have found the place of only some partitions.
     unplaced = {
         row["topic"]

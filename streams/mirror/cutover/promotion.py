@@ -51,11 +51,15 @@ def promotion_report(
 
 def acl_warnings(rules: Iterable[Rule], region: str) -> list[str]:
     """Say which rights are missing where an operator may think that all ACLs follow."""
-    text = (
+    return [acl_warning(region)] if any(rule.follow_acls for rule in rules) else []
+
+
+def acl_warning(region: str) -> str:
+    """Return the text of `acl_warnings`."""
+    return (
         f"only the read ACLs of topics are copied: if {region} enforces ACLs, grant those for "
         "groups, writes and transactional ids before the clients start there"
     )
-    return [text] if any(rule.follow_acls for rule in rules) else []
 
 
 def _problems(entry: Row, earlier: int | None, end: int | None) -> Iterator[str]:

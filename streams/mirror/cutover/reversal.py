@@ -7,7 +7,7 @@ asks for them, checks them against the records, and mirrors from there.
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -121,7 +121,9 @@ class Reverser:
         errors = await self._log.check_positions(ends) if ends else {}
         return doubts | {tp: f"its end is in doubt: {error}" for tp, error in errors.items()}
 
-    async def promoted_topics(self, source: str, text: str) -> list[str]:
+    async def promoted_topics(
+        self, source: str, text: str, only: Collection[str] = ()
+    ) -> list[str]:
         """Ask a region which of our topics it has promoted.
 
         Raises:
@@ -129,6 +131,8 @@ class Reverser:
         """
         region = self.inspector.region
         reply = await self.inspector.queries.ask(source, "promoted", {"pattern": text})
+        if only:
+            reply = {key: sorted({*reply[key]} & {*only}) for key in ("topics", "mirrored")}
         if reply["mirrored"]:
             name = reply["mirrored"][0]
             command = f"dwcp mirror promote {name} --from {region} --to {source}"

@@ -1,7 +1,8 @@
 """Mirrors from a cluster that has no node: the source's end runs in the target's process.
 
-It only reads the source cluster. If that cluster is a target too, its `dwcp.settings` and
-`dwcp.mirror` say which of its topics are copies of ours, and which groups have failed over to it.
+It only reads the source cluster, unless a cutover fences that. If the cluster is a target too, its
+`dwcp.settings` and `dwcp.mirror` say which of its topics are copies of ours, and which groups have
+failed over to it.
 """
 
 import asyncio
@@ -104,6 +105,7 @@ class DirectSource:
         self._queries.handlers["groups"] = self._answer_groups
         self._lost = LostTopics(mirror, source, source_log)
         self._moves: dict[str, Home] = {}
+        mirror.clusters.logs[source] = source_log
         mirror.homes.is_foreign = self._is_foreign
 
     async def run(self) -> None:

@@ -101,7 +101,12 @@ def readiness(views: Sequence[Json], silent: Iterable[str] = ()) -> Json:
     left_out = [row for view in views for row in view.get("left_out", ())]
     left_out.sort(key=itemgetter("is_copy", "topic", "from", "to"))
     idle = {(g["group"], g["home"]): g for v in views for g in v.get("left_out_groups", ())}
-    directions = sorted(_directions(topics, groups, left_out), key=_direction_order)
+    rights = {(row["from"], row["to"]): row for view in views for row in view.get("rights", ())}
+    judged = (
+        _with_rights(direction, rights.get((direction["from"], direction["to"])))
+        for direction in _directions(topics, groups, left_out)
+    )
+    directions = sorted(judged, key=_direction_order)
     unheard = sorted(silent)
     verdicts = [direction["verdict"] for direction in directions]
     unmatched = {(rule["group"], rule["home"]): rule for v in views for rule in v["unmatched"]}
@@ -115,6 +120,26 @@ def readiness(views: Sequence[Json], silent: Iterable[str] = ()) -> Json:
         "left_out": left_out,
         "left_out_groups": [idle[key] for key in sorted(idle)],
         "unmatched": [rule for rule in unmatched.values() if rule["state"] != "unknown"],
+        "missing_rights": [
+            {"from": source, "to": target} | right
+            for source, target in sorted(rights)
+            for right in rights[source, target]["missing"]
+        ],
+        "drills": [drill for view in views for drill in view.get("drills", ())],
+        "cutovers": [cutover for view in views for cutover in view.get("cutovers", ())],
+    }
+
+
+def _with_rights(direction: Json, rights: Json | None) -> Json:
+    """Add the applications' rights, which only the standby reports, and no older release."""
+    if rights is None:
+        return direction | {"rights_missing": None, "rights_doubt": ""}
+    count, doubt = rights["count"], rights["doubt"]
+    verdict = Verdict.AT_RISK if count else Verdict.UNKNOWN if doubt else Verdict.READY
+    return direction | {
+        "verdict": _worst([direction["verdict"], verdict]),
+        "rights_missing": None if verdict == Verdict.UNKNOWN else count,
+        "rights_doubt": doubt,
     }
 
 

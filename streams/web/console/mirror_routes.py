@@ -82,9 +82,12 @@ class ReadinessRoute:
             rows, groups = await asyncio.gather(
                 self._survey.topics.get(), self._survey.groups.get()
             )
-            return region_view(
-                self._region, rows, *groups, left_out=self._survey.mirror.status.left_out()
-            )
+            mirror = self._survey.mirror
+            return region_view(self._region, rows, *groups, left_out=mirror.status.left_out()) | {
+                "rights": mirror.standby_rights.rows(rows, groups.rows),
+                "drills": mirror.journal.drills(),
+                "cutovers": mirror.journal.recent_cutovers(),
+            }
         path = "/mirror/readiness?scope=region"
         views, silent = await self._forwarder.ask_mirrors(path, within_s=REGIONS_S)
         if silent and not views:

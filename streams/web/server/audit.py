@@ -30,6 +30,9 @@ _CHECKS: Final = (  # routes that change nothing with `?dry_run=true`; all other
     "/placements",
     "/mirror/failover",
     "/mirror/failback",
+    "/mirror/promote",
+    "/mirror/cutover",
+    "/mirror/fence",
     "/deadletters/{number}/replay",
 )
 _BAD: Final = 400

@@ -1,0 +1,108 @@
+"""The ACLs and consumer groups of our cluster, and of those that it mirrors from."""
+
+from collections.abc import Collection, Sequence
+from functools import partial
+
+from connectors.acls import Acl, Authorizer, Resource
+from connectors.log import GroupCommits, Log
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
+from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.protocol.queries import Json
+from streams.mirror.rights.changes import AclChanges
+from streams.mirror.rights.comparison import acl_rows, acl_text
+from streams.mirror.rights.policy import Hints, Policy
+from streams.mirror.rights.receipts import PREFIX
+from streams.mirror.topics.change_log import ChangeLog
+from streams.mirror.topics.plan import Change
+from streams.topics import MIRROR
+
+
+class Clusters:
+    """Asks a cluster itself, or else a node of its region. Coroutines raise `LogError`.
+
+    Attributes:
+        logs: Those that this node logs in to, by region. Only they can be changed from here.
+    """
+
+    def __init__(self, log_: Log, inspector: Inspector, node: str) -> None:
+        self.region = inspector.region
+        self.logs = {self.region: log_}
+        self._inspector = inspector
+        self._change_log = ChangeLog(log_, self.region, node)
+        inspector.queries.handlers |= {
+            "authorizer": self._answer_authorizer,
+            "consumers": self._answer_consumers,
+        }
+
+    async def authorizer(self, region: str) -> Authorizer | None:
+        """See `Log.authorizer`."""
+        if region in self.logs:
+            return await self.logs[region].authorizer()
+        reply = await self._inspector.queries.ask(region, "authorizer", {})
+        if "acls" not in reply:
+            return None
+        acls = [Acl(Resource(resource), *fields) for resource, *fields in reply["acls"]]
+        return Authorizer(acls, reply["is_open"], reply["principal"])
+
+    async def policy(self, region: str, hints: Hints) -> Policy:
+        """Return a cluster's present policy; errors name the region."""
+        try:
+            return Policy(region, await self.authorizer(region), hints)
+        except LogError as error:
+            raise LogUnavailableError(f"the ACLs of {region} are unknown: {error}") from error
+
+    async def consumers(self, region: str, topics: Collection[str]) -> list[str]:
+        """Return the groups that have committed offsets in these topics, synced or not."""
+        if region not in self.logs:
+            reply = await self._inspector.queries.ask(region, "consumers", {"topics": [*topics]})
+            return [*reply["groups"]]
+        async with self.logs[region].consumer_groups() as kafka:
+            listed = await kafka.listed()
+            shared = {name for name, group in listed.items() if group.is_share_group}
+            commits = await kafka.commits_of(listed.keys() - shared)
+            used = await kafka.share_topics_of(shared)
+        for group, result in commits.items():
+            if isinstance(result, GroupCommits):
+                used[group] = (*(topic for topic, _ in result.commits),)
+            elif not isinstance(result, KafkaAccessError):
+                raise result
+        wanted = {*topics}
+        return sorted(
+            group
+            for group, names in used.items()
+            if isinstance(names, tuple) and not wanted.isdisjoint(names)
+        )
+
+    def changes(self, region: str) -> AclChanges:
+        """Return the audited way to change a cluster's ACLs; raises InvalidChangeError."""
+        if region not in self.logs:
+            remedy = f"this node is in {self.region}: name one of {region} with --source-url"
+            raise InvalidChangeError("region", region, remedy)
+        return AclChanges(self.logs[region], partial(self._audit, region))
+
+    async def _audit(self, region: str, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
+        def text(row: Json) -> str:
+            return f"{acl_text(row)} in {region}"
+
+        await self._change_log.announce(
+            [Change(row["name"], "acl", None, text(row)) for row in acl_rows(added)]
+            + [Change(row["name"], "acl", text(row), None) for row in acl_rows(removed)]
+        )
+
+    async def _answer_authorizer(self, peer: str, _: Json) -> Json:
+        if (authorizer := await self.authorizer(self.region)) is None:
+            return {}
+        visible = [
+            acl
+            for acl in authorizer.acls
+            if acl.resource != Resource.TOPIC
+            or acl.is_prefix
+            or acl.name in ("*", MIRROR)
+            or not self._inspector.refusal(acl.name.removeprefix(PREFIX), peer)
+        ]
+        return authorizer._replace(acls=visible)._asdict()
+
+    async def _answer_consumers(self, peer: str, query: Json) -> Json:
+        topics = [name for name in query["topics"] if not self._inspector.refusal(name, peer)]
+        return {"groups": await self.consumers(self.region, topics)}

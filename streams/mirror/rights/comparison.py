@@ -1,0 +1,161 @@
+"""Finds the rights that applications have at the source and lack at the standby. Pure.
+
+An application is a principal that an ACL of the source allows to use one of the topics.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final, NamedTuple
+
+from connectors.acls import Acl, Resource
+from streams.mirror.rights.policy import EVERYONE, Hints, Pattern, Policy
+
+_READING: Final = ("READ", "DESCRIBE", "DESCRIBE_CONFIGS")
+_OPERATIONS: Final = {
+    Resource.TOPIC: (*_READING, "WRITE", "CREATE", "DELETE", "ALTER", "ALTER_CONFIGS"),
+    Resource.GROUP: ("READ", "DESCRIBE", "DELETE"),
+    Resource.TRANSACTIONAL_ID: ("WRITE", "DESCRIBE"),
+}
+
+
+class Scope(NamedTuple):
+    """What applications use: each topic's name at the source and at the standby, and groups."""
+
+    topics: frozenset[tuple[str, str]]
+    groups: frozenset[str]
+
+
+class Shortfall(NamedTuple):
+    """What the standby lacks.
+
+    Attributes:
+        missing: Each right as the ACL that would give it, with the names of the standby.
+        grants: The ACLs to add: the source's DENYs that narrow those rights, then the rights.
+        obstacles: Why adding them would not do, or might shut others out.
+        doubts: What could not be compared.
+    """
+
+    missing: list[Acl]
+    grants: list[Acl]
+    obstacles: list[str]
+    doubts: list[str]
+
+
+def compare_rights(source: Policy, target: Policy, scope: Scope, hints: Hints) -> Shortfall:
+    """Compare two clusters."""
+    missing = {
+        right._replace(name=name): right
+        for right, name in _rights(source, scope, hints)
+        if not target.allows(right._replace(name=name))
+    }
+    denials = {acl for wanted, right in missing.items() for acl in _denials(source, right, wanted)}
+    rights = sorted(missing)
+    obstacles = [
+        f"{target.region} denies {right_text(row)}: remove that ACL, or --ignore the principal"
+        for row in acl_rows(filter(target.denies, rights))
+    ]
+    obstacles += [*filter(None, (target.undecided(right[:3]) for right in rights))][:1]
+    doubts = [] if hints.ignores(EVERYONE) else _unnamed_users(source, target, scope)
+    return Shortfall(rights, [*sorted(denials - target.acls), *rights], obstacles, doubts)
+
+
+def rights_on(policy: Policy, pattern: Pattern) -> set[Acl]:
+    """Return what ACLs allow on a resource, less what they deny."""
+    rights = {
+        Acl(*pattern, acl.principal, acl.host, operation)
+        for acl in policy.covering(pattern)
+        for operation in _OPERATIONS[pattern[0]]
+        if acl.is_allowed and acl.operation in (operation, "ALL")
+    }
+    return {right for right in rights if not policy.denies(right)}
+
+
+def acl_rows(acls: Iterable[Acl]) -> list[dict[str, Any]]:
+    """Return ACLs as JSON values; those that differ only in their operation share a row."""
+    operations = defaultdict(list)
+    for acl in acls:
+        operations[acl._replace(operation="")].append(acl.operation)
+    return [
+        {key: value for key, value in acl._asdict().items() if key != "operation"}
+        | {"operations": names}
+        for acl, names in operations.items()
+    ]
+
+
+def right_text(row: Mapping[str, Any]) -> str:
+    """Describe one of `acl_rows`, without saying whether it allows or denies."""
+    name, host = row["name"] + "*" * row["is_prefix"], row["host"]
+    text = f"{', '.join(row['operations'])} on {row['resource']} {name} for {row['principal']}"
+    return text if host == "*" else f"{text} from {host}"
+
+
+def acl_text(row: Mapping[str, Any]) -> str:
+    """Describe one of `acl_rows`."""
+    return f"{'ALLOW' if row['is_allowed'] else 'DENY'} {right_text(row)}"
+
+
+def _rights(source: Policy, scope: Scope, hints: Hints) -> Iterator[tuple[Acl, str]]:
+    """Yield each right of an application, with the name of its resource at the standby."""
+    held = partial(_held, source, hints)
+    users, writers = set[str](), set[str]()
+    for topic, mirror_topic in scope.topics:
+        if source.is_open and not source.covering((Resource.TOPIC, topic, False)):
+            users.add(EVERYONE)
+        for right in held((Resource.TOPIC, topic, False), [EVERYONE]):
+            if topic == mirror_topic or right.operation in _READING:
+                users.add(right.principal)
+                writers.update([right.principal] * (right.operation == "WRITE"))
+                yield right, mirror_topic
+    for group in scope.groups:
+        yield from ((right, group) for right in held((Resource.GROUP, group, False), users))
+    # Nothing says which transactional ids a producer uses, so all of its ACLs count.
+    for pattern in {acl[:3] for acl in source.acls if acl.resource == Resource.TRANSACTIONAL_ID}:
+        for right in held(pattern, writers):
+            if {right, right._replace(operation="ALL")} & source.acls:
+                yield right, right.name
+
+
+def _held(
+    policy: Policy, hints: Hints, pattern: Pattern, principals: Collection[str]
+) -> Iterator[Acl]:
+    for right in rights_on(policy, pattern) if principals else ():
+        name = right.principal
+        is_meant = name in principals or name == EVERYONE or EVERYONE in principals
+        if is_meant and name not in policy.own and not hints.ignores(name):
+            yield right
+
+
+def _denials(source: Policy, right: Acl, wanted: Acl) -> Iterator[Acl]:
+    """Yield the DENYs without which a grant would give more than the source does."""
+    covering = (
+        acl._replace(name=wanted.name, is_prefix=wanted.is_prefix)
+        for acl in source.covering(right[:3])
+    )
+    for acl in (*covering, *source.within(right[:3])):
+        if (
+            not acl.is_allowed
+            and (acl.principal == right.principal or EVERYONE in (acl.principal, right.principal))
+            and acl.operation in (right.operation, "ALL")
+        ):
+            principal = right.principal if acl.principal == EVERYONE else acl.principal
+            yield acl._replace(principal=principal)
+
+
+def _unnamed_users(source: Policy, target: Policy, scope: Scope) -> list[str]:
+    """Where only the source is open to all, nobody knows who needs a right."""
+    uses = [
+        *((Resource.TOPIC, topic, mirror_topic, "READ") for topic, mirror_topic in scope.topics),
+        *((Resource.TOPIC, topic, name, "WRITE") for topic, name in scope.topics if name == topic),
+        *((Resource.GROUP, group, group, "READ") for group in scope.groups),
+    ]
+    for resource, name, target_name, operation in () if source.is_open is False else sorted(uses):
+        here, there = (resource, name, False), (resource, target_name, False)
+        if not source.covering(here) and not target.allows(Acl(*there, EVERYONE, "*", operation)):
+            text = (
+                f"everyone may use the {resource} {name} in {source.region}, but not in "
+                f"{target.region}, so the applications' principals are unknown: check their "
+                f"rights yourself, then add --ignore '{EVERYONE}' to `dwcp mirror drill`"
+            )
+            return [source.undecided(here) or target.undecided(there) or text]
+    return []

@@ -1,0 +1,44 @@
+"""Plans the ACLs that keep producers from writing to the source during a cutover. Pure."""
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from connectors.acls import Acl, Resource
+from streams.mirror.rights.comparison import rights_on
+from streams.mirror.rights.policy import EVERYONE, Hints, Policy
+
+
+class Fence(NamedTuple):
+    """The ACLs that a cluster should have, what prevents that, and who can write all the same."""
+
+    acls: list[Acl]
+    obstacles: list[str]
+    notes: list[str]
+
+
+def plan_fence(
+    policy: Policy, topics: Sequence[str], producers: Collection[str], hints: Hints
+) -> Fence:
+    """Deny WRITE to all whom ACLs allow it, except DWCP; `producers` stand in for `User:*`."""
+    region = policy.region
+    if not policy.is_enforced:
+        reason = "ACLs are ignored" if "*" in hints.ignore else f"{region} has no authorizer"
+        return Fence([], [], [f"{reason}, so nothing is fenced: stop the producers yourself"])
+    acls, spared, obstacles = [], set[str](), []
+    for topic in topics:
+        pattern = (Resource.TOPIC, topic, False)
+        obstacles.append(policy.undecided(pattern))
+        is_open = policy.is_open and not policy.covering(pattern)
+        rights = rights_on(policy, pattern)
+        writers = {EVERYONE} if is_open else {r.principal for r in rights if r.operation == "WRITE"}
+        if producers and EVERYONE in writers:
+            writers = writers - {EVERYONE} | {*producers}
+            spared.add("all whom --producer does not name")
+        spared |= {name for name in writers if name in policy.own or hints.ignores(name)}
+        denied = sorted(writers - spared)
+        if is_open and denied:  # its first ACL would shut out everyone else
+            acls.append(Acl(*pattern, EVERYONE, "*", "ALL"))
+        acls += (Acl(*pattern, name, "*", "WRITE", is_allowed=False) for name in denied)
+    note = f"these can still write in {region}: {', '.join(['super users', *sorted(spared)])}"
+    ours = [acl for acl in acls if acl not in policy.acls]
+    return Fence(ours, [*filter(None, obstacles)][:1], [note])

@@ -1,0 +1,122 @@
+"""Decides as Kafka's authorizers do, by the ACLs of a cluster without a cutover's fence. Pure."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from connectors.acls import Acl, Authorizer, Resource
+from streams import topics
+from streams.mirror.rights.receipts import receipt, receipted
+
+EVERYONE: Final = "User:*"
+_IMPLIED_BY: Final = {
+    "DESCRIBE": ("READ", "WRITE", "DELETE", "ALTER"),
+    "DESCRIBE_CONFIGS": ("ALTER_CONFIGS",),
+}
+
+Pattern = tuple[Resource, str, bool]
+"""The first three fields of an `Acl`."""
+
+
+class Hints(NamedTuple):
+    """What an operator knows, and Kafka does not say.
+
+    Attributes:
+        ignore: Principals that are no applications; `*` for all.
+        open: Regions with `allow.everyone.if.no.acl.found=true`; `closed` those without.
+    """
+
+    ignore: Sequence[str] = ()
+    open: Sequence[str] = ()
+    closed: Sequence[str] = ()
+
+    def ignores(self, principal: str) -> bool:
+        """Tell whether a principal is left out."""
+        return principal in self.ignore or "*" in self.ignore
+
+
+class Policy:
+    """One cluster at one moment.
+
+    Attributes:
+        stored: All its ACLs; `fence` are those with a receipt, and `acls` its owner's.
+        is_open: Whether everyone may use a resource without ACLs; None if that is unknown.
+        own: DWCP's principals.
+    """
+
+    def __init__(self, region: str, authorizer: Authorizer | None, hints: Hints) -> None:
+        self.region = region
+        self.is_enforced = authorizer is not None
+        acls, self.is_open, principal = authorizer or Authorizer((), is_open=True)
+        if self.is_open is None and region in (*hints.open, *hints.closed):
+            self.is_open = region in hints.open
+        self.stored = frozenset(acls)
+        self.fence = receipted(acls)
+        self.acls = self.stored - self.fence - {*map(receipt, self.fence)}
+        self._by_pattern: dict[Pattern, list[Acl]] = defaultdict(list)
+        for acl in sorted(self.acls):
+            self._by_pattern[_normal(acl[:3])].append(acl)
+        self._prefix_sizes = {len(name) for _, name, is_prefix in self._by_pattern if is_prefix}
+        # A certificate or a token does not show our principal, but the ACLs of a node do.
+        positions = (Resource.TOPIC, topics.MIRROR, False)
+        self.own = {principal} - {""} | {
+            acl.principal
+            for acl in self.acls
+            if acl.resource == Resource.TRANSACTIONAL_ID
+            and acl.name.startswith("dwcp-")
+            and acl.principal != EVERYONE
+            and self.allows(Acl(*positions, acl.principal, acl.host, "WRITE"))
+        }
+
+    def covering(self, pattern: Pattern) -> list[Acl]:
+        """Return the ACLs that apply to every name of a pattern."""
+        resource, name, _ = pattern = _normal(pattern)
+        patterns = {pattern, *((resource, name[:size], True) for size in self._prefix_sizes)}
+        return [acl for key in sorted(patterns) for acl in self._by_pattern.get(key, ())]
+
+    def within(self, pattern: Pattern) -> list[Acl]:
+        """Return the ACLs that apply to only some names of a pattern."""
+        resource, name, is_prefix = pattern = _normal(pattern)
+        return [
+            acl
+            for acl in (self.acls if is_prefix else ())
+            if acl.resource == resource
+            and acl.name.startswith(name)
+            and _normal(acl[:3]) != pattern
+        ]
+
+    def denies(self, right: Acl) -> bool:
+        """Tell whether a DENY stands against a right, so that no ALLOW can give it."""
+        return any(
+            not acl.is_allowed
+            and acl.principal in (right.principal, EVERYONE)
+            and acl.host in (right.host, "*")
+            and acl.operation in (right.operation, "ALL")
+            for acl in self.covering(right[:3])
+        )
+
+    def allows(self, right: Acl) -> bool:
+        """Tell whether a principal has a right from some host: a standby has other hosts."""
+        if not (acls := self.covering(right[:3])):
+            return bool(self.is_open)
+        operations = (right.operation, "ALL", *_IMPLIED_BY.get(right.operation, ()))
+        return not self.denies(right) and any(
+            acl.is_allowed
+            and acl.principal in (right.principal, EVERYONE)
+            and acl.operation in operations
+            for acl in acls
+        )
+
+    def undecided(self, pattern: Pattern) -> str:
+        """Ask for the hint without which nothing can be said about a resource; else empty."""
+        if self.is_open is not None or self.covering(pattern):
+            return ""
+        return (
+            f"no ACL in {self.region} covers the {pattern[0]} {pattern[1]}, and Kafka hides "
+            f"allow.everyone.if.no.acl.found: add --open {self.region} if it is true there, "
+            f"or else --closed {self.region}"
+        )
+
+
+def _normal(pattern: Pattern) -> Pattern:
+    return (pattern[0], "", True) if pattern[1:] == ("*", False) else pattern

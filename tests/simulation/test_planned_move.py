@@ -1,0 +1,264 @@
+"""`dwcp mirror cutover`, in virtual time."""
+
+import asyncio
+import itertools
+from functools import partial
+
+import pytest
+
+from connectors.log import TopicSpec
+from connectors.memory import MemoryLog
+from dwcp.client.cutover import Cutover
+from schemas.access_errors import KafkaAccessError
+from schemas.errors import DwcpError, InvalidChangeError, NodeError
+from streams.mirror.rules.rule import Rule
+from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
+from tests.harness.simulated.mirror_regions import SOURCE
+from tests.harness.simulated.synced_group import either_route, syncing
+from tests.harness.waiting import pause_s
+
+FENCE = ("deny shop WRITE topic t", "deny shop WRITE topic dwcp.fenced.t")
+REQUESTS = 15  # of a cutover that waits for nothing
+
+
+class KilledError(Exception):
+    pass
+
+
+def command(regions, *, is_direct=False, back=False, dies=lambda _path: False, **fields):
+    async def post(node, path, body):
+        try:
+            answer = await regions.ask(node, path, body)
+        except DwcpError as error:
+            raise NodeError(str(error)) from error
+        if dies(path):
+            raise KilledError
+        return answer
+
+    source, target = (regions.target, regions.source) if back else (regions.source, regions.target)
+    fields = {"from": source.inspector.region, "topic": "t"} | fields
+    return Cutover(partial(post, target), None if is_direct else partial(post, source), fields)
+
+
+async def cut_over(regions, wait_s=30, **options):
+    cutover = command(regions, **options)
+    await cutover.prepare()
+    if cutover.result["ok"]:
+        await cutover.run(wait_s)
+    return cutover.result
+
+
+async def abort(regions, **options):
+    await command(regions, **options).abort(is_dry_run=False)
+
+
+@pytest.fixture
+async def locked(regions):
+    await enforce(regions.east, *APPLICATIONS)
+    await enforce(regions.west)
+    return regions
+
+
+@pytest.fixture
+async def linked(locked):
+    async with syncing(locked, is_direct=False, same_name=True):
+        yield locked
+
+
+@either_route
+async def test_it_carries_out_the_plan_that_it_shows(locked, is_direct):
+    async with syncing(locked, is_direct=is_direct, same_name=True):
+        await (trial := command(locked, is_direct=is_direct)).prepare()
+        assert of_rows(trial.result["fence"]) == acls(FENCE[0])
+        assert of_rows(trial.result["grants"]) == await stored(locked.east) == acls(*APPLICATIONS)
+        assert not locked.target.journal.recent_cutovers()
+
+        result = await cut_over(locked, is_direct=is_direct)
+
+    assert (result["ok"], result["groups"], result["reversed"]) == (
+        True,
+        ["billing"],
+        not is_direct,
+    )
+    assert any("is no standby" in text for text in result["warnings"]) == is_direct
+    assert await stored(locked.east) == acls(*APPLICATIONS, *FENCE)
+    assert await stored(locked.west) == acls(*APPLICATIONS)
+    audited = await (locked.west if is_direct else locked.east).audited()
+    assert "DENY WRITE on topic t for User:shop in east" in [change["new"] for change in audited]
+
+
+@pytest.mark.parametrize("answers", range(3, REQUESTS + 1))
+async def test_it_continues_after_a_kill_at_any_request(linked, answers):
+    count = itertools.count(1)
+    with pytest.raises(KilledError):
+        await cut_over(linked, dies=lambda _: next(count) == answers)
+
+    result = await cut_over(linked)
+    linked.west.write("t", "c")
+    await pause_s(5)
+
+    assert (result["ok"], result["step"]) == (True, "done")
+    assert linked.east.values("t") == linked.west.values("t") == "a b c"
+    assert linked.source.homes.region_of("billing") == "west"
+    assert await stored(linked.west) == acls(*APPLICATIONS)
+
+
+async def test_it_waits_for_transactions_and_then_for_consumers(linked):
+    linked.east.open_transactions[SOURCE] = linked.east.bounds(SOURCE).high_watermark
+    linked.write("c")
+    linked.east.groups_with_members.add("billing")
+    assert (await cut_over(linked, 3))["step"] == "transactions"
+    linked.east.open_transactions.clear()
+    assert not (await cut_over(linked, 3))["ok"]
+    (shown,) = linked.target.journal.recent_cutovers()
+    assert shown["waiting"] == "group billing has consumers in east: stop them"
+    linked.east.groups_with_members.clear()
+
+    assert (await cut_over(linked))["ok"]
+    assert linked.west.values("t") == "a b c"
+
+
+async def test_without_an_authorizer_it_waits_for_the_producers(linked):
+    async def produce():
+        for _ in range(30):
+            linked.write("x")
+            await pause_s(1)
+
+    linked.east.has_authorizer = linked.west.has_authorizer = False
+    producing = linked.run(produce())
+    result = await cut_over(linked, 10)
+    assert "east has no authorizer" in result["notes"][0]
+    assert (result["step"], result["promoted"]) == ("drain", False)
+
+    assert (await cut_over(linked, 60))["ok"]
+    assert producing.done()
+    assert linked.west.values("t") == "a b" + " x" * 30
+
+
+async def test_a_super_users_late_record_fails_it(linked):
+    result = await cut_over(
+        linked, dies=lambda path: path == "/mirror/promote" and linked.write("z")
+    )
+    assert not result["ok"]
+    assert "passed the fence" in result["problems"][0]
+
+
+@either_route
+async def test_an_abort_restores_acls_and_groups_until_the_promotion(locked, is_direct):
+    async with syncing(locked, is_direct=is_direct, same_name=True):
+        with pytest.raises(KilledError):
+            await cut_over(locked, is_direct=is_direct, dies="/mirror/failover".__eq__)
+        await abort(locked, is_direct=is_direct)
+        assert (await stored(locked.east), await stored(locked.west)) == (
+            acls(*APPLICATIONS),
+            set(),
+        )
+        locked.east.group_offsets["billing"] = {SOURCE: 2}
+        await pause_s(10)
+        assert not locked.west.values("t", offset=locked.west.group_offsets["billing"][SOURCE])
+
+        with pytest.raises(KilledError):
+            await cut_over(locked, is_direct=is_direct, dies="/mirror/promote".__eq__)
+        with pytest.raises(NodeError, match="was promoted"):
+            await abort(locked, is_direct=is_direct)
+        assert await stored(locked.east) == acls(*APPLICATIONS, *FENCE)
+
+
+async def test_an_abort_ends_a_command_that_waits(linked):
+    linked.east.groups_with_members.add("billing")
+    waiting = asyncio.create_task(cut_over(linked))
+    await pause_s(5)
+    await abort(linked)
+    with pytest.raises(NodeError, match="aborted"):
+        await waiting
+    assert await stored(linked.east) == acls(*APPLICATIONS)
+
+
+@pytest.mark.parametrize("is_literal", [False, True])
+async def test_the_fence_of_an_open_topic_is_never_copied(locked, is_literal):
+    await enforce(locked.east)
+    locked.east.is_open = True
+    locked.east.groups_with_members.add("billing")
+    options = {"same_name": True, "follow_acls": True, "literal_acls": is_literal}
+    async with syncing(locked, is_direct=False, **options):
+        assert "--producer" in (await cut_over(locked))["problems"][0]
+        await cut_over(locked, producers=["User:shop"])
+        assert acls("* ALL topic t", *FENCE) < await stored(locked.east)
+        locked.east.groups_with_members.clear()
+        assert (await cut_over(locked))["ok"]
+    assert not await stored(locked.west)
+
+
+async def test_there_and_back_and_there_again(linked):
+    for word, cluster in zip("cde", (linked.west, linked.east, linked.west), strict=True):
+        assert (await cut_over(linked, back=cluster is linked.east))["ok"]
+        assert await stored(cluster) == acls(*APPLICATIONS)
+        cluster.write("t", word)
+        await pause_s(15)
+    assert linked.east.values("t") == "a b c d e"
+
+
+async def test_a_forced_promotion_lifts_the_fence_without_the_other_region(linked):
+    await cut_over(linked)
+    await linked.stop(linked.target)
+    await linked.ask(
+        linked.source, "/mirror/promote", {"from": "west", "topic": "t", "force": True}
+    )
+    assert await stored(linked.east) == acls(*APPLICATIONS)
+
+
+async def test_a_pattern_takes_the_topics_that_are_left_and_those_that_appear(linked):
+    await enforce(linked.east, "shop WRITE topic *")
+    await linked.target.rule_store.save([Rule("east", "u*", same_name=True)])
+    await cut_over(linked)
+    linked.west.write("t", "c")
+    linked.east.create(TopicSpec("u1", 1))
+    linked.east.group_offsets["late"] = {("u1", 0): 0}
+    linked.east.groups_with_members.add("late")
+    await pause_s(15)
+    running = asyncio.create_task(cut_over(linked, 60, topic="*"))
+    await pause_s(3)
+    assert "has some of these topics" in (await cut_over(linked, topic="u1"))["problems"][0]
+    linked.east.create(TopicSpec("u2", 1))
+    await pause_s(15)
+    linked.east.groups_with_members.clear()
+
+    result = await running
+    assert (result["ok"], result["topics"]) == (True, ["u1", "u2"])
+    assert acls("deny shop WRITE topic u2") < await stored(linked.east)
+
+
+async def test_nothing_is_fenced_if_it_could_not_finish(linked, monkeypatch):
+    async def refuse(*_):
+        raise KafkaAccessError("no ALTER")
+
+    linked.east.create(TopicSpec("other", 1))
+    linked.east.group_offsets["billing"]["other", 0] = 0
+    await linked.change_rule(paused=True)
+    await pause_s(5)
+    monkeypatch.setattr(MemoryLog, "change_acls", refuse)
+
+    problems = "\n".join((await cut_over(linked))["problems"])
+
+    for text in ("t is paused", "other, which is not mirrored", "west: no ALTER", "east: no ALTER"):
+        assert text in problems
+    assert not linked.target.journal.recent_cutovers()
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"from": "west"},
+        {"topic": "nothing"},
+        {"producers": ["shop"]},
+        {"ignore": [1]},
+        {"open": ["mars"]},
+        {"step": "grant"},
+        {"step": "jump"},
+        {"typo": True},
+    ],
+)
+async def test_bad_input_names_its_field(linked, fields):
+    body = {"from": "east", "topic": "t", "step": "fence"} | fields
+    with pytest.raises(InvalidChangeError, match=next(iter(fields))):
+        await linked.ask(linked.target, "/mirror/cutover", body)

@@ -1,0 +1,104 @@
+"""Which rights a standby lacks, and which ACLs fence a source."""
+
+import pytest
+
+from connectors.acls import Authorizer
+from streams.mirror.rights.comparison import Scope, compare_rights
+from streams.mirror.rights.fence import plan_fence
+from streams.mirror.rights.policy import Hints, Policy
+from tests.harness.acls import acls
+
+NO_HINTS = Hints()
+FENCE = "deny a WRITE topic t; deny a WRITE topic dwcp.fenced.t"
+
+
+def parsed(text):
+    return acls(*filter(None, text.split(";")))
+
+
+def policy(text="", *, is_open=False, hints=NO_HINTS):
+    return Policy("r", Authorizer([*parsed(text)], is_open, "User:dwcp"), hints)
+
+
+def compared(source, target, name="t", hints=NO_HINTS):
+    return compare_rights(source, target, Scope({("t", name)}, {"g"}), hints)
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "grants"),
+    [
+        ("a READ topic *", "", "a READ topic t"),
+        ("a READ topic t*", "b READ topic t; a READ topic tt*", "a READ topic t"),
+        ("a READ,DESCRIBE topic t", "* READ topic t*", ""),
+        ("a@10.0.0.1 READ topic t", "a@10.1.0.1 ALL topic *", ""),
+        ("a@10.0.0.1 READ topic t", "", "a@10.0.0.1 READ topic t"),
+        ("a READ topic t; deny * ALL topic t*", "", ""),
+        ("a READ topic other; a READ group g", "", ""),
+        ("a READ topic t; a READ group *", "a READ topic t", "a READ group g"),
+        ("* READ topic t; deny b READ topic *", "", "* READ topic t; deny b READ topic t"),
+        ("a READ topic t; a WRITE transactional-id x", "a READ topic t", ""),
+        (
+            "a WRITE topic t; a WRITE transactional-id x*; deny * WRITE transactional-id xy",
+            "a WRITE topic t; a WRITE transactional-id x",
+            "a WRITE transactional-id x*; deny a WRITE transactional-id xy",
+        ),
+        ("dwcp ALL topic *", "", ""),
+        ("CN=n ALL topic *; CN=n WRITE transactional-id dwcp-r-*", "", ""),
+        (f"a WRITE topic t; {FENCE}", "", "a WRITE topic t"),
+        ("a WRITE topic t", f"a WRITE topic t; {FENCE}", ""),
+    ],
+)
+def test_a_grant_gives_what_the_source_gives_and_no_more(source, target, grants):
+    shortfall = compared(policy(source), policy(target))
+
+    assert {*shortfall.grants} == parsed(grants)
+    assert shortfall.obstacles == shortfall.doubts == []
+    assert not compared(policy(source), policy(f"{target};{grants}")).missing
+
+
+def test_nobody_needs_to_write_to_a_mirror_topic_with_a_prefix():
+    shortfall = compared(policy("a READ,WRITE topic t"), policy(), "east.t")
+    assert {*shortfall.missing} == parsed("a READ topic east.t")
+
+
+def test_no_grant_helps_against_a_deny():
+    (obstacle,) = compared(policy("a READ topic t"), policy("deny * ALL topic *")).obstacles
+    assert "denies READ on topic t for User:a" in obstacle
+
+
+def test_an_open_standby_gets_no_first_acl():
+    source = policy("a READ topic t")
+    assert not compared(source, policy(is_open=True)).grants
+    assert "--open r" in compared(source, policy(is_open=None)).obstacles[0]
+    assert not compared(source, policy(is_open=None, hints=Hints(open=["r"]))).grants
+
+
+@pytest.mark.parametrize("source", [policy(is_open=True), Policy("r", None, NO_HINTS)])
+def test_an_open_source_does_not_open_the_standby(source):
+    shortfall = compared(source, policy())
+
+    assert not shortfall.grants
+    assert "principals are unknown" in shortfall.doubts[0]
+    assert not compared(source, policy(), hints=Hints(["User:*"])).doubts
+
+
+@pytest.mark.parametrize(
+    ("source", "is_open", "producers", "fence"),
+    [
+        ("a ALL topic *; b READ topic t; dwcp ALL topic *", True, [], "deny a WRITE topic t"),
+        ("a WRITE topic t; deny a WRITE topic t", False, [], ""),
+        ("* WRITE topic t; deny a WRITE topic t", False, ["User:a"], ""),
+        ("* WRITE topic t", False, [], "deny * WRITE topic t"),
+        ("", True, ["User:a"], "* ALL topic t; deny a WRITE topic t"),
+        ("", False, ["User:a"], ""),
+    ],
+)
+def test_a_fence_takes_only_the_producers_writes(source, is_open, producers, fence):
+    planned = plan_fence(policy(source, is_open=is_open), ["t"], producers, NO_HINTS)
+    assert ({*planned.acls}, planned.obstacles) == (parsed(fence), [])
+
+
+def test_a_fence_does_not_guess_whether_a_cluster_is_open():
+    planned = plan_fence(policy(is_open=None), ["t"], ["User:a"], NO_HINTS)
+    assert not planned.acls
+    assert "--closed r" in planned.obstacles[0]
