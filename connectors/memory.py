@@ -431,7 +431,7 @@ class MemoryWriter:
         self._epoch = cluster.fence(name) if has_transactions else None
         self._claims: dict[TopicPartition, _Claim] = {}
         self._failure: LogError | None = None
-        self._ends: dict[tuple[str, int], EpochOffset] = {}  # by topic id and partition
+        self._ends: dict[tuple[str, str, int], EpochOffset] = {}  # by `_log_id`
 
     async def append(
         self, topic: str, partition: int, records: Sequence[NewRecord], *, topic_id: str = ""
@@ -543,8 +543,8 @@ class MemoryWriter:
             epoch = self._cluster.epoch_at(append[:2], offsets[-1])
             self._ends[self._log_id(append)] = EpochOffset(offsets[-1] + 1, epoch)
 
-    def _log_id(self, append: Append) -> tuple[str, int]:
-        return self._cluster.topic_id(append.topic), append.partition
+    def _log_id(self, append: Append) -> tuple[str, str, int]:
+        return append.topic, self._cluster.topic_id(append.topic), append.partition
 
     def _check_log(self, append: Append) -> None:
         """Fail for good if a partition is no longer the one that was written to."""

@@ -323,3 +323,10 @@ async def test_groups_keep_their_place_across_a_takeover(regions, is_ambiguous):
     assert regions.west.group_offsets == {"stopped": {COPY: 2}, "busy": {COPY: 2}}
     assert unread(regions, group="busy").startswith("c d")
     assert (await regions.ask(regions.target, "/mirror/failover", {"group": "stopped"}))["moved"]
+
+
+async def test_a_misspelt_exception_to_a_pattern_names_the_likely_topic(pair):
+    pair.east.create(TopicSpec("history", 1))
+    await pair.mirror("", "*")
+    await pair.mirror("", "hist0ry", transactions=False)
+    assert "did you mean history, which is mirrored without" in pair.row("hist0ry")["reason"]

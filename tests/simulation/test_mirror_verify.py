@@ -30,9 +30,10 @@ async def test_patterns_are_expanded_and_unknown_topics_refused(copying):
     assert (await verified(copying))["records"] == 2
     plan = await copying.target.verification_plan("east", "orders")
     assert {row["to_offset"] for row in plan["ranges"]} == {0, 2}
-    for source, topic in (("eats", "orders"), ("east", "order"), ("east", "*")):
+    for source, topic in (("eats", "orders"), ("east", "order"), ("east", "x*")):
         with pytest.raises(InvalidChangeError, match="no such mirror"):
             await verified(copying, topic, source)
+    assert (await verified(copying, "*"))["records"] == 3
     await copying.target.rule_store.save([Rule("east", "*")])
     await copying.link_for(2)
     assert (await verified(copying, "*"))["records"] == 3

@@ -1,9 +1,19 @@
-"""A source whose topics have no ids, as before Kafka 2.8."""
+"""Clusters whose topics have no ids, as before Kafka 2.8."""
 
 import pytest
 
 from connectors.topic_ids import NO_TOPIC_ID
-from tests.harness.simulated.mirror_regions import SOURCE
+from streams.mirror.groups.homes import Home
+from tests.harness.simulated.mirror_commands import (
+    mirrored,
+    promote,
+    reverse,
+    translated,
+    verdict,
+    verify,
+)
+from tests.harness.simulated.mirror_regions import COPY, SOURCE
+from tests.harness.waiting import pause_s
 
 
 @pytest.fixture
@@ -40,17 +50,97 @@ async def test_a_recreated_topic_stops_until_an_operator_decides(old, at, copied
     old.write("z")
     assert (await old.verdict())[0] == "up"
     assert old.copied() == f"a b c {copied}"
+    report = await verify(old)
+    assert (report["different"], report["records"]) == ([], len(copied.split()))
 
 
-async def test_an_id_from_an_upgrade_is_adopted(old):
+@pytest.mark.parametrize("words", ["v w x y", "v"])
+async def test_no_offset_of_a_new_topic_is_translated_by_the_old_map(old, words):
+    async def synced():
+        await pause_s(15)
+        (group,) = await old.target.group_sync.rows()
+        return group["partitions"][0]
+
+    await replace_topic(old, words)
+    assert (await old.verdict())[0] == "stopped"
+    old.east.group_offsets["billing"] = {SOURCE: 1}
+    for node in (old.source, old.target):
+        node.homes.learn(Home("billing", "east"))
+    assert (await synced())["target_offset"] is None
+
+    old.write("skipped skipped skipped")
+    await old.resume("latest")
+    old.write("read unread")
+    assert (await synced())["target_offset"] == 0
+    old.east.group_offsets["billing"] = {SOURCE: old.east.bounds(SOURCE).high_watermark - 1}
+    assert old.read(old.west, COPY, (await synced())["committed"]) == "unread"
+    assert (await verify(old))["different"] == []
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_an_id_from_an_upgrade_is_adopted(old, is_restarted):
     del old.east.topic_id
-    await old.restart()
+    if is_restarted:
+        await old.restart()
     old.write("d")
     assert await old.verdict() == ("up", "")
     assert old.copied() == "a b c d"
+    assert (await verify(old))["records"] == 4
 
 
 async def test_an_id_of_another_topic_is_not(old):
     del old.east.topic_id
     await replace_topic(old, "v w x y")
     assert await old.verdict() == ("stopped", "TopicRecreated")
+
+
+def set_ids(cluster, *, has_ids):
+    cluster.topic_id = lambda _topic: NO_TOPIC_ID
+    if has_ids:
+        del cluster.topic_id
+
+
+@pytest.mark.parametrize("transactions", [False, True])
+@pytest.mark.parametrize("is_restarted", [False, True])
+@pytest.mark.parametrize("gains", [False, True])
+async def test_a_target_gains_or_loses_ids(pair, gains, is_restarted, transactions):
+    set_ids(pair.west, has_ids=not gains)
+    await pair.mirror("a b c", transactions=transactions)
+    set_ids(pair.west, has_ids=gains)
+    if is_restarted:
+        await pair.restart()
+    pair.write("d")
+    assert await pair.verdict() == ("up", "")
+    await pair.restart()
+    assert await pair.verdict() == ("up", "")
+    assert pair.copied() == "a b c d"
+    assert (await verify(pair))["records"] == 4
+    assert pair.read(pair.west, COPY, (await translated(pair, 1))["translated"]) == "b c d"
+
+
+@pytest.mark.parametrize("is_adopted", [False, True])
+async def test_a_mirror_topic_is_recreated_after_the_upgrade(pair, is_adopted):
+    set_ids(pair.west, has_ids=False)
+    await pair.mirror("a b c")
+    set_ids(pair.west, has_ids=True)
+    if is_adopted:
+        await pair.settled()
+    pair.west.recreate(COPY[0])
+    if not is_adopted:
+        assert await pair.verdict() == ("stopped", "TargetTruncated")
+        await pair.resume("earliest")
+    assert await pair.verdict() == ("up", "")
+    assert pair.copied() == "a b c"
+
+
+@pytest.mark.parametrize("upgraded", ["east", "west"])
+async def test_a_failback_after_an_upgrade(regions, upgraded):
+    set_ids(regions.kafka[upgraded], has_ids=False)
+    await mirrored(regions, "a b")
+    assert (await promote(regions))["promoted"]
+    set_ids(regions.kafka[upgraded], has_ids=True)
+    await regions.restart()
+    regions.produce(regions.west, "c")
+    await pause_s(15)
+    await reverse(regions)
+    assert (verdict(regions.source), regions.read(regions.east)) == (("up",), "a b c")

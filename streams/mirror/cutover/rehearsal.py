@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.log import TopicPartition
+from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.groups.rounds import check_each
@@ -152,7 +153,10 @@ class Rehearsal:
     async def _count_lost(self, end: Json) -> None:
         tp, stable = (end["topic"], end["partition"]), end["last_stable_offset"]
         position = self._positions.get(tp) or Position(0, end["topic_id"], "")
-        if position.topic_id == end["topic_id"] and position.offset <= end["high_watermark"]:
+        if (
+            may_be_same(position.topic_id, end["topic_id"])
+            and position.offset <= end["high_watermark"]
+        ):
             committed = await self._count(self._source, LogRange(*tp, position.offset, stable))
             self._lost[tp] = committed + end["high_watermark"] - stable
 

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
 from connectors.record_batch import read_header
+from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError, ResidencyError
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.model.origin import Origin
@@ -160,7 +161,8 @@ class Reverser:
             return ReversalPlan(rule, None, [])
         home = described(descriptions, topic)
         handovers = [Handover(*row) for row in reply["partitions"]]
-        if {handover.home_id for handover in handovers} - {""} != {home.info.topic_id}:
+        home_ids = {handover.home_id for handover in handovers} - {""}
+        if {may_be_same(home_id, home.info.topic_id) for home_id in home_ids} != {True}:
             raise _unrelated(
                 topic, f"{source} has no position for it: one of the two was recreated"
             )

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from connectors.log import Log, TopicDescription, TopicPartition
+from connectors.topic_ids import may_be_same
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Cause
 from streams.mirror.positions.overruns import read_loss
@@ -33,9 +34,10 @@ async def verification_plan(
         LogError: Kafka is away.
     """
     source_rules = rules.of(source)
-    if rule_for(source_rules, pattern) is None:
-        rules.get(source, pattern)  # refuses, and names what is mirrored
     selected = selection(source_rules, pattern)
+    is_wider = any(selected.matches(rule.topic) for rule in source_rules)
+    if rule_for(source_rules, pattern) is None and not is_wider:
+        rules.get(source, pattern)  # refuses, and names what is mirrored
     ours = [
         (tp, status, rule)
         for (region, tp), status in statuses.items()
@@ -43,7 +45,9 @@ async def verification_plan(
     ]
     targets = sorted({status.target for _, status, _ in ours})
     described = await log_.inspect_topics(targets) if targets else {}
-    target_ids = {t.info.topic_id for t in described.values() if isinstance(t, TopicDescription)}
+    target_ids = {
+        n: t.info.topic_id for n, t in described.items() if isinstance(t, TopicDescription)
+    }
     plan: dict[str, list[Json]] = {"ranges": [], "partitions": []}
     # Once for each slot: it waits for the transaction in flight, and a backlog always has one.
     store = stores.of(source)
@@ -58,7 +62,9 @@ async def verification_plan(
         }
         store, slot = stores.of(source), store.duty.slot_of(tp[1])
         position = (store.claimed(slot) or await store.claim(slot)).positions.get(tp)
-        if position is None or position.target_id not in target_ids:
+        if position is None or not may_be_same(
+            position.target_id, target_ids.get(status.target, "")
+        ):
             plan["partitions"].append(names | progress | {"copied_to": None, "topic_id": None})
             continue
         ranges = await equal_ranges(log_, store, tp, status.target)

@@ -12,6 +12,7 @@ from typing import Final
 import structlog
 
 from connectors.log import Log, PartitionOffsets, TopicDescription
+from connectors.topic_ids import may_be_same
 from streams.kafka_access import group_of, sources_of_group
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import now_s
@@ -50,7 +51,7 @@ class LostTopics:
             if not isinstance(description, TopicDescription):
                 continue
             mark = marks.get(name, (origin, name))
-            if mark is not None and mark.target_id == description.info.topic_id:
+            if mark is not None and may_be_same(mark.target_id, description.info.topic_id):
                 lost.add(name)
             elif may_begin:
                 partitions[name] = [(name, n) for n in range(description.info.partition_count)]

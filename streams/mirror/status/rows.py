@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from difflib import get_close_matches
 
 from connectors.log import TopicPartition
 from streams.mirror.model import copy_status as status
@@ -206,6 +207,8 @@ def _why_no_topic(task: MirrorTask, rule: Rule) -> Verdict:
         f"{task.source} has {missing} yet, or its node may not read it",
         *(rule.pattern.hints() if rule.regex else [regex_hint(rule.topic)]),
     ]
+    if rule.pattern.is_name and (near := get_close_matches(rule.topic, task.topics, 1, 0.8)):
+        texts.append(f"did you mean {near[0]}, which is mirrored without this rule's options?")
     if left_out := [*filter(rule.pattern.matches, (*listing.left_out, *task.left_out))]:
         texts.append(f"left out because they are named like mirror topics: {', '.join(left_out)}")
     state = status.PAUSED if rule.paused else status.WAITING
