@@ -11,17 +11,18 @@ from typing import Any
 
 import pytest
 import yaml
+from docker.utils.build import PatternMatcher
 
 from dwcp.config.region import load_config
 from tests.harness.containers.engine import compose_command
-from tests.harness.repository import ROOT, committed_files, name_of
+from tests.harness.repository import ROOT, committed_files, name_of, shipped_files
 
 DOCKER = ROOT / "docker"
 COMPOSE = DOCKER / "compose.yaml"
 REGIONS = sorted(path.stem for path in (DOCKER / "regions").glob("*.yaml"))
-DOCKERFILES = sorted(DOCKER.rglob("Dockerfile"))
+DOCKERFILES = [ROOT / "Dockerfile", DOCKER / "kafka/Dockerfile"]
 SCRIPTS = sorted(DOCKER.rglob("*.sh"))
-MADE = {"wheels", "root.tar"}  # by tests.harness.containers.images, and never committed
+MADE = {"root.tar"}  # by tests.harness.containers.images, and never committed
 INSTRUCTIONS = {
     *("ARG", "FROM", "COPY", "ADD", "RUN", "USER", "WORKDIR", "ENV", "EXPOSE", "VOLUME"),
     *("ENTRYPOINT", "CMD", "LABEL"),
@@ -52,7 +53,6 @@ def test_every_file_is_looked_at_here() -> None:
     }
 
     assert others == {
-        "docker/.dockerignore",
         "docker/README.md",  # tests/repository reads documents
         "docker/kafka/.dockerignore",
         "docker/kafka/log4j2.properties",
@@ -69,10 +69,19 @@ def test_a_dockerfile_is_well_formed(path: Path) -> None:
     for name, rest in steps:
         if name in ("ENTRYPOINT", "CMD", "VOLUME"):
             assert isinstance(json.loads(rest), list), f"{name}: the form without a shell"
-        if name in ("COPY", "ADD") and not rest.startswith("--from"):
+        if name in ("COPY", "ADD") and not rest.startswith(("--from", ". ")):
             for source in rest.split()[:-1]:
                 assert source in MADE or (path.parent / source).exists(), source
                 assert f"!{source}" in (path.parent / ".dockerignore").read_text().split()
+
+
+def test_the_build_context_has_what_the_wheel_needs_and_nothing_of_the_host():
+    is_ignored = PatternMatcher((ROOT / ".dockerignore").read_text().splitlines()).matches
+    needed = ["pyproject.toml", "hatch_build.py", "requirements.lock", "README.md", "LICENSE"]
+    private = ["certs/ca.key", "mm2.properties", ".venv/bin/python", "connectors/kernel/old.so"]
+
+    assert not [*filter(is_ignored, [*needed, *map(name_of, shipped_files())])]
+    assert [*filter(is_ignored, private)] == private
 
 
 def instructions(path: Path) -> list[tuple[str, str]]:

@@ -55,13 +55,9 @@ def build_kafka(address: str) -> str:
 def build_node(address: str) -> str:
     """Build a node's image and return its name."""
     base = _python_base(address)
-    wheels = DOCKER / "wheels"
-    shutil.rmtree(wheels, ignore_errors=True)
-    make = [sys.executable, "-m", "pip", "wheel", "--quiet", "--wheel-dir", str(wheels)]
-    make += ["-c", str(ROOT / "requirements.lock"), str(ROOT)]
-    subprocess.run(make, check=True)
-    docker(address, "build", "--build-arg", f"BASE={base}", "--tag", NODE_IMAGE, str(DOCKER))
-    shutil.rmtree(wheels)
+    # An engine without iptables gives containers no route to the package indexes.
+    options = ["--network=host", f"--build-arg=BASE={base}", f"--tag={NODE_IMAGE}"]
+    docker(address, "build", *options, str(ROOT))
     return NODE_IMAGE
 
 
@@ -114,11 +110,11 @@ def _python_base(address: str) -> str:
 def _debootstrapped(address: str) -> str:
     if has_image(address, BASE_IMAGE):
         return BASE_IMAGE
-    if sys.version_info[:2] != (3, 11) or shutil.which("debootstrap") is None:
-        sys.exit("a base without a registry takes Python 3.11 (bookworm's own) and debootstrap")
+    if shutil.which("debootstrap") is None:
+        sys.exit("a base without a registry takes debootstrap")
     with tempfile.TemporaryDirectory(prefix="dwcp-base-") as name:
         root = Path(name) / "root"
-        packages = "--include=python3,python3-venv,ca-certificates"
+        packages = "--include=python3,python3-venv,libpython3-dev,ca-certificates"
         make = ["debootstrap", "--variant=minbase", packages, "bookworm", str(root)]
         subprocess.run(make, check=True, stdout=sys.stderr)
         archive = Path(name) / "root.tar"
