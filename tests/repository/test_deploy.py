@@ -4,48 +4,34 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
-from typing import Any
 
-import kubernetes_validate
+import click
 import pytest
-import yaml
 
-from dwcp.config.region import load_config
+from dwcp.cli import main
 from tests.harness.repository import ROOT
 
 DEPLOY = ROOT / "deploy"
-MANIFESTS: list[Any] = list(yaml.safe_load_all((DEPLOY / "kubernetes/region.yaml").read_text()))
+UNITS = sorted(path.name for path in (DEPLOY / "systemd").iterdir())
 
 
-@pytest.mark.parametrize(
-    "manifest", MANIFESTS, ids=lambda one: f"{one['kind']}-{one['metadata']['name']}"
-)
-def test_kubernetes_knows_every_field(manifest: Any) -> None:
-    kubernetes_validate.validate(manifest, "1.31", strict=True)
+@pytest.mark.parametrize("name", UNITS)
+def test_dwcp_accepts_the_command_of_the_unit(name):
+    words = re.search(r"ExecStart=\S+ (.*)", (DEPLOY / "systemd" / name).read_text())[1].split()
+    command = main
+    while isinstance(command, click.Group):
+        command = command.get_command(click.Context(command), words.pop(0))
+
+    assert command.make_context("dwcp", words).params["log_json"]
 
 
-def test_each_node_makes_itself_a_configuration(tmp_path: Path) -> None:
-    """The container's command, with folders of our own and without starting a node."""
-    (tmp_path / "region.yaml").write_text(MANIFESTS[0]["data"]["region.yaml"])
-    (container,) = MANIFESTS[-1]["spec"]["template"]["spec"]["containers"]
-    made = tmp_path / "made.yaml"
-    script = container["args"][0].replace("/etc/dwcp", str(tmp_path))
-    script = re.sub("exec dwcp start.*", "", script.replace("/data/region.yaml", str(made)))
-    subprocess.run(
-        ["/bin/sh", "-euc", script], env={"POD": "dwcp-1", "PATH": "/usr/bin:/bin"}, check=True
-    )
-
-    config = load_config(made)
-    assert config.node_name == "dwcp-1"
-    assert config.web_url.endswith("//dwcp-1.dwcp-nodes:6066")
-
-
-def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", UNITS)
+def test_systemd_accepts_the_unit(tmp_path: Path, name: str) -> None:
     program = shutil.which("systemd-analyze")
     if program is None:
         pytest.skip("there is no systemd-analyze")
-    unit = tmp_path / "dwcp.service"
-    text = (DEPLOY / "systemd/dwcp.service").read_text()
+    unit = tmp_path / name
+    text = (DEPLOY / "systemd" / name).read_text()
     unit.write_text(text.replace("/usr/local/bin/dwcp", "/bin/true"))  # it has to be there
     found = subprocess.run([program, "verify", unit], capture_output=True, check=False)
 

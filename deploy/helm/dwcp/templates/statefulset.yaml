@@ -1,0 +1,104 @@
+{{- $secrets := append .Values.secrets .Values.link.secret | compact | uniq -}}
+# A StatefulSet for its stable names. It claims no volume: all data is in Kafka.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "dwcp.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ .Release.Name }}-nodes
+  replicas: {{ .Values.replicas }}
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "dwcp.labels" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "dwcp.labels" . | nindent 8 }}
+      annotations:
+        # The files are read only at the start, so a change must restart the pods.
+        checksum/config: {{ include (print .Template.BasePath "/config.yaml") . | sha256sum }}
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
+    spec:
+      {{- range $key := list "serviceAccountName" "imagePullSecrets" "nodeSelector" "tolerations" "affinity" }}
+      {{- with get $.Values $key }}
+      {{ $key }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
+      automountServiceAccountToken: false
+      enableServiceLinks: false # a Service's variables, such as WEB_PORT, would be read as settings
+      terminationGracePeriodSeconds: 60 # to hand the partitions over
+      securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- include "dwcp.labels" . | nindent 14 }}
+      containers:
+        - name: dwcp
+          image: {{ required "image: build it with `docker build`, push it, and give its name" .Values.image | quote }}
+          imagePullPolicy: {{ .Values.imagePullPolicy }}
+          command:
+            - /bin/sh
+            - -ec
+            - sed "s/@POD@/$POD/g" /etc/dwcp/config/node.yaml > /data/node.yaml; exec dwcp "$@"
+            - dwcp
+          args:
+            {{- if .Values.mirrorMaker.file }}
+            - mirror
+            - run
+            - /etc/dwcp/config/mirrormaker
+            - {{ print "--clusters=" .Values.mirrorMaker.target | quote }}
+            {{- else }}
+            - start
+            {{- end }}
+            - --config=/data/node.yaml
+            - --log-json
+            {{- with .Values.extraArgs }}{{ toYaml . | nindent 12 }}{{ end }}
+          env:
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            # For commands under `kubectl exec`: the node, and where `mirror run` notes its aliases.
+            - name: DWCP_URL
+              value: {{ include "dwcp.webScheme" . }}://127.0.0.1:{{ include "dwcp.webPort" . }}
+            - name: XDG_DATA_HOME
+              value: /data
+            {{- range list "DWCP_READ_TOKEN" "DWCP_WRITE_TOKEN" }}
+            - name: {{ . }}
+              valueFrom: {secretKeyRef: {name: {{ quote $.Values.tokenSecret }}, key: {{ . }}}}
+            {{- end }}
+            {{- with .Values.env }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
+          ports:
+            - {name: http, containerPort: {{ include "dwcp.webPort" . }}}
+            {{- if .Values.link.secret }}
+            - {name: link, containerPort: {{ include "dwcp.linkListen" . | splitList ":" | last }}}
+            {{- end }}
+          # Only readiness depends on Kafka once the pod runs: a restart would not end an outage.
+          startupProbe: {tcpSocket: {port: http}, periodSeconds: 5, failureThreshold: 120}
+          livenessProbe: {tcpSocket: {port: http}, periodSeconds: 20, timeoutSeconds: 5}
+          readinessProbe:
+            httpGet: {path: /ready, port: http, scheme: {{ include "dwcp.webScheme" . | upper }}}
+            timeoutSeconds: 5
+          terminationMessagePolicy: FallbackToLogsOnError
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /etc/dwcp/config, readOnly: true}
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            {{- range $index, $name := $secrets }}
+            - {name: secret-{{ $index }}, mountPath: /etc/dwcp/secrets/{{ $name }}, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: config, secret: {secretName: {{ .Release.Name }}-config, defaultMode: 0440}}
+        - {name: data, emptyDir: {}}
+        - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        {{- range $index, $name := $secrets }}
+        - {name: secret-{{ $index }}, secret: {secretName: {{ quote $name }}, defaultMode: 0440}}
+        {{- end }}

@@ -1,0 +1,12 @@
+# Example values for a region's nodes: helm install dwcp deploy/helm/dwcp --values deploy/helm/region.yaml
+image: dwcp-node
+config:
+  region: eu-west
+  kafka: {bootstrap: "kafka:9092"}
+  peers: {us-east: "dwcp.us-east.example:7400"}
+  gossip: {enabled: true}
+  state: {merged_topic: true}
+link: {secret: dwcp-link}
+resources: # for a million small entities
+  requests: {memory: 2Gi}
+  limits: {memory: 2Gi}
