@@ -75,6 +75,7 @@ class ReadinessRoute:
             return web.json_response({"views": views, "silent": silent})
         result = readiness(views, silent)
         lists = ("topics", "groups", "left_out", "left_out_groups")
+        result["omitted"] = {key: len(result[key][limit:]) for key in lists}
         return web.json_response(result | {key: result[key][:limit] for key in lists})
 
     async def _own_view(self) -> Json:

@@ -51,6 +51,10 @@ def _partitions(row: Row, source: Json, target: Json) -> Iterator[Json]:
             for end, by_partition in bounds.items()
             for name, field in (("start", "start_offset"), ("end", "high_watermark"))
         }
+        if None not in (offsets["source_start"], status["offset"], status["lag_records"]):
+            # The end that the lag was measured against; a busy partition has grown since.
+            offsets["source_end"] = status["offset"] + status["lag_records"]
+            offsets["source_start"] = min(offsets["source_start"], offsets["source_end"])
         yield {"partition": int(number), **status, **offsets}
 
 

@@ -110,6 +110,21 @@ async def test_details_join_all_nodes_and_a_silent_one_makes_them_unknown(region
     assert (await get_json(west.url, f"/mirror/history?{ORDERS}"))["lag_records"][-1] is None
 
 
+async def test_the_figures_of_a_busy_partition_add_up(regions):
+    for _ in range(5):
+        regions.write("orders", 0, 3)
+        detail = await get_json(regions.targets[0].url, f"/mirror/topic?{ORDERS}")
+        for row in detail["partitions"]:
+            assert row["source_end"] - row["offset"] == row["lag_records"]
+        await pause_s(0.7)
+
+
+async def test_a_shortened_list_says_how_much_it_omits(regions):
+    for limit, omitted in ((0, 1), (5, 0)):
+        readiness = await get_json(regions.source.url, f"/mirror/readiness?limit={limit}")
+        assert (readiness["omitted"]["topics"], readiness["omitted"]["groups"]) == (omitted,) * 2
+
+
 async def test_no_status_rows_are_built_each_second_without_a_viewer(monkeypatch):
     looks, builds, look = [], [], Console._look
     monkeypatch.setattr(Console, "_look", lambda console: looks.append(look(console)))

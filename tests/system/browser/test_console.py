@@ -1,5 +1,6 @@
 """A browser clicks through the console of two real regions, cuts their link and sees it heal."""
 
+import asyncio
 from pathlib import Path
 
 from dwcp.demo.steady import steady_load
@@ -59,3 +60,16 @@ async def test_pages_of_modules_that_are_off_are_not_offered() -> None:
             links = browser.driver.find_elements("css selector", "nav a")
             titles = [link.text for link in links]
     assert titles == ["DWCP", "Overview", "Topics", "Consumer groups", "Events"]
+
+
+async def test_commands_in_messages_become_code_and_names_keep_their_backticks():
+    script = """return import("/console/files/kit.js").then(({ prose }) =>
+        prose(arguments[0]).map((part) => (part.type ? [part.type, part.props.children] : part)))"""
+    node = WebNode(MemoryRegion("east"))
+    node.add_console(status(0, 0, other={"links_out": []}), {})
+    async with node:
+        with chromium(node.url) as browser:
+            await browser.open("events")
+            message = "<b>a`b`: run `dwcp mirror failover 'a`b`'`."
+            parts = await asyncio.to_thread(browser.driver.execute_script, script, message)
+    assert parts == ["<b>a`b`: run ", ["code", "dwcp mirror failover 'a`b`'"], "."]

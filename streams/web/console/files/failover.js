@@ -1,5 +1,5 @@
 // Moves a consumer group to this region. The button that does so appears only after a dry run.
-import { Action, Command, count, html, plural, post, useState } from "./kit.js";
+import { Action, Command, count, html, plural, post, prose, useState } from "./kit.js";
 import { State, Warnings } from "./mirror.js";
 
 const LINES_SHOWN = 12;
@@ -28,7 +28,7 @@ function Report({ report }) {
   );
   return html`<div role="status" class="stack wraps">
     <p><${State} state=${text} level=${level} /></p>
-    ${limited(report.problems).map((line) => html`<p class="bad">${line}</p>`)}
+    ${limited(report.problems).map((line) => html`<p class="bad">${prose(line)}</p>`)}
     <${Warnings} texts=${limited(report.warnings)} />
     ${limited(lagging).map((line) => html`<p class="note">${line}</p>`)}
   </div>`;

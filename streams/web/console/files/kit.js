@@ -170,6 +170,13 @@ export function stateText(link, nowMs) {
 
 // ---- pieces ----
 
+// A backtick inside a word, or inside a command's shell quotes, belongs to a user's name.
+const CODE_SPAN = /(?<![^\s(])`((?:'[^']*'|"[^"]*"|[^`'"])+)`(?!\w)/;
+
+/** A node's message, with its `commands` set as code. */
+export const prose = (text) =>
+  text && text.split(CODE_SPAN).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
 export const Empty = ({ title, children }) =>
   html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
 
@@ -215,7 +222,7 @@ function EventLine({ event, number }) {
       <b>
         ${number ? html`<i class="ball">${number}</i>` : html`<${Mark} state=${event.level} />${place}`}
         ${" "}${event.title}.
-      </b>${" "}${event.text}
+      </b>${" "}${prose(event.text)}
     </div>
   </li>`;
 }
@@ -240,7 +247,7 @@ export function Action({ label, run, kind = "", disabled = false }) {
   }
   return html`<span class="action">
     <button type="button" class=${kind} disabled=${disabled || isBusy} onClick=${press}>${label}</button>
-    ${error && html`<span role="alert" class="bad">${error}</span>`}
+    ${error && html`<span role="alert" class="bad">${prose(error)}</span>`}
   </span>`;
 }
 

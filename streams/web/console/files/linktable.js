@@ -7,6 +7,7 @@ import {
   LinkName,
   Mark,
   mbit,
+  prose,
   savedShare,
   share,
   span,
@@ -48,7 +49,7 @@ const Row = ({ link, most, nowMs }) => html`<tr class=${link.state === "down" ? 
     <span class="state ${tone(link.state)}">
       <${Mark} state=${link.state} /> ${stateText(link, nowMs)}
     </span>${" "}
-    <span class="note">${link.reason}</span>
+    <span class="note">${prose(link.reason)}</span>
   </td>
   <td class="number">${span(behind(link))}<span class="phone"> lag</span></td>
   <td class="number less">${count(link.behind_records)}</td>

@@ -1,5 +1,5 @@
 // What the mirror's pages share: addresses, and how states and unknown figures are worded.
-import { count, html, Mark, span, tone, useLive } from "./kit.js";
+import { count, html, Mark, prose, span, tone, useLive } from "./kit.js";
 
 export const POLL_MS = 2000;
 export const UNHEARD_S = 7; // from here on, a node no longer trusts what the source last said
@@ -56,4 +56,4 @@ export function InRegion({ overview, region, href, children }) {
 }
 
 export const Warnings = ({ texts = [] }) =>
-  texts.map((text) => html`<p key=${text} class="warn"><${Mark} state="warning" /> ${text}</p>`);
+  texts.map((text) => html`<p key=${text} class="warn"><${Mark} state="warning" /> ${prose(text)}</p>`);

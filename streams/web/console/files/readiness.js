@@ -1,5 +1,5 @@
 // The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
-import { count, html, plural, span } from "./kit.js";
+import { count, html, plural, prose, span } from "./kit.js";
 import { age, briefly, groupHref, known, partialSum, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
 
 export const ROWS_SHOWN = 5;
@@ -32,14 +32,14 @@ export function Explanation({ readiness: { verdict, directions, topics, groups, 
       ? `Losing a region now would cost the last ${span(seconds)} of its mirrored topics.`
       : "Every mirror topic is caught up.";
   }
-  if (lacking && !lacking.is_copy) return html`<a href="#/topics">${lacking.topic}</a> is left out: ${lacking.reason}.`;
+  if (lacking && !lacking.is_copy) return html`<a href="#/topics">${lacking.topic}</a> is left out: ${prose(lacking.reason)}.`;
   const [topic] = topics;
   if (["at risk", "unknown"].includes(topic?.verdict))
     return html`<a href=${topicHref(topic)}>${topic.topic}</a> is ${topic.state}${
-      briefly(topic.reason) && `: ${briefly(topic.reason)}`
+      briefly(topic.reason) && prose(`: ${briefly(topic.reason)}`)
     }.`;
   const standby = groups[0]?.standbys.find((one) => one.reason);
-  if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${standby.reason}.`;
+  if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${prose(standby.reason)}.`;
   return "Topics and groups that only it knows of are not counted.";
 }
 
@@ -112,11 +112,14 @@ export const Standbys = ({ group, withReasons = false }) =>
   group.standbys.map(
     ({ region, move, reason }) => html`<div key=${region}>
       <${State} state=${move} />${region && html` <i class="note whole">to ${region}</i>`}
-      ${withReasons && reason && html`<span class="note">${reason}</span>`}
+      ${withReasons && reason && html`<span class="note">${prose(reason)}</span>`}
     </div>`,
   );
 
-export function Readiness({ readiness: { directions, topics, groups, silent } }) {
+const More = ({ number, noun, href }) =>
+  number > 0 && html`<p class="note"><a href=${href}>${plural(number, `more ${noun}`)}</a></p>`;
+
+export function Readiness({ readiness: { directions, topics, groups, silent, omitted } }) {
   return html`<section class="readiness">
     <h2>What do I lose if a region goes now?</h2>
     <table class="list">
@@ -134,8 +137,14 @@ export function Readiness({ readiness: { directions, topics, groups, silent } })
       Only topics that a rule selects count. After a sudden loss, a running group reads its last seconds again.
     </p>
     <div class="columns">
-      <div>${topics.length > 0 && html`<${Topics} topics=${topics} />`}</div>
-      <div><${Groups} groups=${groups} /></div>
+      <div>
+        ${topics.length > 0 && html`<${Topics} topics=${topics} />`}
+        <${More} number=${omitted.topics} noun="topic" href="#/topics" />
+      </div>
+      <div>
+        <${Groups} groups=${groups} />
+        <${More} number=${omitted.groups} noun="group" href="#/groups" />
+      </div>
     </div>
   </section>`;
 }

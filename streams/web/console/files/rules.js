@@ -1,5 +1,5 @@
 // The rules of this region: which topics it mirrors, and which groups have their offsets synced.
-import { Confirm, html, post, useState } from "./kit.js";
+import { Confirm, html, post, prose, useState } from "./kit.js";
 import { State, Warnings } from "./mirror.js";
 import { contains, Table } from "./table.js";
 
@@ -38,7 +38,7 @@ function RuleForm({ title, path, label, describe, onClose, children }) {
       <button class="main" disabled=${answer.isBusy}>${label}</button>
       <button type="button" onClick=${onClose}>Close</button>
     </p>
-    ${answer.error && html`<p role="alert" class="bad">${answer.error}</p>`}
+    ${answer.error && html`<p role="alert" class="bad">${prose(answer.error)}</p>`}
     ${answer.data && html`<p role="status">${describe(answer.data)}</p><${Warnings} texts=${answer.data.warnings} />`}
   </form>`;
 }
@@ -113,11 +113,13 @@ const options = (rule) =>
     .filter(Boolean)
     .join(", ");
 
+const REASON = { title: "Reason", kind: "below reasons", value: (row) => row.reason, cell: (row) => prose(row.reason) };
+
 function LeftOut({ columns, rows, nameOf, search }) {
   if (!rows.length) return null;
   return html`<section class="group">
     <h2>Selected, but left out</h2>
-    <${Table} columns=${[...columns, text("Reason", (row) => row.reason, "below reasons")]} keyOf=${nameOf}
+    <${Table} columns=${[...columns, REASON]} keyOf=${nameOf}
       search=${search} rows=${rows.filter((row) => contains(search, nameOf(row)))} />
   </section>`;
 }

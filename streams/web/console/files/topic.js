@@ -10,6 +10,7 @@ import {
   html,
   plural,
   post,
+  prose,
   span,
   Switch,
   useLive,
@@ -61,7 +62,7 @@ const PARTITION_COLUMNS = [
     title: "State",
     kind: "below",
     value: (row) => row.state,
-    cell: (row) => html`<${TopicState} topic=${row} /> <span class="note">${briefly(row.reason)}</span>`,
+    cell: (row) => html`<${TopicState} topic=${row} /> <span class="note">${prose(briefly(row.reason))}</span>`,
   },
   { ...number("Source offsets", "source_end"), cell: (row) => offsets(row.source_start, row.source_end) },
   number("Mirrored up to", "offset"),
@@ -187,7 +188,7 @@ export function Topic({ overview, place }) {
   const { data: topic, error } = useCurrent(`/mirror/topic?${query}`);
   const [notes, setNotes] = useState([]);
   const back = html`<p class="note"><a href="#/topics">Topics</a> / ${place.from} → ${place.to}</p>`;
-  if (!topic) return html`${back}<h1>${place.topic}</h1><p class="verdict">${error || "Loading …"}</p>`;
+  if (!topic) return html`${back}<h1>${place.topic}</h1><p class="verdict">${prose(error) || "Loading …"}</p>`;
   const change = async (action, fields) => {
     const answer = await post(`/mirror/${action}`, { ...place, ...fields });
     setNotes(answer.data?.warnings ?? []);
@@ -204,7 +205,7 @@ export function Topic({ overview, place }) {
         <h1>${topic.topic}</h1>
         <p class="verdict">
           <${TopicState} topic=${topic} />, lag ${partialSum(topic.lag_records, topic.known_lag_records)}
-          ${topic.lag_s > 0 && ` (${span(topic.lag_s)})`}${hasReason && `. ${briefly(topic.reason)}.`}
+          ${topic.lag_s > 0 && ` (${span(topic.lag_s)})`}${hasReason && prose(`. ${briefly(topic.reason)}.`)}
         </p>
         <${Warnings} texts=${[...topic.warnings.slice(0, NUMBERS_SHOWN), ...notes]} />
       </div>
@@ -227,6 +228,7 @@ export function Topic({ overview, place }) {
         <section class="group">
           <h2>${plural(topic.partition_count, "partition")}</h2>
           <${Table} columns=${PARTITION_COLUMNS} rows=${troubledFirst(topic.partitions)} keyOf=${(row) => row.partition} />
+          <p class="note">A mirror topic has offsets of its own, and its commit markers take some.</p>
         </section>
         <section class="group"><h2>Settings that differ</h2><${Settings} topic=${topic} /></section>`
     }`;

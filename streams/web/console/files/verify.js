@@ -1,5 +1,5 @@
 // Compares a topic with its mirror topic range by range, by the routes of `dwcp mirror verify`.
-import { count, get, html, plural, useEffect, useRef, useState } from "./kit.js";
+import { count, get, html, plural, prose, useEffect, useRef, useState } from "./kit.js";
 import { State } from "./mirror.js";
 
 const STALLED = ["stopped", "down", "waiting"];
@@ -103,6 +103,6 @@ export function Verify({ topic }) {
           : html`<button onClick=${start}>Verify</button>`
       }
     </p>
-    ${error && html`<p role="alert" class="bad">${error}</p>`}
+    ${error && html`<p role="alert" class="bad">${prose(error)}</p>`}
     ${result && html`<${Result} result=${result} />`}`;
 }

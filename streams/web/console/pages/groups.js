@@ -17,6 +17,11 @@ const isHomeHeard = (group) =>
   group.seen_from.includes(group.home) || group.standbys.some((one) => one.move !== "unknown");
 const members = (group) => (isHomeHeard(group) ? group.members_in.join(", ") || "none" : known(null));
 
+const LagNote = () => html`<p class="note">
+  Lag counts offsets, as Kafka's tools do. A mirror topic's commit markers take offsets too, so the same unread
+  records can show a higher lag there.
+</p>`;
+
 function columns(groups, lags) {
   const byPlace = new Map(lags.map((one) => [`${one.region} ${one.group}`, one.lag]));
   const lagColumn = (region) => {
@@ -60,7 +65,7 @@ function List({ overview, readiness: { groups, unmatched, left_out_groups: leftO
     ${
       groups.length
         ? html`<${Table} columns=${columns(groups, lags?.lags ?? [])} rows=${rows} search=${search}
-            keyOf=${(row) => `${row.home} ${row.group}`} />`
+            keyOf=${(row) => `${row.home} ${row.group}`} /><${LagNote} />`
         : html`<${Empty} title="No consumer groups are synced yet">
             Add a group to keep its committed offsets translated in the other regions, ready for a failover.
           <//>`
@@ -91,7 +96,7 @@ function Offsets({ name, group }) {
       </section>`;
     })}
   </div>
-  <p class="note">Lag counts offsets. In a mirror topic that includes transaction markers.</p>`;
+  <${LagNote} />`;
 }
 
 function One({ overview, readiness, name }) {

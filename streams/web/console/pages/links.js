@@ -14,6 +14,7 @@ import {
   mbit,
   plural,
   post,
+  prose,
   savedShare,
   span,
   stateText,
@@ -169,7 +170,7 @@ function answers(link, retentionS) {
     : "";
   if (link.state === "down")
     return [
-      ["Why?", link.reason || `${link.to} does not answer.`],
+      ["Why?", prose(link.reason) || `${link.to} does not answer.`],
       [
         "Is anything lost?",
         link.behind_records

@@ -8,6 +8,7 @@ import {
   Mark,
   mbit,
   plural,
+  prose,
   span,
   stateText,
   tone,
@@ -42,16 +43,16 @@ function Sentence({ overview: { links, contradictions, routes, has_state: hasSta
       confirm with <code>dwcp state verify</code>, and keep <code>dwcp support</code> of both.`;
   if (!worst)
     return html`Name other regions under <code>peers</code> in the configuration, and they appear here.`;
-  if (!hasState) return worst.reason;
+  if (!hasState) return prose(worst.reason);
   const [missing] = missingOrigins({ routes });
-  if (worst.state === "up" && missing) return `${missing.reason}.`;
+  if (worst.state === "up" && missing) return prose(`${missing.reason}.`);
   const forwardedS = (routes ?? []).filter((route) => !route.is_peer).map((route) => route.staleness_s);
   if (worst.state === "up")
     return `State replication lags by at most ${span(Math.max(...forwardedS, ...links.map(behind)))}.`;
   const ends = html`<${LinkName} link=${worst} />`;
   const records = plural(worst.behind_records, "record");
   if (worst.state === "catching up" && worst.reason)
-    return html`${ends}: ${worst.reason}, and shows what is ${span(behind(worst))} old.`;
+    return html`${ends}: ${prose(worst.reason)}, and shows what is ${span(behind(worst))} old.`;
   if (worst.state !== "down")
     return html`${ends}: state lag ${records}, or ${span(behind(worst))}.`;
   return html`${ends}: ${stateText(worst, nowMs).toLowerCase()}, state lag ${records}. They

@@ -1,5 +1,5 @@
 // All mirrored topics, the worst first; or one of them: #/topics/<from>/<to>/<topic>.
-import { count, Empty, html, plural, useLive, useState } from "../files/kit.js";
+import { count, Empty, html, plural, prose, useLive, useState } from "../files/kit.js";
 import { age, briefly, known, partialSum, POLL_MS, TopicState, topicHref, useCurrent } from "../files/mirror.js";
 import { AddTopic, LeftOutTopics, TopicRules } from "../files/rules.js";
 import { contains, Search, Table } from "../files/table.js";
@@ -27,7 +27,7 @@ const COLUMNS = [
     title: "State",
     kind: "below reasons",
     value: (row) => row.rank,
-    cell: (row) => html`<${TopicState} topic=${row} /> <span class="note">${briefly(row.reason)}</span>`,
+    cell: (row) => html`<${TopicState} topic=${row} /> <span class="note">${prose(briefly(row.reason))}</span>`,
   },
   {
     title: "Partitions",
