@@ -12,20 +12,25 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import psutil
 
 from connectors.embedded.host import data_folder
 from dwcp.client.http import STATUS_S, get_json
 from dwcp.topology import MESH
-from schemas.errors import ConfigError, NodeError
+from schemas.errors import ConfigError, DwcpError, NodeError, PortInUseError
+
+if TYPE_CHECKING:
+    from dwcp.demo.cluster import ClusterSettings, DemoCluster
 
 READY_S: Final = 180.0
 STOP_S: Final = 60.0
 KAFKA_PORT: Final = 19_092  # of the first region, if it is free; 9092 is that of `dwcp kafka up`
 WEB_PORT: Final = 6066
+START_ATTEMPTS: Final = 3
 POLL_S: Final = 0.2
 _LAST_LINES: Final = 15
 
@@ -153,8 +158,28 @@ def _process(pid: int, folder: Path) -> psutil.Process | None:
     return process if is_ours else None
 
 
+async def start_cluster(settings: "ClusterSettings") -> "DemoCluster":
+    """Start regions, again on other ports if a program takes one before it is bound."""
+    from dwcp.demo.cluster import DemoCluster  # noqa: PLC0415 - not to look only
+
+    attempts_left = START_ATTEMPTS
+    while True:
+        cluster = DemoCluster(settings)
+        attempts_left -= 1
+        try:
+            await cluster.start()
+        except BaseException as error:
+            await cluster.stop()
+            if not (attempts_left and isinstance(error, PortInUseError)):
+                raise
+        else:
+            return cluster
+        # Random ones, because another `dwcp up` would try the same next ports.
+        settings = replace(settings, kafka_port=None, web_port=None)
+
+
 async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
-    from dwcp.demo.cluster import ClusterSettings, DemoCluster  # noqa: PLC0415 - not to look only
+    from dwcp.demo.cluster import ClusterSettings  # noqa: PLC0415 - not to look only
 
     task = asyncio.current_task()
     assert task is not None, "it runs in one"
@@ -165,20 +190,18 @@ async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
 
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop)
-    cluster = DemoCluster(
-        ClusterSettings(
-            regions,
-            folder,
-            kafka_port=KAFKA_PORT,
-            web_port=WEB_PORT,
-            topology=topology,
-            gossip=True,
-            node_config={"state": {"merged_topic": True}},
-        )
+    settings = ClusterSettings(
+        regions,
+        folder,
+        kafka_port=KAFKA_PORT,
+        web_port=WEB_PORT,
+        topology=topology,
+        gossip=True,
+        node_config={"state": {"merged_topic": True}},
     )
-    try:
-        with contextlib.suppress(asyncio.CancelledError):  # by `stop`, also while they start
-            await cluster.start()
+    with contextlib.suppress(asyncio.CancelledError):  # by `stop`, also while they start
+        cluster = await start_cluster(settings)
+        try:
             await cluster.wait_for_routes()
             ready = [
                 {
@@ -195,9 +218,12 @@ async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
             )
             written.replace(folder / "regions.json")
             await asyncio.Event().wait()
-    finally:
-        await cluster.stop()
+        finally:
+            await cluster.stop()
 
 
 if __name__ == "__main__":
-    asyncio.run(_run(Path(sys.argv[1]), sys.argv[2], sys.argv[3:]))
+    try:
+        asyncio.run(_run(Path(sys.argv[1]), sys.argv[2], sys.argv[3:]))
+    except DwcpError as failure:
+        sys.exit(str(failure))

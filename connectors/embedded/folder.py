@@ -18,11 +18,12 @@ from typing import Final, Self
 from connectors.embedded.host import port_in_use
 from connectors.embedded.locks import is_locked
 from connectors.embedded.settings import DATA_NAME, LOG_SETTINGS_NAME, PROPERTIES_NAME
-from schemas.errors import BrokerStartError, DiskSpaceError, KafkaServerError
+from schemas.errors import BrokerStartError, DiskSpaceError, KafkaServerError, PortInUseError
 
 _LAST_LINES: Final = 12
 _LINE_CHARS_MAX: Final = 240
 _TAIL_BYTES: Final = 16_384
+_STACK_FRAME: Final = re.compile(r"\s+(at |\.\.\. \d+ more)")
 _BIND_FAILED: Final = re.compile(r"failed to bind to \S+:(\d+)")
 
 
@@ -117,9 +118,12 @@ class BrokerFolder:
         Args:
             since_bytes: Where in Kafka's log to begin; ignored if it was rotated since.
         """
+        return "\n".join(line[:_LINE_CHARS_MAX] for line in self._lines(since_bytes)[-_LAST_LINES:])
+
+    def _lines(self, since_bytes: int) -> list[str]:
         start = since_bytes if since_bytes <= self.log_size_bytes() else 0
         lines = _tail(self.console_path, 0) + _tail(self.server_log_path, start)
-        return "\n".join(line[:_LINE_CHARS_MAX] for line in lines[-_LAST_LINES:])
+        return [line for line in lines if not _STACK_FRAME.match(line)]
 
     def explain(self, what: str, since_bytes: int) -> KafkaServerError:
         """Say why a broker did not start, from its last words.
@@ -128,11 +132,17 @@ class BrokerFolder:
             what: What was seen from outside, such as `ended with exit code 1`.
             since_bytes: As for `last_words`.
         """
-        words = self.last_words(since_bytes)
-        if bound := _BIND_FAILED.search(words):
+        text = "\n".join(self._lines(since_bytes))
+        if bound := _BIND_FAILED.search(text):
             return port_in_use(int(bound[1]))
-        if "No space left on device" in words:
+        if "BindException: Address already in use" in text:  # the log does not always name the port
+            return PortInUseError(
+                f"another program took a port of the broker in {self.root} during its start: "
+                "start it again"
+            )
+        if "No space left on device" in text:
             return DiskSpaceError(f"the disk under {self.root} is full: make room and start again")
+        words = self.last_words(since_bytes)
         return BrokerStartError(f"the broker in {self.root} {what}; its log ends with:\n{words}")
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -58,6 +58,13 @@ class ClusterSettings:
     gossip: bool = False
 
 
+async def _start_all(starts: Iterable[Awaitable[None]]) -> None:
+    """Raise the first error only when all have ended, so that nothing starts after a `stop`."""
+    for error in await asyncio.gather(*starts, return_exceptions=True):
+        if error is not None:
+            raise error
+
+
 class DemoRegion:
     """One region's Kafka and nodes.
 
@@ -110,7 +117,7 @@ class DemoRegion:
 
     async def start_nodes(self) -> None:
         """Start all nodes."""
-        await asyncio.gather(*(self.start_node(number) for number in range(len(self.nodes))))
+        await _start_all(self.start_node(number) for number in range(len(self.nodes)))
 
     async def stop_node(self) -> None:
         """Stop all nodes in an orderly way."""
@@ -178,11 +185,11 @@ class DemoCluster:
         if not self._settings.is_plain:
             self._issue_certificates()
         await self._control.start()
-        await asyncio.gather(*(region.broker.start() for region in self.regions.values()))
+        await _start_all(region.broker.start() for region in self.regions.values())
         for left, right in linked_pairs(self._settings.topology, list(self.regions)):
             await self._join(self.regions[left], self.regions[right])
             await self._join(self.regions[right], self.regions[left])
-        await asyncio.gather(*(region.start_nodes() for region in self.regions.values()))
+        await _start_all(region.start_nodes() for region in self.regions.values())
 
     async def wait_for_routes(self, timeout_s: float = 15.0) -> None:
         """Give every region time to hear of every other one; status tells if one has not."""

@@ -13,7 +13,7 @@ from typing import Any
 
 from aiohttp import web
 
-from connectors.embedded.host import free_port
+from connectors.embedded.host import free_port, port_in_use
 from dwcp.demo.shaper import ShapedLink
 from streams.web.server.access import Access, AccessSettings, json_error
 
@@ -44,7 +44,10 @@ class LinkControl:
         app.router.add_post("/links", self._change)
         self._runner = web.AppRunner(app, access_log=None)
         await self._runner.setup()
-        await web.TCPSite(self._runner, "127.0.0.1", self._port).start()
+        try:
+            await web.TCPSite(self._runner, "127.0.0.1", self._port).start()
+        except OSError as error:
+            raise port_in_use(self._port) from error
 
     async def stop(self) -> None:
         """Stop listening."""

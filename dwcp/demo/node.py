@@ -13,11 +13,15 @@ import aiohttp
 
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.process import GuardedProcess
-from schemas.errors import NodeError
+from schemas.errors import NodeError, PortInUseError
 
 READY_S: Final = 180.0
 _POLL_S: Final = 0.1
 _LAST_LINES: Final = 15
+
+
+class NodePortInUseError(NodeError, PortInUseError):
+    """Another program has taken the node's web or link port."""
 
 
 class NodeProcess:
@@ -91,10 +95,11 @@ class NodeProcess:
         if self._is_profiled:
             command += ["--profile", str(self.profile_path)]
         with (self.folder / "node.log").open("ab") as log:
+            log_start = log.tell()
             self._process = await GuardedProcess.start(
                 command, stdout=log, stderr=subprocess.STDOUT, cwd=self.folder
             )
-        await self._wait_until_ready(self._process)
+        await self._wait_until_ready(self._process, log_start)
 
     async def stop(self) -> None:
         """Stop the process in an orderly way."""
@@ -120,15 +125,24 @@ class NodeProcess:
             "web": {**config.get("web", {}), "port": self.web_port},
         }
 
-    async def _wait_until_ready(self, process: GuardedProcess) -> None:
+    def _has_logged(self, words: bytes, log_start: int) -> bool:
+        with (self.folder / "node.log").open("rb") as log:
+            log.seek(log_start)
+            return words in b" ".join(log.read().split())  # errors are wrapped
+
+    async def _wait_until_ready(self, process: GuardedProcess, log_start: int) -> None:
         deadline = asyncio.get_running_loop().time() + READY_S
         async with aiohttp.ClientSession() as session:
             while asyncio.get_running_loop().time() < deadline:
                 if process.exit_code is not None:
-                    raise NodeError(f"the node {self.name} ended:\n{self.last_words()}")
-                with contextlib.suppress(aiohttp.ClientError, TimeoutError):
-                    async with session.get(f"{self.url}/ready") as answer:
-                        if answer.ok:
-                            return
+                    lost_port = self._has_logged(b"choose a free port", log_start)
+                    error_class = NodePortInUseError if lost_port else NodeError
+                    raise error_class(f"the node {self.name} ended:\n{self.last_words()}")
+                # Until then, whatever answers on the port may be another program.
+                if self._has_logged(b"joined", log_start):
+                    with contextlib.suppress(aiohttp.ClientError, TimeoutError):
+                        async with session.get(f"{self.url}/ready") as answer:
+                            if answer.ok:
+                                return
                 await asyncio.sleep(_POLL_S)
         raise NodeError(f"{self.name} did not answer in {READY_S:g} s:\n{self.last_words()}")

@@ -104,10 +104,11 @@ def test_a_failed_start_is_named_by_the_brokers_own_words(
 ) -> None:
     folder = BrokerFolder.at(tmp_path)
     folder.make()
-    folder.server_log_path.write_text(words)
+    folder.server_log_path.write_text(words + "\n\tat kafka.Kafka.main(Kafka.scala:97)" * 40)
     error = folder.explain("ended with exit code 1", 0)
 
     assert type(error) is kind
+    assert "Kafka.scala" not in str(error)
     assert ("9092" in str(error)) == (kind is PortInUseError)
 
 
