@@ -22,7 +22,7 @@ Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 URL: Final = "http://127.0.0.1:6066"
 CREDENTIALS: Final = ("token", "read_token", "write_token", "ca", "cert", "key")
 _PAIR: Final = frozenset({"read_token", "write_token"})
-_REGION_HELP: Final = "Instead of --url: a region that `dwcp up` started, or a saved node's name"
+_REGION_HELP: Final = "Instead of --url: a saved context, or a region that runs on this machine"
 
 
 def _local_nodes() -> list[tuple[str, str]]:
@@ -63,14 +63,24 @@ def named_url(region: str) -> str:
     return known[region]
 
 
-def default_urls() -> list[str]:
-    """Return the nodes that commands ask: the context's, or those that `dwcp up` started."""
+def urls_in_use() -> list[str]:
+    """Return the current context's node, or else those of `dwcp up` and `dwcp mirror run`."""
     from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
 
     contexts = Contexts()
     if contexts.current:
         return [contexts.get(contexts.current).url]
-    return [url for _, url in _local_nodes()] or [URL]
+    return [url for _, url in _local_nodes()]
+
+
+def default_urls() -> list[str]:
+    """Return the nodes that commands ask if none is named."""
+    return urls_in_use() or [URL]
+
+
+def first_url(urls: str | None) -> str | None:
+    """Return the first URL of DWCP_URL, which may list several for the status commands."""
+    return next(iter((urls or "").replace(",", " ").split()), urls)
 
 
 def node_options(add_url: Decorator, region_flag: str = "--region") -> Decorator:
@@ -79,7 +89,8 @@ def node_options(add_url: Decorator, region_flag: str = "--region") -> Decorator
     def decorate(command: Callable[..., R]) -> Callable[..., R]:
         @functools.wraps(command)
         def wrapped(*args: Any, node_region: str | None, url: str | None, **options: Any) -> R:
-            return command(*args, url=named_url(node_region) if node_region else url, **options)
+            url = named_url(node_region) if node_region else first_url(url)
+            return command(*args, url=url, **options)
 
         add_region = click.option(region_flag, "node_region", help=f"{_REGION_HELP}.")
         return add_url(add_region(wrapped))

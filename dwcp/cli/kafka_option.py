@@ -14,7 +14,14 @@ from urllib.parse import urlsplit
 
 import click
 
-from dwcp.cli.client import CREDENTIALS, credential_options, named_url, node_access
+from dwcp.cli.client import (
+    CREDENTIALS,
+    credential_options,
+    first_url,
+    named_url,
+    node_access,
+    urls_in_use,
+)
 from dwcp.cli.output import progress_console
 from schemas.errors import ConfigError
 from streams.federation.peers import check_address
@@ -65,7 +72,7 @@ def kafka_options(command: Callable[..., R], unless: str = "") -> Callable[..., 
     )(wrapped)
     text = (
         "Bootstrap servers. Default: those of the node in use (DWCP_URL, `dwcp context`, "
-        f"`dwcp up`), else {BOOTSTRAP}."
+        f"`dwcp up`, `dwcp mirror run`), else {BOOTSTRAP}."
     )
     return click.option("--bootstrap", help=text)(credential_options(wrapped))
 
@@ -77,15 +84,16 @@ def _in_use(region: str | None, credentials: dict[str, Any]) -> str | None:
     if region and (bootstrap := _local(region)):
         return bootstrap
     contexts = Contexts()
-    urls = os.environ.get("DWCP_URL", "").replace(",", " ").split()
+    url = first_url(os.environ.get("DWCP_URL"))
     if region in contexts.saved:
         url = contexts.saved[region].url
-    elif urls:
-        url = urls[0]
-    elif contexts.current:
-        url = contexts.get(contexts.current).url
-    else:
-        return None if region else _local(None)
+    if not (url or contexts.current):
+        if region:
+            return None
+        if bootstrap := _local(None):
+            return bootstrap
+    if not (url := url or next(iter(urls_in_use()), None)):
+        return None
     bootstrap = _bootstrap_of(url, credentials)
     progress_console.print(f"using Kafka at {bootstrap} (of the node {url})")
     return bootstrap
@@ -107,8 +115,12 @@ def _bootstrap_of(url: str, credentials: dict[str, Any]) -> str:
 
 def _local(region: str | None) -> str | None:
     """Return the Kafka of a region that `dwcp up` started: the first, unless one is named."""
-    from dwcp.local import find_local, local_folder  # noqa: PLC0415 - `dwcp --help` stays fast
+    from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
+    from dwcp.local import find_local, local_folder  # noqa: PLC0415
 
+    contexts = Contexts()
+    if contexts.current and region in contexts.saved:
+        return None  # the name means that context, as in `named_url`
     regions = (find_local(local_folder()) or {"regions": []})["regions"]
     found = (one["bootstrap"] for one in regions if not region or one["region"] == region)
     if (address := next(found, None)) is not None:

@@ -13,6 +13,7 @@ from connectors.embedded.host import LOOPBACK, free_port
 from dwcp import local
 from dwcp.cli import main
 from dwcp.client import http
+from dwcp.mirrormaker.processes import announce, reserved_port
 from tests.harness.canned_node import CannedNode
 from tests.harness.statuses import STATUS
 
@@ -95,3 +96,31 @@ def test_kafkas_tools_ask_for_a_region() -> None:
 def test_a_node_that_is_not_there_is_started_by_up() -> None:
     found = run("state", "get", "vm-17", "--url", f"http://{LOOPBACK}:{free_port()}")
     assert "`dwcp up`" in found.output
+
+
+@pytest.mark.parametrize("command", ["deadletter list", "kv dump", "state get vm-17"])
+@pytest.mark.parametrize("options", ["", "--region eu-west"])
+@pytest.mark.usefixtures("urls")
+def test_a_context_goes_before_a_local_region_of_its_name(command, options, monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setattr("dwcp.cli.kafka_option._client", lambda *_: sys.exit(0))
+    url = f"http://{LOOPBACK}:{free_port()}"
+    run("context", "add", "eu-west", "--url", url)
+
+    assert url in run(*command.split(), *options.split()).output
+
+
+@pytest.mark.parametrize("command", ["quota list", "quota list --region B", "audit list"])
+def test_every_kind_of_command_finds_mirror_run(command, monkeypatch, tmp_path):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr("dwcp.cli.kafka_option._client", lambda *_: sys.exit(0))
+    with reserved_port(free_port()) as port:
+        announce(port, "b", url := f"http://{LOOPBACK}:{port}", {"B": "b"})
+
+        assert url in run(*command.split()).output
+
+
+def test_a_command_for_one_node_takes_the_first_of_dwcp_url(urls, monkeypatch):
+    monkeypatch.setenv("DWCP_URL", " ".join(urls.values()))
+
+    assert "eu-west-1" in run("state", "get", "vm-17").stdout
