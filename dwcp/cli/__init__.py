@@ -21,14 +21,14 @@ _SECTIONS: Final = {
         "kafka": "Run the embedded broker and Kafka's tools; print ACLs.",
     },
     "Replicate": {
-        "mirror": "Mirror topics and fail consumer groups over.",
+        "mirror": "Mirror topics, fail consumer groups over, replace MirrorMaker.",
         "state": "Read, change, watch or dump shared state.",
         "produce": "Write entity documents (JSONL) into a region.",
         "move": "Move disk images and running guests to another region.",
     },
     "Run nodes": {
         "start": "Run a region's node.",
-        "config": "Show, check or compare configuration files.",
+        "config": "Show, check, compare or import configuration files.",
         "federation": "Add and remove regions, and share resources.",
         "link": "Show links and limit their rate.",
         "hde": "Create and list compression baselines.",
@@ -124,15 +124,16 @@ class _Lazy(GroupWithAliases):
 
 
 def _name_variables(command: click.Command, prefix: str) -> None:
-    """Give each option an environment variable, called as the option, that --help shows."""
+    """Give each option an environment variable; --help shows those that commands share."""
     if isinstance(command, click.Group):
         for name, one in command.commands.items():
             _name_variables(one, f"{prefix}_{name}")
     for option in command.params:
         if isinstance(option, click.Option):
             name = f"{prefix}_{max(option.opts, key=len).lstrip('-')}"
-            option.envvar = option.envvar or name.replace("-", "_").upper()
-            option.show_envvar = True
+            variable = name.replace("-", "_").upper()
+            option.envvar = option.envvar or variable
+            option.show_envvar = option.envvar != variable
 
 
 def _suggestion(error: click.UsageError) -> str:
@@ -147,10 +148,22 @@ def _suggestion(error: click.UsageError) -> str:
 
 @click.group(
     cls=_Lazy,
-    epilog="Start with `dwcp up`. Every option can also be set by the environment variable shown "
-    "in its help.",
+    epilog="Commands find their node by --region, --url or DWCP_URL; else by `dwcp context`; else "
+    "among those that `dwcp up` or `dwcp mirror run` started.\n\n"
+    "Every option has an environment variable, such as DWCP_START_CONFIG for `start --config`. "
+    "An option's help names any that differs from this pattern.",
+    help="""Cross-region replication for Kafka.
+
+\b
+To try it on this machine:
+  dwcp up
+
+\b
+To replace MirrorMaker 2, with its own file:
+  dwcp config import mm2.properties   # what becomes of each key
+  dwcp mirror run mm2.properties      # continue where MirrorMaker stopped""",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @click.version_option(dwcp.__version__)
 def main() -> None:
-    """Cross-region replication for Kafka."""
+    """Run the `dwcp` command."""

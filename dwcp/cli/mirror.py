@@ -198,7 +198,7 @@ def pause(topic: str, source: str, target: str, access: NodeAccess, **options: A
     "--at",
     type=click.Choice(["earliest", "latest", "next"]),
     help="Where stopped partitions go on: earliest or latest if records are gone; next leaves out "
-    "one record that Kafka refuses.",
+    "one record or batch that cannot be copied, or else continues at the offset that status names.",
 )
 @region_url_option
 @access_options

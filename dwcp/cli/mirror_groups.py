@@ -67,7 +67,7 @@ def add_group(
 @click.argument("group")
 @asks_node
 def remove_group(group: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Carry the offsets of consumer GROUP no more."""
+    """Stop syncing the offsets of consumer GROUP."""
     found = asyncio.run(post_json(url, "/mirror/groups/remove", {"group": group}, access))
     if as_json:
         emit_json(found)

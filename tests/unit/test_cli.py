@@ -38,7 +38,9 @@ def test_h_is_help_everywhere() -> None:
 def test_an_option_may_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DWCP_UP_REGIONS", "EU")
     assert "--regions = 'EU'" in run("up").output
-    assert "DWCP_START_CONFIG" in run("start", "-h").output
+    assert "DWCP_START_CONFIG" in run("-h").output
+    assert "DWCP_URL" in run("status", "-h").output
+    assert "DWCP_STATUS_JSON" not in run("status", "-h").output
     monkeypatch.setenv("DWCP_START_CONFIG", "none.yaml")
     assert "none.yaml" in run("start").output
     monkeypatch.setenv("DWCP_URL", "http://127.0.0.1:2 http://127.0.0.1:3")
