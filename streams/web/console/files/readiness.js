@@ -1,6 +1,7 @@
 // The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
 import { count, html, plural, prose, span } from "./kit.js";
-import { age, briefly, groupHref, known, partialSum, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
+import { age, briefly, groupHref, known, partialSum, sentence, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
+import { Cutovers, Drills, rightText } from "./moves.js";
 
 export const ROWS_SHOWN = 5;
 
@@ -16,6 +17,8 @@ export function headline({ verdict, directions: [worst], silent }) {
   if (worst.topics_left_out && !partial) return `${to} lacks ${plural(worst.topics_left_out, "topic")} of ${from}`;
   if (!worst.topics_not_ready) {
     const { inexact, unknown } = worst.groups;
+    if (!inexact && worst.rights_missing) return `Applications lack ${plural(worst.rights_missing, "right")} in ${to}`;
+    if (!inexact && !unknown) return `The applications' rights in ${to} are unknown`;
     const groups = plural(inexact || unknown, "consumer group");
     return `${groups} of ${from} ${inexact ? "cannot" : "may not"} move exactly`;
   }
@@ -25,7 +28,7 @@ export function headline({ verdict, directions: [worst], silent }) {
 }
 
 /** The line below it. */
-export function Explanation({ readiness: { verdict, directions, topics, groups, left_out: [lacking] } }) {
+export function Explanation({ readiness: { verdict, directions, topics, groups, left_out: [lacking], missing_rights: rights } }) {
   if (verdict === "ready") {
     const seconds = Math.max(...directions.map((one) => one.seconds_at_risk ?? 0));
     return seconds
@@ -40,6 +43,8 @@ export function Explanation({ readiness: { verdict, directions, topics, groups, 
     }.`;
   const standby = groups[0]?.standbys.find((one) => one.reason);
   if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${prose(standby.reason)}.`;
+  if (rights?.length) return `${rightText(rights[0])}.`;
+  if (directions[0]?.rights_doubt) return prose(`${sentence(directions[0].rights_doubt)}.`);
   return "Topics and groups that only it knows of are not counted.";
 }
 
@@ -119,8 +124,10 @@ export const Standbys = ({ group, withReasons = false }) =>
 const More = ({ number, noun, href }) =>
   number > 0 && html`<p class="note"><a href=${href}>${plural(number, `more ${noun}`)}</a></p>`;
 
-export function Readiness({ readiness: { directions, topics, groups, silent, omitted } }) {
+export function Readiness({ readiness }) {
+  const { directions, topics, groups, silent, omitted } = readiness;
   return html`<section class="readiness">
+    <${Cutovers} readiness=${readiness} />
     <h2>What do I lose if a region goes now?</h2>
     <table class="list">
       <thead><tr>
@@ -136,6 +143,7 @@ export function Readiness({ readiness: { directions, topics, groups, silent, omi
       ${silent.length > 0 && html`<span class="warn">No answer from ${silent.join(", ")}. </span>`}
       Only topics that a rule selects count. After a sudden loss, a running group reads its last seconds again.
     </p>
+    <${Drills} readiness=${readiness} />
     <div class="columns">
       <div>
         ${topics.length > 0 && html`<${Topics} topics=${topics} />`}

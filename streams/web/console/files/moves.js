@@ -1,0 +1,73 @@
+// The overview's rows about changing region: applications' rights, the last drill, and cutovers.
+import { count, html, plural, prose, span } from "./kit.js";
+import { known, State } from "./mirror.js";
+
+const STEPS = ["fence", "transactions", "consumers", "drain", "groups", "promote", "grant", "reverse"];
+const SILENT_S = 90; // a running command reports more often
+
+const Way = ({ row }) => html`<b>${row.from}</b> <span class="arrow">→</span> ${row.to}`;
+const ofWay = (way) => (row) => row.from === way.from && row.to === way.to;
+
+export const rightText = ({ principal, operations, resource, name, is_prefix: isPrefix }) =>
+  `${principal} lacks ${operations.join(", ")} on ${resource} ${name}${isPrefix ? "*" : ""}`;
+
+function Rights({ way, first }) {
+  if (way.rights_missing === 0) return html`<${State} state="none missing" />`;
+  if (!first) return html`<${State} state="unknown" /><span class="note">${prose(way.rights_doubt ?? "")}</span>`;
+  return html`<${State} state=${`${count(way.rights_missing)} missing`} level="alarm" />
+    <span class="note">${rightText(first)}</span>`;
+}
+
+function Drill({ way, drill }) {
+  if (!drill) return html`None known<span class="note"><code>dwcp mirror drill --from ${way.from} --to ${way.to}</code></span>`;
+  const reason = drill.rights_missing ? `${plural(drill.rights_missing, "right")} missing` : drill.problems[0];
+  return html`<${State} state=${`${drill.ok ? "passed" : "failed"} ${span(drill.age_s)} ago`} level=${drill.ok ? "up" : "alarm"} />
+    <span class="note">
+      Records lost: ${known(drill.lost)}; skipped: ${known(drill.would_skip)}; repeated: ${known(drill.would_repeat)}${reason && prose(`; ${reason}`)}
+    </span>`;
+}
+
+export function Drills({ readiness: { directions, drills = [], missing_rights: rights = [] } }) {
+  const ways = directions.filter((way) => way.topics);
+  if (!ways.length) return null;
+  return html`<table class="list drills">
+    <thead><tr><th>Lost region → standby</th><th>Applications' rights</th><th>Last drill</th></tr></thead>
+    <tbody>
+      ${ways.map(
+        (way) => html`<tr key=${`${way.from}>${way.to}`}>
+          <td><${Way} row=${way} /></td>
+          <td class="below"><span class="phone">Rights: </span><${Rights} way=${way} first=${rights.find(ofWay(way))} /></td>
+          <td class="below"><span class="phone">Drill: </span><${Drill} way=${way} drill=${drills.find(ofWay(way))} /></td>
+        </tr>`,
+      )}
+    </tbody>
+  </table>`;
+}
+
+function progress({ step, waiting, reverse, from, age_s: ageS }) {
+  if (step === "aborted") return `Aborted ${span(ageS)} ago.`;
+  if (step === "done") return `Finished ${span(ageS)} ago${reverse ? "" : `, without mirroring back to ${from}`}.`;
+  const silence = ageS > SILENT_S ? ` No command has reported for ${span(ageS)}: repeat it to continue.` : "";
+  return `${waiting ? `Waiting: ${waiting}` : step === "aborting" ? "Aborting" : "In progress"}.${silence}`;
+}
+
+function Cutover({ cutover }) {
+  const steps = cutover.reverse ? STEPS : STEPS.slice(0, -1);
+  const reached = cutover.step === "done" ? steps.length : steps.indexOf(cutover.step);
+  const hasEnded = ["done", "aborted"].includes(cutover.step);
+  return html`<section class="cutover">
+    <h2>Cutover of ${cutover.topic}, ${cutover.from} → ${cutover.to}</h2>
+    ${reached >= 0 &&
+    html`<ol>
+      ${steps.map(
+        (step, index) => html`<li key=${step} class=${index < reached ? "passed" : ""} aria-current=${index === reached && "step"}>${step}</li>`,
+      )}
+    </ol>`}
+    <p class=${hasEnded ? "note" : "warn"}>
+      ${plural(cutover.topics, "topic")}, ${plural(cutover.groups, "group")}. ${prose(progress(cutover))}
+    </p>
+  </section>`;
+}
+
+export const Cutovers = ({ readiness: { cutovers = [] } }) =>
+  cutovers.map((cutover) => html`<${Cutover} key=${`${cutover.from}>${cutover.to}>${cutover.topic}`} cutover=${cutover} />`);

@@ -1,0 +1,37 @@
+"""The overview shows missing rights, the last drill and a cutover's steps."""
+
+from connectors.log import TopicSpec
+from dwcp.client.http import post_json
+from tests.harness.acls import enforce
+from tests.harness.browser import chromium
+from tests.harness.cli import dwcp
+from tests.harness.console_nodes import Regions
+
+
+async def test_from_a_failed_drill_to_a_finished_cutover(tmp_path):
+    regions = Regions()
+    regions.east.create(TopicSpec("orders", 1))
+    regions.write("orders", 0, 5)
+    await enforce(regions.east, "<i>shop WRITE topic orders")
+    await enforce(regions.kafka["west"])
+    url = regions.targets[0].url
+    way = ("--from=east", "--to=west", f"--url={url}")
+    cutover = ("mirror", "cutover", "orders", *way, f"--source-url={regions.source.url}", "--yes")
+    with chromium(url) as browser:
+        async with regions:
+            await post_json(url, "/mirror", {"from": "east", "topic": "orders", "same_name": True})
+            await browser.open("overview")
+            await browser.until_text("Applications lack 1 right in west")
+            await browser.until_text("User:<i>shop lacks WRITE on topic orders")
+            assert (await dwcp("mirror", "drill", *way, "--html", tmp_path / "drill.html"))[0] == 1
+            await browser.until_text("Records lost: 0; skipped: 0; repeated: 0; 1 right missing")
+            regions.east.open_transactions["orders", 0] = 5
+            regions.write("orders", 0, 1)
+            assert (await dwcp(*cutover, "--wait=0"))[0] == 1
+            await browser.until_text("Waiting: orders/0 has an open transaction")
+            regions.east.open_transactions.clear()
+            regions.east.appended.set()
+            assert (await dwcp(*cutover))[0] == 0
+            await browser.until_text("1 topic, 0 groups. Finished")
+            assert browser.errors() == []
+    assert "The drill failed" in (tmp_path / "drill.html").read_text()
