@@ -36,7 +36,10 @@ NOTES: Final = (
         "The drill's duration is no recovery time: it includes neither detecting the loss nor "
         "restarting the applications."
     ),
-    "Rights are read from ACLs. Logins, hosts and super users are not checked.",
+    (
+        "Rights are read from ACLs. Logins, hosts and super users are not checked, and writes "
+        "only where the standby has a topic of the source's name."
+    ),
 )
 
 

@@ -145,7 +145,10 @@ class PlannedMove:
         record, clusters = self._record, self._mirror.clusters
         lists = ("fence", "grants", "transactions", "consumers", "unmoved", "problems", "notes")
         plan: Json = record | {name: [] for name in lists}
-        plan |= {"promoted": bool(self._promoted), "is_direct": self._source in clusters.logs}
+        plan |= {
+            "promoted": self._promoted == record["topics"],
+            "is_direct": self._source in clusters.logs,
+        }
         if self._fields["step"] in _UNDOING:
             self._check_abort()
         elif record["step"] not in _AFTER_PROMOTION:
@@ -210,6 +213,11 @@ class PlannedMove:
             f"group {name} reads these topics, but no rule syncs it, so it does not move"
             for name in consumers
             if homes.of(name) is None
+        )
+        plan["notes"] += (
+            f"group {name} may read these topics, but does not move: {row['reason']}"
+            for name, row in rows.items()
+            if row["error"] and not row["partitions"] and name not in consumers
         )
         for name in sorted(rows.keys() & plan["unmoved"]):
             plan["problems"] += group_obstacles(rows[name], self._region)

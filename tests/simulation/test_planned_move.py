@@ -262,3 +262,10 @@ async def test_bad_input_names_its_field(linked, fields):
     body = {"from": "east", "topic": "t", "step": "fence"} | fields
     with pytest.raises(InvalidChangeError, match=next(iter(fields))):
         await linked.ask(linked.target, "/mirror/cutover", body)
+
+
+async def test_a_group_that_kafka_hides_is_named(locked):
+    locked.east.hidden_groups.add("billing")
+    async with syncing(locked, is_direct=False, groups="billing", same_name=True):
+        await (trial := command(locked)).prepare()
+    assert "billing may read these topics, but does not move" in trial.result["notes"][0]

@@ -36,7 +36,7 @@ def compared(source, target, name="t", hints=NO_HINTS):
         ("a READ topic other; a READ group g", "", ""),
         ("a READ topic t; a READ group *", "a READ topic t", "a READ group g"),
         ("* READ topic t; deny b READ topic *", "", "* READ topic t; deny b READ topic t"),
-        ("a READ topic t; a WRITE transactional-id x", "a READ topic t", ""),
+        ("a READ topic t; b WRITE transactional-id x", "a READ topic t", ""),
         (
             "a WRITE topic t; a WRITE transactional-id x*; deny * WRITE transactional-id xy",
             "a WRITE topic t; a WRITE transactional-id x",

@@ -98,20 +98,19 @@ def acl_text(row: Mapping[str, Any]) -> str:
 def _rights(source: Policy, scope: Scope, hints: Hints) -> Iterator[tuple[Acl, str]]:
     """Yield each right of an application, with the name of its resource at the standby."""
     held = partial(_held, source, hints)
-    users, writers = set[str](), set[str]()
+    users = set[str]()
     for topic, mirror_topic in scope.topics:
         if source.is_open and not source.covering((Resource.TOPIC, topic, False)):
             users.add(EVERYONE)
         for right in held((Resource.TOPIC, topic, False), [EVERYONE]):
             if topic == mirror_topic or right.operation in _READING:
                 users.add(right.principal)
-                writers.update([right.principal] * (right.operation == "WRITE"))
                 yield right, mirror_topic
     for group in scope.groups:
         yield from ((right, group) for right in held((Resource.GROUP, group, False), users))
-    # Nothing says which transactional ids a producer uses, so all of its ACLs count.
+    # Nothing says which transactional ids an application uses, so all of its ACLs count.
     for pattern in {acl[:3] for acl in source.acls if acl.resource == Resource.TRANSACTIONAL_ID}:
-        for right in held(pattern, writers):
+        for right in held(pattern, users):
             if {right, right._replace(operation="ALL")} & source.acls:
                 yield right, right.name
 

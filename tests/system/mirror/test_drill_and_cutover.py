@@ -1,0 +1,233 @@
+"""Drill and cutover under `dwcp mirror run`, with stock clients and Kafka's own authorizer.
+
+A is open to all where it has no ACL, and has none for `clicks`. B is closed.
+"""
+
+import contextlib
+import itertools
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from confluent_kafka import KafkaException, Producer
+
+from connectors.kafka.access import Access
+from connectors.kafka.log import KafkaLog
+from tests.harness.acls import acls, of_rows
+from tests.harness.mirror_run import IDENTITY, TwoClusters
+from tests.harness.polling import eventually
+from tests.harness.secured_kafka import NODE, NODE_PASSWORD, secured_kafka
+from tests.harness.servers import call
+from tests.harness.stock import StockKafka
+
+pytestmark = pytest.mark.timeout(600)
+
+APPLICATIONS = acls(
+    "shop WRITE topic orders",
+    "shop WRITE transactional-id shop-*",
+    "billing READ topic orders",
+    "billing READ group billing",
+)
+IN_BOTH = acls(
+    f"{NODE} ALL topic dwcp.*",
+    f"{NODE} ALL topic A.checkpoints.internal",
+    "billing READ group oracle",  # of the stock reader
+    f"{NODE} ALL topic orders",
+    f"{NODE} READ group *",
+    f"{NODE} WRITE transactional-id dwcp-*",
+)
+THERE, BACK = ("--from", "A", "--to", "B"), ("--from", "B", "--to", "A")
+
+
+async def as_admin(kafka, added=()):
+    async with KafkaLog({"bootstrap_servers": kafka.broker.bootstrap}) as log:
+        await log.change_acls([*added], [])
+        return await log.authorizer()
+
+
+def stored(kafka):
+    return {*call(as_admin(kafka)).acls}
+
+
+def login(kafka, user):
+    config = {
+        "security.protocol": "SASL_SSL",
+        "ssl.ca.location": str(kafka.ca),
+        "sasl.mechanism": "SCRAM-SHA-512",
+        "sasl.username": user,
+        "sasl.password": NODE_PASSWORD,
+    }
+    return StockKafka(kafka.bootstrap, config)
+
+
+@pytest.fixture
+def clusters(tmp_path):
+    with secured_kafka(tmp_path / "a", is_open=True) as a, secured_kafka(tmp_path / "b") as b:
+        clusters = TwoClusters(tmp_path, a.broker.bootstrap, b.broker.bootstrap)
+        clusters.secured = {"A": a, "B": b}
+        for kafka, more in ((a, APPLICATIONS), (b, acls(f"{NODE} ALL topic clicks"))):
+            call(kafka.add([Access("cluster", "", ("ALTER",))]))
+            call(as_admin(kafka, IN_BOTH | more))
+            for user in ("shop", "billing"):
+                call(kafka.add_users(user))
+        for topic in ("orders", "clicks"):
+            clusters.a.create(topic)
+        yield clusters
+
+
+def flow(clusters, *lines):
+    module = "org.apache.kafka.common.security.scram.ScramLoginModule"
+    settings = [
+        IDENTITY,
+        "topics = orders, clicks",
+        "groups = billing",
+        "sync.group.offsets.enabled = true",
+        "emit.heartbeats.enabled = false",
+    ]
+    for alias, kafka in clusters.secured.items():
+        settings += (
+            f"{alias}.bootstrap.servers = {kafka.bootstrap}",
+            f"{alias}.security.protocol = SASL_SSL",
+            f"{alias}.ssl.truststore.type = PEM",
+            f"{alias}.ssl.truststore.location = {kafka.ca}",
+            f"{alias}.sasl.mechanism = SCRAM-SHA-512",
+            (
+                f"{alias}.sasl.jaas.config = {module} required "
+                f'username="{NODE}" password="{NODE_PASSWORD}";'
+            ),
+        )
+    return clusters.mirror_run(clusters.properties("\n".join([*settings, *lines])))
+
+
+@contextlib.contextmanager
+def producing(kafka, transactional_id=None):
+    """Write to `orders`, and restart after each error. Yields the values that are acknowledged."""
+    config = login(kafka, "shop").config | {
+        "enable.idempotence": True,
+        "message.timeout.ms": 60_000,
+    }
+    acknowledged, stop, numbers = [], threading.Event(), itertools.count()
+    name = transactional_id or kafka.bootstrap
+
+    def write(producer):
+        value, errors = f"{name} {next(numbers)}".encode(), []
+        if transactional_id:
+            producer.begin_transaction()
+        producer.produce("orders", value, on_delivery=lambda error, _: errors.append(str(error)))
+        while producer.flush(0.2) and not stop.is_set():
+            continue
+        if errors != ["None"]:
+            raise PermissionError(errors)
+        if transactional_id:
+            producer.commit_transaction(60)
+        acknowledged.append(value)
+
+    def run():
+        while not stop.wait(1):
+            producer = Producer(config | {"transactional.id": transactional_id})
+            # The client turns a fatal error during a callback into a SystemError.
+            with contextlib.suppress(KafkaException, PermissionError, SystemError):
+                if transactional_id:
+                    producer.init_transactions(60)
+                while not stop.wait(0.05):
+                    write(producer)
+
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(run)
+        try:
+            eventually(lambda: len(acknowledged) > 10, "the first records")
+            yield acknowledged
+        finally:
+            stop.set()
+            running.result()
+
+
+def kill_cutover_at(text, run, *options):
+    words = ["mirror", "cutover", "orders", "--from", "a", "--to", "b", "--url", run.url, *options]
+    pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen([sys.executable, "-m", "dwcp", *words], text=True, **pipes) as command:
+        lines = []
+        for line in command.stdout:
+            lines.append(line)
+            if line.startswith(text):
+                command.kill()
+        assert any(line.startswith(text) for line in lines), "".join(lines)
+
+
+def until_synced(run):
+    def is_synced():
+        readiness = run.get("/mirror/readiness")
+        moves = [standby["move"] for g in readiness["groups"] for standby in g["standbys"]]
+        states = {row["state"] for row in readiness["topics"] if row["topic"] == "orders"}
+        return moves == ["exact"] and states == {"up"}
+
+    run.until(is_synced, "the mirror and the offset sync")
+
+
+def check_abort_on_an_open_topic(clusters):
+    a = clusters.secured["A"]
+    before, words = stored(a), ("mirror", "cutover", "clicks", *THERE)
+    login(a, "shop").write("clicks", [b"0"])
+    with clusters.a.transaction("clicks", [b"1"]):
+        result = clusters.dwcp(*words, "--producer=User:shop", "--wait=0", "--yes", exit_code=1)
+    assert result["step"] == "transactions", result
+    with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+        login(a, "shop").write("clicks", [b"denied"])
+    assert login(a, "billing").read("clicks", committed=False)[0][1].value == b"1"
+    clusters.dwcp(*words, "--abort")
+    assert stored(a) == before
+
+
+def check_drill_against_a_loss(clusters, run):
+    a, b = clusters.secured.values()
+    with producing(b) as acknowledged:
+        # A busy machine may fail a drill by its lag; the counts hold all the same.
+        report = clusters.dwcp("mirror", "drill", *BACK, exit_code=None)
+        run.until(lambda: run.get("/mirror")["topics"][0]["lag_records"] in range(5), "a usual lag")
+        b.broker.kill()
+    clusters.dwcp("mirror", "promote", "orders", *BACK, "--force")
+    clusters.dwcp("mirror", "failover", "billing", "--to", "A", "--force")
+    assert len({*acknowledged} - {*clusters.a.values("orders")}) <= report["lost"]
+    assert (report["would_skip"], report["would_repeat"], report["missing_rights"]) == (0, 0, [])
+    assert login(a, "shop").write("orders", [b"the fence is lifted"])
+
+
+def test_cut_over_under_producers_that_never_stop_and_then_lose_the_new_source(clusters):
+    a, b = clusters.secured.values()
+    assert [call(as_admin(kafka)).is_open for kafka in (a, b)] == [None, False]
+    with contextlib.ExitStack() as stack:
+        with producing(a) as plain, producing(a, "shop-1") as transactional:
+            offset, unread = [*clusters.a.read("orders", is_live=True)[0].items()][9]
+            clusters.a.commit("billing", "orders", offset)
+            with flow(clusters) as run:
+                until_synced(run)
+                report = clusters.dwcp("mirror", "drill", *THERE, exit_code=1)
+                copied = acls("billing READ topic orders")
+                assert of_rows(report["missing_rights"]) == APPLICATIONS - copied
+                assert 'dwcp_mirror_drill_ok{origin="a"} 0' in run.ask("/metrics")[1]
+                check_abort_on_an_open_topic(clusters)
+                for step in ("fence", "drain", "groups", "promote"):
+                    kill_cutover_at(f"step: {step}", run)
+                run.process.kill()
+            run = stack.enter_context(flow(clusters))
+            run.until(
+                lambda: "up" in [r["state"] for r in run.get("/mirror")["topics"]], "a restart"
+            )
+            kill_cutover_at("step: grant", run)
+            lines = ("A->B.enabled = false", "B->A.enabled = true", "topics = orders")
+            back = stack.enter_context(flow(clusters, *lines))
+            kill_cutover_at("step: reverse", run, "--source-url", back.url)
+            assert clusters.dwcp("mirror", "cutover", "orders", *THERE, "--yes")["reversed"]
+
+        values = login(b, "billing").values("orders")
+        assert [value for value in values if value.startswith(b"shop")] == transactional
+        assert [value for value in values if not value.startswith(b"shop")] == plain
+        assert next(iter(clusters.b.unread("billing", "orders")[0].values())) == unread
+        assert stored(b) >= APPLICATIONS
+        assert all(acl.is_allowed and acl.principal != "User:*" for acl in stored(b))
+        run.process.kill()
+
+        check_drill_against_a_loss(clusters, back)
+        assert next(iter(clusters.a.unread("billing", "orders")[0].values())) == unread
