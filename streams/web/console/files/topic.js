@@ -228,7 +228,7 @@ export function Topic({ overview, place }) {
         <section class="group">
           <h2>${plural(topic.partition_count, "partition")}</h2>
           <${Table} columns=${PARTITION_COLUMNS} rows=${troubledFirst(topic.partitions)} keyOf=${(row) => row.partition} />
-          <p class="note">A mirror topic has offsets of its own, and its commit markers take some.</p>
+          <p class="note group">A mirror topic has offsets of its own, and its commit markers take some.</p>
         </section>
         <section class="group"><h2>Settings that differ</h2><${Settings} topic=${topic} /></section>`
     }`;

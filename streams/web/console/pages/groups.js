@@ -17,7 +17,7 @@ const isHomeHeard = (group) =>
   group.seen_from.includes(group.home) || group.standbys.some((one) => one.move !== "unknown");
 const members = (group) => (isHomeHeard(group) ? group.members_in.join(", ") || "none" : known(null));
 
-const LagNote = () => html`<p class="note">
+const LagNote = () => html`<p class="note group">
   Lag counts offsets, as Kafka's tools do. A mirror topic's commit markers take offsets too, so the same unread
   records can show a higher lag there.
 </p>`;

@@ -54,7 +54,10 @@ function ordered(topics) {
 
 function summary(topics) {
   const states = new Map();
-  for (const { state } of topics) states.set(state, (states.get(state) ?? 0) + 1);
+  for (const topic of topics) {
+    const state = topic.cause === "Promoted" ? "promoted" : topic.state;
+    states.set(state, (states.get(state) ?? 0) + 1);
+  }
   const partitions = topics.reduce((sum, topic) => sum + topic.partition_count, 0);
   const parts = [...states].map(([state, number]) => `${count(number)} ${state}`);
   return `${plural(topics.length, "mirror topic")} with ${plural(partitions, "partition")}: ${parts.join(", ")}.`;
