@@ -13,7 +13,9 @@ from connectors.embedded.host import LOOPBACK, free_port
 from dwcp import local
 from dwcp.cli import main
 from dwcp.client import http
+from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.mirrormaker.processes import announce, reserved_port
+from schemas.errors import PortInUseError
 from tests.harness.canned_node import CannedNode
 from tests.harness.statuses import STATUS
 
@@ -124,3 +126,16 @@ def test_a_command_for_one_node_takes_the_first_of_dwcp_url(urls, monkeypatch):
     monkeypatch.setenv("DWCP_URL", " ".join(urls.values()))
 
     assert "eu-west-1" in run("state", "get", "vm-17").stdout
+
+
+async def test_up_tries_other_ports_and_gives_up_if_it_keeps_losing(tmp_path, monkeypatch):
+    urls = set()
+
+    async def lose(cluster):
+        urls.add(cluster.urls["east"])
+        raise PortInUseError("taken")
+
+    monkeypatch.setattr(DemoCluster, "start", lose)
+    with pytest.raises(PortInUseError):
+        await local.start_cluster(ClusterSettings(["east"], tmp_path))
+    assert len(urls) == local.START_ATTEMPTS

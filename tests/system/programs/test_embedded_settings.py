@@ -95,6 +95,7 @@ def test_last_words_are_those_of_this_start_and_bounded(tmp_path: Path) -> None:
     ("words", "kind"),
     [
         ("Socket server failed to bind to 127.0.0.1:9092: Address already in use.", PortInUseError),
+        ("java.net.BindException: Address already in use", PortInUseError),
         ("java.io.IOException: No space left on device", DiskSpaceError),
         ("ConfigException: Invalid value 0 for num.io.threads", BrokerStartError),
     ],
@@ -109,7 +110,7 @@ def test_a_failed_start_is_named_by_the_brokers_own_words(
 
     assert type(error) is kind
     assert "Kafka.scala" not in str(error)
-    assert ("9092" in str(error)) == (kind is PortInUseError)
+    assert ("port 9092" in str(error)) == ("9092" in words)
 
 
 def test_a_port_is_taken_while_somebody_listens_there() -> None:

@@ -11,8 +11,7 @@ from connectors.embedded.process import GuardedProcess
 from connectors.embedded.settings import PROPERTIES_NAME
 from dwcp import local
 from dwcp.client.http import get_json
-from dwcp.demo.cluster import ClusterSettings, DemoCluster
-from schemas.errors import PortInUseError
+from dwcp.demo.cluster import ClusterSettings
 
 
 @pytest.mark.timeout(400)
@@ -38,16 +37,3 @@ async def test_it_starts_on_other_ports_after_losing_kafkas_and_the_nodes(tmp_pa
             assert (await get_json(cluster.urls["east"], "/status"))["is_ready"]
         finally:
             await cluster.stop()
-
-
-async def test_it_gives_up_if_it_keeps_losing(tmp_path, monkeypatch):
-    urls = set()
-
-    async def lose(cluster):
-        urls.add(cluster.urls["east"])
-        raise PortInUseError("taken")
-
-    monkeypatch.setattr(DemoCluster, "start", lose)
-    with pytest.raises(PortInUseError):
-        await local.start_cluster(ClusterSettings(["east"], tmp_path))
-    assert len(urls) == local.START_ATTEMPTS
