@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from dwcp.cli.literal import shell_command, styled
+from dwcp.cli.acl_commands import acl_command
+from dwcp.cli.literal import styled
 from dwcp.cli.output import console, emit_json, json_option, progress_console, reports_errors
 from schemas.errors import ConfigError
 
@@ -218,14 +219,9 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
     if as_json:
         emit_json({"user": user, "acls": [dataclasses.asdict(one) for one in wanted]})
         return
-    for one in wanted:
-        words = ["--add", "--allow-principal", f"User:{user}"]
-        for operation in one.operations:
-            words += ["--operation", operation]
-        words += [f"--{one.kind}", one.name] if one.name else [f"--{one.kind}"]
-        if one.is_prefix:
-            words += ["--resource-pattern-type", "prefixed"]
-        console.print(f"kafka-acls.sh $KAFKA {shell_command(*words)}")
+    grant = {"principal": f"User:{user}", "host": "*", "is_allowed": True}
+    for access in wanted:
+        console.print(acl_command(grant | dataclasses.asdict(access) | {"resource": access.kind}))
 
 
 def _add_tool(name: str, class_name: str) -> None:

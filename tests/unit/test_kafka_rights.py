@@ -44,6 +44,7 @@ def test_the_command_prints_lines_for_kafka_s_own_tool_and_json() -> None:
 
     assert len(lines) == len(node_access("eu-west"))
     assert all("--allow-principal User:node --operation " in line for line in lines)
+    assert any("--operation DescribeConfigs" in line for line in lines), "as the tool spells it"
     assert lines[-1].endswith("--transactional-id dwcp-eu-west- --resource-pattern-type prefixed")
     assert [one["name"] for one in json.loads(answer)["acls"]] == [
         one.name for one in node_access("eu-west")
