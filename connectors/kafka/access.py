@@ -57,7 +57,8 @@ class Access:
     is_prefix: bool = False
 
     def __str__(self) -> str:
-        return f"{', '.join(self.operations)} on {self.kind} {self.name}{'*' * self.is_prefix}"
+        resource = f"{self.kind} {self.name}{'*' * self.is_prefix}" if self.name else self.kind
+        return f"{', '.join(self.operations)} on {resource}"
 
 
 async def missing_access(cluster: Cluster, wanted: Sequence[Access]) -> list[Access]:
@@ -79,22 +80,26 @@ async def _missing_topics(cluster: Cluster, wanted: Sequence[Access]) -> list[Ac
             continue  # it is to be created, and then looked at
         if code == errors.TopicAuthorizationFailedError.errno:
             allowed = 0
-        missing += _lacking(one, allowed)
+        missing += lacking(one, allowed)
     return missing
 
 
 async def _missing_groups(cluster: Cluster, wanted: Sequence[Access]) -> list[Access]:
     missing: list[Access] = []
     for one in wanted:
-        try:
-            async with asyncio.timeout(COORDINATOR_S):
-                allowed = await _group_operations(cluster, one.name)
-        except errors.GroupAuthorizationFailedError:
-            allowed = 0
-        except errors.UnsupportedVersionError:
-            allowed = NOT_REPORTED
-        missing += _lacking(one, allowed)
+        missing += lacking(one, await group_operations(cluster, one.name))
     return missing
+
+
+async def group_operations(cluster: Cluster, group: str) -> int:
+    """Return the bits of what we may do with a group, or `NOT_REPORTED`."""
+    try:
+        async with asyncio.timeout(COORDINATOR_S):
+            return await _group_operations(cluster, group)
+    except errors.GroupAuthorizationFailedError:
+        return 0
+    except errors.UnsupportedVersionError:
+        return NOT_REPORTED
 
 
 async def _group_operations(cluster: Cluster, group: str) -> int:
@@ -113,10 +118,11 @@ async def _group_operations(cluster: Cluster, group: str) -> int:
             await asyncio.sleep(COORDINATOR_POLL_S)
 
 
-def _lacking(one: Access, allowed: int) -> Iterator[Access]:
-    lacking = tuple(name for name in one.operations if not allowed >> _CODES[name] & 1)
-    if lacking and allowed != NOT_REPORTED:
-        yield Access(one.kind, one.name, lacking, one.is_prefix)
+def lacking(one: Access, allowed: int) -> Iterator[Access]:
+    """Yield the part of a right that these bits deny, if any."""
+    denied = tuple(name for name in one.operations if not allowed >> _CODES[name] & 1)
+    if denied and allowed != NOT_REPORTED:
+        yield Access(one.kind, one.name, denied, one.is_prefix)
 
 
 def named(missing: Iterable[Access]) -> str:

@@ -15,6 +15,7 @@ from dwcp.cli.client import (
 )
 from dwcp.cli.literal import styled
 from dwcp.cli.mirror_cutover import CUTOVER_COMMANDS
+from dwcp.cli.mirror_doctor import doctor
 from dwcp.cli.mirror_drill import drill
 from dwcp.cli.mirror_groups import GROUP_COMMANDS, exclude_option, regex_option
 from dwcp.cli.mirror_planned_move import cutover
@@ -33,6 +34,7 @@ to_option = click.option("--to", "target", required=True, help="Region of the mi
 @click.group(
     epilog="""\b
 Examples:
+  dwcp mirror doctor mm2.properties
   dwcp mirror run mm2.properties
   dwcp mirror add orders --from eu-west --to us-east
   dwcp mirror add 'payments.*' --from eu-west --to us-east
@@ -48,6 +50,7 @@ def mirror() -> None:
 
 
 for _command in (
+    doctor,
     run,
     readiness,
     drill,

@@ -28,7 +28,8 @@ def _region_names(_: click.Context, __: click.Parameter, values: tuple[str, ...]
     return dict(value.split("=", 1) for value in values)
 
 
-def _file_options(command: Callable[..., None]) -> Callable[..., None]:
+def file_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add FILE, --clusters and --region."""
     command = click.option(
         "--region",
         "regions",
@@ -59,7 +60,7 @@ Examples:
 
 Exit code 3: a key was refused, or no target cluster can be used."""
 )
-@_file_options
+@file_options
 @click.option(
     "--port",
     type=click.IntRange(1, 65_535),
@@ -106,7 +107,7 @@ def run(
     if options["workers"] > 1:
         _require_regular_files([*files, *filter(None, [config_path])])
     translation = translate(files, targets, regions, needs_secrets=True)
-    _exit_if_refused(translation, as_json=as_json)
+    exit_if_refused(translation, as_json=as_json)
     overrides = read_overrides(config_path) if config_path else {}
     if (index := options["worker_index"]) is not None:
         configs = worker_configs(translation, overrides, options["worker_ports"], index)
@@ -165,7 +166,7 @@ Examples:
 
 Exit code 3: a key was refused.""",
 )
-@_file_options
+@file_options
 @json_option
 def import_config(
     files: tuple[Path, ...], targets: list[str], regions: dict[str, str], *, as_json: bool
@@ -180,7 +181,7 @@ def import_config(
     from dwcp.mirrormaker.translation import translate
 
     translation = translate(files, targets, regions)
-    _exit_if_refused(translation, as_json=as_json)
+    exit_if_refused(translation, as_json=as_json)
     for setting in translation.settings:
         if setting.is_warning:
             text = visible(f"{setting.label}: {setting.note}")
@@ -215,7 +216,8 @@ def _key_rows(translation: "Translation") -> list[dict[str, Any]]:
     ]
 
 
-def _exit_if_refused(translation: "Translation", *, as_json: bool) -> None:
+def exit_if_refused(translation: "Translation", *, as_json: bool) -> None:
+    """Name the refused keys, if there are any, and exit."""
     texts = [f"{setting.label}: {setting.note}" for setting in translation.having(Verdict.REFUSED)]
     if not texts:
         return

@@ -50,7 +50,7 @@ def node_configs(
     """
     with contextlib.ExitStack() as stack:
         ports = []
-        for index, content in enumerate(_contents(translation, overrides)):
+        for index, content in enumerate(node_contents(translation, overrides)):
             config = parse_config(content)
             if index and (config.is_linked or config.web.advertise or "region" in overrides):
                 remedy = "region, link and web.advertise describe one node: choose its target"
@@ -80,7 +80,7 @@ def worker_configs(
         index: The worker's, from 0.
     """
     configs = {}
-    contents = _contents(translation, overrides)
+    contents = node_contents(translation, overrides)
     for alias, content, port in zip(translation.configs, contents, ports, strict=True):
         defaults = {"node": f"{socket.gethostname()}-{port}"}
         config = parse_config(_merged(defaults | content, {"web": {"port": port}}))
@@ -89,7 +89,7 @@ def worker_configs(
     return {alias: _with_regions(config, urls) for alias, config in configs.items()}
 
 
-def _contents(translation: Translation, overrides: Mapping[str, Any]) -> list[dict[str, Any]]:
+def node_contents(translation: Translation, overrides: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return each target's settings, and set the variables from which they take their secrets."""
     os.environ.update({name: secret.value for name, secret in translation.secrets.items()})
     return [_merged(translated, overrides) for translated in translation.configs.values()]

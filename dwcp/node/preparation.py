@@ -7,7 +7,9 @@ from typing import Final
 
 import structlog
 
+from connectors.kafka.access import Access
 from connectors.kafka.log import KafkaLog
+from connectors.log import TopicSpec
 from connectors.regions import claim_region
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
@@ -16,10 +18,21 @@ from dwcp.deprecated.topics import upgrade_topics
 from schemas.errors import ConfigError
 from streams.audit import write_act
 from streams.kafka_access import node_access
-from streams.topics import AUDIT, BASELINES, MIRROR, STATE, TopicSettings, topic_specs
+from streams.topics import (
+    AUDIT,
+    BASELINES,
+    MIRROR,
+    REGION,
+    SETTINGS,
+    STATE,
+    TopicSettings,
+    topic_specs,
+)
 
 log = structlog.get_logger(__name__)
 
+# Every node has these. The partitions of `dwcp.mirror` fix the region's `state.partition_count`.
+NODE_TOPICS: Final = (REGION, SETTINGS, AUDIT, MIRROR)
 _PAIR: Final = 2  # copies, of which Kafka wants both for a write
 
 
@@ -45,6 +58,29 @@ async def record_start(config: RegionConfig, log_: KafkaLog) -> None:
     await write_act(log_, config.region, time.time(), act, settings)
 
 
+def own_access(config: RegionConfig, names: Collection[str]) -> list[Access]:
+    """Return the rights of a node that uses these of DWCP's topics."""
+    return [
+        right
+        for right in node_access(config.region, config.group.id)
+        if right.kind != "topic" or right.is_prefix or right.name in names
+    ]
+
+
+async def own_specs(
+    config: RegionConfig, log_: KafkaLog, names: Collection[str], existing: Collection[str]
+) -> list[TopicSpec]:
+    """Return these of DWCP's topics as a node would create them; raises LogError."""
+    state = config.state
+    factor = state.replication_factor or await log_.usual_replication_factor(_model(existing))
+    settings = TopicSettings(state.partition_count, factor, state.retention_hours)
+    return [spec for spec in topic_specs(settings) if spec.name in names]
+
+
+def _model(existing: Collection[str]) -> str:
+    return STATE if STATE in existing else MIRROR  # nodes that only mirror create no state topic
+
+
 async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection[str]) -> int:
     """Create those of the named topics that are missing, and return the replication factor.
 
@@ -52,24 +88,17 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
         TopicMismatchError: A topic is there, but not as it has to be.
         ConfigError: This Kafka belongs to another region.
     """
-    state = config.state
-    access = [
-        right
-        for right in node_access(config.region, config.group.id)
-        if right.kind != "topic" or right.is_prefix or right.name in names
-    ]
+    access = own_access(config, names)
     await log_.require_access(access)
     existing = await log_.list_topics()
-    model = STATE if STATE in existing else MIRROR  # nodes that only mirror create no state topic
-    copies = state.replication_factor or await log_.usual_replication_factor(model)
+    specs = await own_specs(config, log_, names, existing)
+    copies = specs[0].replication_factor
     if copies == _PAIR:
         log.warning(
             "topic.two_copies",
             text="with two replicas, writes fail while either broker restarts: use three brokers "
             "and state.replication_factor: 3",
         )
-    settings = TopicSettings(state.partition_count, copies, state.retention_hours)
-    specs = [spec for spec in topic_specs(settings) if spec.name in names]
     if config.compliance:  # its audit log must not expire
         specs = [replace(spec, dispensable={}) if spec.name == AUDIT else spec for spec in specs]
     if BASELINES in names:
@@ -83,5 +112,5 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     await log_.require_access(access)  # of new ones, too
     await claim_region(log_, config.region)
     if config.compliance:
-        check_kafka(await log_.usual_replication_factor(model), await log_.quotas())
+        check_kafka(await log_.usual_replication_factor(_model(existing)), await log_.quotas())
     return copies

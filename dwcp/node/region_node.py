@@ -22,12 +22,11 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules import build_modules, modules_on
 from dwcp.node.out_of_memory import exit_if_out_of_memory, guard_tasks
 from dwcp.node.own_broker import own_broker
-from dwcp.node.preparation import make_data_dir, prepare_topics, record_start
+from dwcp.node.preparation import NODE_TOPICS, make_data_dir, prepare_topics, record_start
 from dwcp.node.settings_probe import SettingsProbe
 from dwcp.node.status import idle_status
 from dwcp.node.tasks import add_task
 from schemas.errors import ConfigError
-from streams import topics
 from streams.app import build_app, nodes, owners, watch_for_crash
 from streams.faust_credentials import use_credentials
 from streams.federation.peers import Peers
@@ -42,8 +41,6 @@ from streams.web.server.forwarding import Forwarder
 
 log = structlog.get_logger(__name__)
 
-# Every node has these. The partitions of `dwcp.mirror` fix the region's `state.partition_count`.
-_TOPICS: Final = (topics.REGION, topics.SETTINGS, topics.AUDIT, topics.MIRROR)
 _PATHS: Final = {  # that answer `ModuleOff`, by module
     "mirror": ("/mirror", "/logs"),
     "forecast": ("/forecasts",),
@@ -90,7 +87,7 @@ class RegionNode:
             if config.kafka.bootstrap is None:
                 await stack.enter_async_context(own_broker(config, self._fail))
             stack.push_async_callback(self._log.close)
-            names = {*_TOPICS, *(name for module in modules for name in module.topics)}
+            names = {*NODE_TOPICS, *(name for module in modules for name in module.topics)}
             self._node.replication_factor = await prepare_topics(config, self._log, names)
             for module in modules:
                 await module.load()

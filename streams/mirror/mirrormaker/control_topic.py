@@ -16,6 +16,11 @@ RETRY_S: Final = 5.0
 DENIED_RETRY_S: Final = 60.0  # each attempt is a denial in the broker's audit log
 
 
+def control_spec(name: str, replication_factor: int) -> TopicSpec:
+    """Return how such a topic is created."""
+    return TopicSpec(name, 1, replication_factor, {"cleanup.policy": "compact"})
+
+
 class MirrorMakerTopic:
     """Creates the topic when it is needed; one that MirrorMaker has left stays as it is.
 
@@ -33,8 +38,7 @@ class MirrorMakerTopic:
     async def topic_id(self) -> str:
         """Return its id, creating it if it is missing; raises DwcpError."""
         if not (existing := await self._log.describe_topics([self.name])):
-            settings = {"cleanup.policy": "compact"}
-            spec = TopicSpec(self.name, 1, self._replication_factor(), settings)
+            spec = control_spec(self.name, self._replication_factor())
             if isinstance(error := (await self._log.create_each([spec]))[self.name], DwcpError):
                 raise error
         self._exists = True

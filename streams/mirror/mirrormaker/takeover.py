@@ -40,7 +40,8 @@ QUIET_S: Final = 5.0  # without a write to a mirror partition, before MirrorMake
 class Takeover:
     """Finds where MirrorMaker stopped. All coroutines raise `LogError`."""
 
-    def __init__(self, log_: Log, inspector: Inspector) -> None:
+    def __init__(self, log_: Log, inspector: Inspector, cache_s: float = CACHE_S) -> None:
+        self._cache_s = cache_s
         self._log = log_
         self._inspector = inspector
         self._cache: dict[str, tuple[float, StoredOffsets | None]] = {}
@@ -52,7 +53,7 @@ class Takeover:
     ) -> Outcome:
         """See `FindTakeover`."""
         topic, end = partition.topic, bounds.high_watermark
-        if await self._stored_offsets(topic.rule) is None:
+        if await self.stored_offsets(topic.rule) is None:
             return None
         if not end:
             text = f"the other partitions of {topic.target_name} are not taken over yet"
@@ -76,6 +77,16 @@ class Takeover:
         if source.last_stable_offset < min(source_end, source.high_watermark):
             text = f"MirrorMaker may have copied records of a transaction that is open in {region}"
             return Problem(Cause.FINDING_START, text)
+        outcome = await self.locate(partition, bounds, source)
+        current = await self._inspector.bounds(self._inspector.region, *partition.target)
+        return outcome if current.high_watermark == end else is_written
+
+    async def locate(
+        self, partition: Partition, bounds: PartitionOffsets, source: PartitionOffsets
+    ) -> Outcome:
+        """Return where to continue if MirrorMaker writes nothing beyond `bounds`."""
+        topic, end = partition.topic, bounds.high_watermark
+        name = "{}/{}".format(*partition.target)
         outcome: Outcome
         try:
             offset = await self._resume_offset(partition, bounds, source)
@@ -85,21 +96,24 @@ class Takeover:
             outcome = Problem(Cause.UNKNOWN_POSITION, text, error.likely_offset)
         if not (topic.is_ours or await self._names(topic)):
             outcome = _without_offsets(partition, outcome)
-        current = await self._inspector.bounds(self._inspector.region, *partition.target)
-        return outcome if current.high_watermark == end else is_written
+        return outcome
 
-    async def _stored_offsets(self, rule: Rule) -> StoredOffsets | None:
+    async def stored_offset(self, topic: MirroredTopic, partition: int) -> int | None:
+        """Return the source offset at which MirrorMaker itself would continue."""
+        return _stored_offset(await self.stored_offsets(topic.rule) or {}, topic, partition)
+
+    async def stored_offsets(self, rule: Rule) -> StoredOffsets | None:
         """Return MirrorMaker's offsets; None if this cluster has no topic for them."""
         async with self._reading:
             read_s, offsets = self._cache.get(rule.mm2_offsets, (-math.inf, None))
-            if now_s() - read_s > CACHE_S:
+            if now_s() - read_s >= self._cache_s:
                 offsets = await self._read_offsets(rule.mm2_offsets)
                 self._cache[rule.mm2_offsets] = (now_s(), offsets)
             return offsets
 
     async def _names(self, topic: MirroredTopic) -> bool:
         """Tell whether MirrorMaker has stored an offset for any partition of a topic."""
-        offsets = await self._stored_offsets(topic.rule) or {}
+        offsets = await self.stored_offsets(topic.rule) or {}
         return any(
             _stored_offset(offsets, topic, number) is not None
             for number in range(topic.source.info.partition_count)
@@ -116,10 +130,7 @@ class Takeover:
         Raises:
             AmbiguousError: The records do not tell.
         """
-        topic = partition.topic
-        stored = _stored_offset(
-            await self._stored_offsets(topic.rule) or {}, topic, partition.number
-        )
+        stored = await self.stored_offset(partition.topic, partition.number)
         if stored is not None and stored > source.high_watermark:
             raise AmbiguousError(
                 f"its stored offset {stored} is beyond the source's end, {source.high_watermark}: "
@@ -181,7 +192,7 @@ class Takeover:
         digests, times_ms = [], set()
         async with contextlib.aclosing(self._inspector.batches(range_)) as batches:
             async for batch in batches:
-                for stored in read_records(batch):
+                for stored in (r for r in read_records(batch) if r.offset < (range_.end or 0)):
                     record = stored if has_times else stored._replace(record_time_ms=-1)
                     digests.append(digest(record))
                     times_ms.add(record.record_time_ms)

@@ -46,7 +46,7 @@ WATCH_S: Final = 1.0
 RETRY_S: Final = 5.0
 
 
-class _ReturningRules(Rules):
+class ReturningRules(Rules):
     """What a source mirrors from our region. Its mirror topics of other regions may be chained.
 
     Attributes:
@@ -88,7 +88,7 @@ class DirectSource:
         self._target = mirror.inspector.region
         self._log = source_log
         self._reverse_prefix = reverse_prefix
-        self._source_rules = _ReturningRules(self._target)
+        self._source_rules = ReturningRules(self._target)
         self._hidden_regions: set[str] = set()
         self._source_peers: set[str] = set()
         self._slot_count = 1

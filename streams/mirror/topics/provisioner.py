@@ -77,12 +77,18 @@ class Provisioner:
             created = await self._change(dict(missing[first : first + CREATED_TOGETHER]))
             await self._check(created, are_new=True)
 
+    async def plan(
+        self, topics: Sequence[MirroredTopic], samples: Sequence[str], *, are_new: bool = False
+    ) -> Plans:
+        """Claim topics and plan their changes; `samples` are more topics that show defaults."""
+        targets = await self._with_owners(await self._inspect(topics, samples), are_new=are_new)
+        return await self._plan(await self._with_acls(targets))
+
     async def _check(
         self, topics: Sequence[MirroredTopic], *, are_new: bool = False
     ) -> list[tuple[MirroredTopic, TopicPlan]]:
         """Correct the topics that exist, and return the plans for the others."""
-        targets = await self._with_owners(await self._inspect(topics), are_new=are_new)
-        plans = await self._plan(await self._with_acls(targets))
+        plans = await self.plan(topics, (), are_new=are_new)
         pending = {topic: plan for topic, plan in plans.items() if any(plan.changes())}
         for topic, plan in plans.items():
             if topic not in pending and plan.before is not None:
@@ -90,13 +96,11 @@ class Provisioner:
         await self._change({topic: plan for topic, plan in pending.items() if plan.before})
         return [(topic, plan) for topic, plan in pending.items() if plan.creation]
 
-    async def _inspect(self, topics: Sequence[MirroredTopic]) -> Targets:
+    async def _inspect(self, topics: Sequence[MirroredTopic], samples: Sequence[str]) -> Targets:
         """Return the topics that may need a change."""
-        names = [*dict.fromkeys(topic.target_name for topic in topics)]
+        names = {*(topic.target_name for topic in topics), *_SHOWING_DEFAULTS, *samples}
         try:
-            descriptions = (
-                await self._log.inspect_topics([*names, *_SHOWING_DEFAULTS]) if names else {}
-            )
+            descriptions = await self._log.inspect_topics(sorted(names)) if topics else {}
         except LogError as error:
             self._fail(topics, error)
             return {}

@@ -21,6 +21,19 @@ IDENTITY = "replication.policy.class = org.apache.kafka.connect.mirror.IdentityR
 SETTLED_S = 30
 
 
+def file_config(lines="", aliases=("A", "B")):
+    with tempfile.TemporaryDirectory() as folder:
+        path = Path(folder, "mm2.properties")
+        path.write_text(
+            "clusters = {0}, {1}\n{0}->{1}.enabled = true\n{0}.bootstrap.servers = s:1\n"
+            "{1}.bootstrap.servers = t:1\nemit.heartbeats.enabled = false\n"
+            "emit.checkpoints.enabled = false\n".format(*aliases)
+            + lines
+        )
+        (content,) = translate(path).configs.values()
+    return parse_config(content)
+
+
 class Processes:
     """Starts and stops what `dwcp mirror run` runs, and plays their consumer group."""
 
@@ -30,16 +43,7 @@ class Processes:
 
     def start(self, source, target, lines="", aliases=("A", "B")):
         """Run a file with the flow from `source` to `target`; later `lines` override the rest."""
-        with tempfile.TemporaryDirectory() as folder:
-            path = Path(folder, "mm2.properties")
-            path.write_text(
-                "clusters = {0}, {1}\n{0}->{1}.enabled = true\n{0}.bootstrap.servers = s:1\n"
-                "{1}.bootstrap.servers = t:1\nemit.heartbeats.enabled = false\n"
-                "emit.checkpoints.enabled = false\n".format(*aliases)
-                + lines
-            )
-            (content,) = translate(path).configs.values()
-        config = parse_config(content)
+        config = file_config(lines, aliases)
         settings = config.mirror.settings(config.region, ChainMap(config.mirror.sources), SLOTS)
         settings = replace(settings, node=f"node-{next(self._numbers)}", group_id=config.group.id)
         mirror = Mirror(settings, MemoryLog(target), config.mirror.rules(config.region))

@@ -46,7 +46,7 @@ def take_over(clusters, stop, *, rate=500, seconds=5.0, flush_ms=60_000):
     def has_caught_up():
         return [row["state"] for row in run.get("/mirror")["topics"]] == ["up"]
 
-    with _producing(source, topic, rate) as finish:
+    with producing(source, topic, rate) as finish:
         with clusters.mirror_maker(path, "--clusters", "B") as mirror_maker:
             eventually(lambda: target.values(copy), "MirrorMaker's first records")
             threading.Event().wait(seconds)
@@ -76,7 +76,7 @@ def take_over(clusters, stop, *, rate=500, seconds=5.0, flush_ms=60_000):
 
 
 @contextlib.contextmanager
-def _producing(kafka, topic, rate):
+def producing(kafka, topic, rate):
     """Write numbered records until the yielded function is called."""
     producer, stopping = Producer(kafka.config | {"enable.idempotence": True}), threading.Event()
 

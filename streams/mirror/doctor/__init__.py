@@ -1,0 +1,1 @@
+"""`dwcp mirror doctor`: examines a flow and its existing copies. It only reads."""

@@ -1,0 +1,279 @@
+"""Examines one flow, partition by partition, while producers and a replicator may be running.
+
+The order of reading keeps their progress from looking like a fault: first stored positions and
+group offsets, then the end of a copy, and then the end of its source.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from dataclasses import asdict
+from typing import Final
+
+from connectors.log import PartitionOffsets, TopicPartition
+from connectors.topic_ids import NO_TOPIC_ID
+from schemas.errors import LogError, LogUnavailableError
+from streams.mirror.doctor.comparison import CopyComparison, Counts, IncomparableError, total
+from streams.mirror.doctor.excerpts import PartitionPair, Side
+from streams.mirror.doctor.groups import read_groups
+from streams.mirror.doctor.preview import Flow, Preview
+from streams.mirror.doctor.report import (
+    Finding,
+    FlowReport,
+    GroupPosition,
+    PartitionReport,
+    Start,
+    records,
+)
+from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.inspection.purges import confirm_purges
+from streams.mirror.mirrormaker.takeover import Takeover
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.retention import policies
+from streams.mirror.model.seams import Seam
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.positions.records import Position
+from streams.mirror.protocol.queries import Json, Queries
+from streams.mirror.rules.rule import AT_EARLIEST
+from streams.mirror.target.partition import Partition, Transitions
+from streams.mirror.topics.topic import MirroredTopic
+
+WORKERS: Final = 8
+SHARED_WINDOW: Final = 500_000  # offsets; by default a flow's partitions share them
+WINDOW_MIN: Final = 1_000
+WINDOW_MAX: Final = 100_000
+STATE_S: Final = 120.0  # to read topics, positions and groups; a log's `tail` waits for ever
+
+OnProgress = Callable[[int, int], None]
+"""Told how many partitions are done, and how many there are."""
+
+
+class _LocalQueries(Queries):
+    """Asks an inspector in this process."""
+
+    def __init__(self, answerer: Inspector) -> None:
+        super().__init__()
+        self._answerer = answerer
+
+    async def ask(self, region: str, kind: str, arguments: Json, timeout_s: float = 0) -> Json:
+        del timeout_s
+        return await self._answerer.queries.handlers[kind](region, arguments)
+
+
+class Examination:
+    """`run` fills `report`; `preview` has the topics."""
+
+    def __init__(self, flow: Flow, window: int | None = None) -> None:
+        self.report = FlowReport(window or 0)
+        self.preview = Preview(flow, self.report)
+        self._flow = flow
+        self._source = Inspector(flow.source, flow.source_log, Queries(), lambda *_: "")
+        queries = _LocalQueries(self._source)
+        self._target = Inspector(flow.settings.region, flow.target_log, queries, lambda *_: "")
+        self._takeover = Takeover(flow.target_log, self._target, cache_s=math.inf)
+        self._readers: dict[TopicPartition, list[GroupPosition]] = defaultdict(list)
+
+    async def run(self, on_progress: OnProgress = lambda *_: None) -> None:
+        """Raises LogError if a whole cluster fails; a partition's error is a finding."""
+        report = self.report
+        try:
+            async with asyncio.timeout(STATE_S):
+                await self.preview.select()
+                groups = await read_groups(
+                    self._flow, self.preview.homes, self.preview.topics, report
+                )
+                for rule in {t.rule.mm2_offsets: t.rule for t in self.preview.topics}.values():
+                    with contextlib.suppress(LogError):  # reported where a takeover needs them
+                        await self._takeover.stored_offsets(rule)
+        except TimeoutError:
+            raise LogUnavailableError(f"offsets were not read within {STATE_S:.0f} s") from None
+        for position in (position for positions in groups.values() for position in positions):
+            self._readers[position.topic, position.partition].append(position)
+        rows = {
+            topic: [*map(PartitionReport, range(topic.source.info.partition_count))]
+            for topic in self.preview.topics
+        }
+        await self._examine_all([(t, row) for t in rows for row in rows[t]], on_progress)
+        for topic, partitions in rows.items():
+            keys = ("compared", "missing", "repeated", "foreign", "lag")
+            sums = {key: total(getattr(row, key) for row in partitions) for key in keys}
+            has_copy = topic.target is not None or (None if topic.blocker else False)
+            names = {"topic": topic.name, "target": topic.target_name, "has_copy": has_copy}
+            report.topics.append({**names, **sums, "partitions": [*map(asdict, partitions)]})
+        for name, positions in groups.items():
+            report.add_group(name, positions)
+        await self.preview.plan()
+
+    async def _examine_all(
+        self, partitions: Sequence[tuple[MirroredTopic, PartitionReport]], on_progress: OnProgress
+    ) -> None:
+        share = SHARED_WINDOW // max(1, len(partitions))
+        self.report.window = self.report.window or min(max(share, WINDOW_MIN), WINDOW_MAX)
+        waiting, done_count = iter(partitions), 0
+
+        async def work() -> None:
+            nonlocal done_count
+            for topic, row in waiting:
+                try:
+                    if not (topic.refusal or topic.blocker or topic.check_error):
+                        await self._examine(topic, row)
+                except (LogError, IncomparableError) as error:
+                    text = f"{topic.target_name}/{row.partition} was not compared: {error}"
+                    self.report.add(Finding.UNKNOWN, text)
+                done_count += 1
+                on_progress(done_count, len(partitions))
+
+        await asyncio.gather(*(work() for _ in range(WORKERS)))
+
+    async def _examine(self, topic: MirroredTopic, row: PartitionReport) -> None:
+        partition = Partition(topic, row.partition, Transitions(), now_s())
+        if topic.target is None:
+            row.start = Start.RULE
+            return
+        position = self.preview.position(topic, row.partition)
+        bounds = PartitionOffsets(0, 0, 0, -1)
+        if row.partition < topic.target.partition_count:
+            bounds = await self._target.bounds(self._target.region, *partition.target)
+        is_compacted = topic.tombstone_ms is not None
+        is_copy_compacted = is_compacted and "compact" in policies(topic.target.settings)
+        copy = Side(self._target, partition.target, bounds, is_copy_compacted)
+        source_bounds = await self._source.bounds(self._source.region, *partition.tp)
+        source = Side(self._source, partition.tp, source_bounds, is_compacted)
+        if position is None:
+            passed = await self._find_takeover(partition, row, source_bounds, bounds)
+        else:
+            passed = await self._check_position(partition, row, position, source_bounds, bounds)
+        # A transaction's markers reach the position and the copy at different times.
+        is_writing = bounds.last_stable_offset < bounds.high_watermark
+        owed_to = 0 if is_writing or passed > source_bounds.high_watermark else passed
+        owed = range(await _owed_from(topic, source, bounds), owed_to)
+        pair = PartitionPair(source, copy, owed, self.report.window)
+        comparison = await pair.compare_end()
+        self._report_copy("{}/{}".format(*partition.target), row, comparison)
+        for reader in sorted(self._readers[partition.tp], key=lambda reader: reader.offset):
+            if not reader.doubt:
+                reader.counts, reader.doubt = await _fail_over(reader, pair, comparison, bounds)
+
+    async def _check_position(
+        self,
+        partition: Partition,
+        row: PartitionReport,
+        position: Position,
+        source: PartitionOffsets,
+        copy: PartitionOffsets,
+    ) -> int:
+        """Report whether DWCP could go on; return the source offset that it has passed."""
+        tp, offset = partition.tp, position.offset
+        name = "{}/{}".format(*tp)
+        self.report.notes += position.warnings
+        if position.topic_id not in (partition.topic.source.info.topic_id, NO_TOPIC_ID):
+            self.report.add(Cause.TOPIC_RECREATED, f"{tp[0]} is not the topic that was copied")
+            return 0
+        if offset > source.high_watermark:
+            self.report.add(Cause.LOG_TRUNCATED, f"{name} ends before its position, {offset}")
+        elif position.target_end and position.target_end.offset > copy.high_watermark:
+            self.report.add(Cause.TARGET_TRUNCATED, f"the copy of {name} has lost its end")
+        elif offset < source.start_offset and not await self._is_purged(tp, source.start_offset):
+            text = f"{name} begins at {source.start_offset}, after its position, {offset}"
+            self.report.add(Cause.RETENTION_OVERRUN, text)
+        else:
+            row.start, row.continues_at = Start.POSITION, max(offset, source.start_offset)
+        return offset
+
+    async def _is_purged(self, tp: TopicPartition, start: int) -> bool:
+        """Ask only if the source is known to have groups: see `read_groups`."""
+        starts = {tp: start} if self._readers[tp] else {}
+        return (await confirm_purges(self._flow.source_log, starts)).get(tp) is True
+
+    async def _find_takeover(
+        self,
+        partition: Partition,
+        row: PartitionReport,
+        source: PartitionOffsets,
+        copy: PartitionOffsets,
+    ) -> int:
+        """Report where a takeover would begin; return the offset that MirrorMaker has stored."""
+        topic, name = partition.topic, "{}/{}".format(*partition.target)
+        committed = copy._replace(high_watermark=copy.last_stable_offset)
+        outcome, stored = None, 0
+        try:
+            if await self._takeover.stored_offsets(topic.rule) is not None:
+                stored = await self._takeover.stored_offset(topic, row.partition) or 0
+                if committed.high_watermark:
+                    outcome = await self._takeover.locate(partition, committed, source)
+        except LogError as error:
+            if committed.high_watermark:
+                outcome = Problem(Finding.UNKNOWN, f"the takeover of {topic.target_name}: {error}")
+        if isinstance(outcome, Seam):
+            row.start, row.continues_at = Start.TAKEOVER, outcome.source
+            self.preview.taken_over.add(topic)
+        elif not committed.high_watermark or (topic.is_ours and copy[0] == copy.high_watermark):
+            row.start = Start.RULE
+        elif topic.is_ours and await self._has_begun(partition):
+            row.start = Start.POSITION
+        elif source.last_stable_offset < source.high_watermark and stored:
+            self.preview.taken_over.add(topic)
+            self.report.notes.append(f"the takeover of {name} waits for an open transaction")
+        elif outcome is not None:
+            self.report.problems.append(outcome)
+        else:
+            cause = Finding.UNKNOWN if self.preview.has_hidden_state else Cause.UNKNOWN_POSITION
+            text = "holds records, but no position of DWCP or MirrorMaker was found"
+            self.report.add(cause, f"{name} {text}: without one, `mirror run` leaves it alone")
+        return stored
+
+    async def _has_begun(self, partition: Partition) -> bool:
+        """A running DWCP may have stored a partition's first position since they were read."""
+        await self.preview.read_positions()
+        return self.preview.position(partition.topic, partition.number) is not None
+
+    def _report_copy(self, name: str, row: PartitionReport, comparison: CopyComparison) -> None:
+        row.missing, row.repeated = comparison.counts
+        row.compared, row.foreign = comparison.compared, len(comparison.foreign)
+        row.lag = comparison.lag
+        row.source_offsets = comparison.source_offsets.start, comparison.source_offsets.stop
+        row.target_offsets = comparison.copy_offsets.start, comparison.copy_offsets.stop
+        if comparison.doubt:
+            self.report.add(Finding.UNKNOWN, f"{name}: {comparison.doubt}")
+        if row.missing:
+            first = f"from source offset {comparison.missing[0].offset} on"
+            self.report.add(
+                Finding.RECORDS_MISSING, f"{name} lacks {records(row.missing)}, {first}"
+            )
+        if row.repeated:
+            first = f"from offset {comparison.repeats[0].offset} on"
+            text = f"{name} repeats {records(row.repeated)}, {first}"
+            self.report.add(Finding.RECORDS_REPEATED, text)
+        if row.foreign:
+            text = (
+                f"{name} holds {records(row.foreign)} of aborted transactions or other producers, "
+                f"from offset {comparison.foreign[0].offset} on"
+            )
+            self.report.add(Cause.FOREIGN_RECORDS, text)
+
+
+async def _owed_from(topic: MirroredTopic, source: Side, copy: PartitionOffsets) -> int:
+    """Return the first source offset that neither the rule nor retention lets the copy lack."""
+    if topic.rule.at != AT_EARLIEST or (copy.start_offset and topic.has_size_limit):
+        return source.bounds.high_watermark
+    if copy.start_offset and topic.retention_ms is not None:
+        return await source.offset_at(wall_ms() - topic.retention_ms)
+    return 0
+
+
+async def _fail_over(
+    reader: GroupPosition, pair: PartitionPair, end: CopyComparison, copy: PartitionOffsets
+) -> tuple[Counts, str]:
+    """Return what a group would skip and repeat in a partition, and why that is unknown."""
+    offset = reader.target_offset
+    if copy.start_offset == copy.high_watermark and offset is None:
+        offset = copy.start_offset
+    if offset is None:
+        return Counts(), "it has no offset at the target, so its auto.offset.reset decides"
+    if offset > copy.high_watermark:
+        return Counts(), "its offset at the target is beyond the end of the copy"
+    counts = await pair.failover(end, reader.offset, offset)
+    doubt = "its two offsets are too far apart, or the records there are gone or too alike"
+    return counts, doubt if None in counts else ""
