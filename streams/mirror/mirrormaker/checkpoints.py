@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple, NoReturn
 
 from connectors.log import TopicPartition
+from connectors.topic_ids import may_be_same
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.seams import Before
@@ -97,7 +98,9 @@ class CheckpointWriter:
 
     def _propose(self, key: CheckpointKey, checkpoint: GroupCheckpoint) -> None:
         if (partition := self._partitions.get(key[1:])) is not None:
-            is_rebuilt = checkpoint.topic_id not in ("", partition.topic_id)
+            is_rebuilt = checkpoint.topic_id and not may_be_same(
+                checkpoint.topic_id, partition.topic_id
+            )
             if is_rebuilt or partition.truncated_start is not None:
                 start = partition.truncated_start or 0
                 checkpoint = GroupCheckpoint(0, start, "", partition.topic_id)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from connectors.log import Log, TopicPartition
+from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
 from streams.mirror.model.marks import (
     HOPS_MAX,
@@ -158,7 +159,8 @@ class TopicOwnership:
         if topic.is_ours or self._source_ids(topic):
             return True
         mark = self._store.marks.get(topic.target_name, topic.source_ref)
-        return mark is not None and mark.target_id == topic.target_id and not self._rival(topic)
+        is_marked = mark is not None and may_be_same(mark.target_id, topic.target_id)
+        return is_marked and not self._rival(topic)
 
     async def _filled_by_others(self, topics: Sequence[MirroredTopic]) -> set[MirroredTopic]:
         """Another node may have created and filled a topic since the marks were last read."""
