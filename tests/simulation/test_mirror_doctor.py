@@ -335,6 +335,18 @@ async def test_a_running_dwcp_under_live_producers_has_no_finding(sites, process
     assert report.topics[0]["lag"] > 0 < report.topics[0]["compared"]
 
 
+@pytest.mark.parametrize("stored", [None, 1, 2])
+@pytest.mark.parametrize("copy", ["a b", "a b a", "a b c", "a b b c", "a c"])
+async def test_a_takeover_begins_at_the_predicted_offset(sites, processes, copy, stored):
+    left_by_mirrormaker(sites, "a b - c -", copy, stored)
+    offset = (await examine(sites)).topics[0]["partitions"][0]["continues_at"]
+    sites.produce(sites.east, "d")
+    await processes.rows(processes.start(sites.east, sites.west, "", ALIASES))
+
+    added = "" if offset is None else f" {sites.read(sites.east, SOURCE, offset)}"
+    assert sites.copied() == copy + added
+
+
 async def test_a_running_mirrormaker_has_no_finding(sites):
     async def replicate():
         for number in range(10_000):

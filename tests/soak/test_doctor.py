@@ -4,6 +4,8 @@ With `-s`, the test of 500 topics prints how long the command took.
 """
 
 import json
+import os
+import shlex
 import subprocess
 import sys
 import time
@@ -12,6 +14,9 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
 
+from connectors.embedded.jars import ensure_jars
+from connectors.embedded.java import find_java
+from connectors.embedded.settings import tool_command
 from tests.harness.doctor import causes, counts, ends, secured
 from tests.harness.kafka_versions import OLD_KAFKA
 from tests.harness.mirror_run import WAIT_S, TwoClusters
@@ -115,6 +120,28 @@ def test_old_formats_in_kafka_2_8(secured, tmp_path):
     assert report["clusters"][1]["kafka_at_least"] == "2.8"
 
 
+def run_doctor(path, *options):
+    command = [sys.executable, "-m", "dwcp", "mirror", "doctor", path, *options]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def test_kafkas_own_tool_grants_the_rights_with_the_printed_commands(secured):
+    secured.a.create("granted")
+    secured.a.commit("-dashed", "granted", 0)
+    path = secured.file_of("mirror", "topics = granted\ngroups = -dashed")
+    clusters = secured.dwcp("mirror", "doctor", path, exit_code=1)["clusters"]
+    brokers = dict(zip("AB", secured.brokers, strict=True))
+    as_admin = {row["bootstrap"]: brokers[row["cluster"]].bootstrap for row in clusters}
+    tool = tool_command(find_java(), ensure_jars(), "AclCommand")
+
+    for line in run_doctor(path).stdout.splitlines():
+        if line.startswith("  kafka-acls.sh"):
+            words = [as_admin.get(word, word) for word in shlex.split(line)[1:]]
+            subprocess.run([*tool, *words], check=True, stdout=subprocess.DEVNULL)
+
+    assert secured.dwcp("mirror", "doctor", path)["missing_rights"] == []
+
+
 def test_500_topics(secured):
     a, b, lines = secured.a, secured.b, "topics = wide-.*\nemit.heartbeats.enabled = false"
     names = [f"wide-{number}" for number in range(500)]
@@ -129,12 +156,10 @@ def test_500_topics(secured):
     with mirror_maker(secured, lines):
         eventually(lambda: b.values("A.wide-499") and b.values("A.wide-0"), "the first copies")
         eventually(lambda: copied <= ends(b).items(), "MirrorMaker")
-        words = ["mirror", "doctor", secured.file_of("reader", lines), "--read-only", "--json"]
-        began_s = time.monotonic()
-        done = subprocess.run(
-            [sys.executable, "-m", "dwcp", *words], capture_output=True, text=True, check=False
-        )
-        sys.stdout.write(f"{done.stderr}500 topics: {time.monotonic() - began_s:.1f} s\n")
+        began_s, used_s = time.monotonic(), os.times().children_user
+        done = run_doctor(secured.file_of("reader", lines), "--read-only", "--json")
+        took_s, cpu_s = time.monotonic() - began_s, os.times().children_user - used_s
+        sys.stdout.write(f"{done.stderr}500 topics: {took_s:.1f} s, {cpu_s:.1f} s of CPU\n")
 
     report = json.loads(done.stdout)
     assert (report["problems"], counts(report)) == ([], dict.fromkeys(names, (0, 0)))

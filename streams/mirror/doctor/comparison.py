@@ -27,7 +27,7 @@ class Hashed(NamedTuple):
 
     def digest(self, *, has_times: bool) -> Digest:
         """Return what is compared of it."""
-        content = f"{self.content}{self.time_ms}" if has_times else self.content
+        content = f"{self.content}@{self.time_ms}" if has_times else self.content
         return Digest(self.offset, content, self.key)
 
 
@@ -88,12 +88,13 @@ class CopyComparison:
     """
 
     def __init__(self, source: Excerpt, copy: Excerpt, owed: range, *, has_times: bool) -> None:
-        self._source, self._copy = source, copy
+        self._source, self._copy, self._has_times = source, copy, has_times
         originals = [record.digest(has_times=has_times) for record in source.records]
         copies = [record.digest(has_times=has_times) for record in copy.records]
         self._occurrences = known = Counter(record.content for record in originals)
         originals, copies, unpaired, surplus = _pair(source, copy, originals, copies)
-        paired = sorted({*originals} - {*unpaired})
+        absent = {record.offset for record in unpaired}
+        paired = [record for record in originals if record.offset not in absent]
         start = source.offsets.start if copy.has_start or not originals else originals[0].offset
         end = max(paired[-1].offset + 1 if paired else start, min(owed.stop, source.offsets.stop))
         left_out = copy.records[: len(copy.records) - len(copies)]
@@ -128,11 +129,24 @@ class CopyComparison:
         """Whether a missing record is in the copy with another timestamp."""
         missing = {record.offset for record in self.missing}
         contents = {record.content for record in self._source.records if record.offset in missing}
-        return any(
+        return bool(contents) and any(
             record.digest(has_times=True).content not in self._occurrences
             for record in self._copy.records
             if record.content in contents
         )
+
+    @property
+    def is_faithful(self) -> bool:
+        """Whether both are equal, timestamps included, and end with a distinct record."""
+        last, originals = self._copies[-1:], self._originals[-1:]
+        is_distinct = bool(last) and self._occurrences[last[0].content] == 1
+        is_equal = self._has_times and self.counts == (0, 0) and not self.foreign
+        return is_equal and is_distinct and [r.content for r in originals] == [last[0].content]
+
+    @property
+    def copied_to(self) -> int:
+        """The source offset after the last record of a copy that `is_faithful`."""
+        return self._originals[-1].offset + 1
 
     def covers(self, source_offset: int, copy_offset: int) -> bool:
         """Tell whether a consumer's offsets in both logs lie within what was compared."""

@@ -13,7 +13,7 @@ from dataclasses import asdict
 from typing import Final
 
 from connectors.log import PartitionOffsets, TopicPartition
-from connectors.topic_ids import NO_TOPIC_ID
+from connectors.topic_ids import may_be_same
 from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.doctor.comparison import CopyComparison, Counts, IncomparableError, total
 from streams.mirror.doctor.excerpts import PartitionPair, Side
@@ -133,28 +133,43 @@ class Examination:
             row.start = Start.RULE
             return
         position = self.preview.position(topic, row.partition)
+        passed = 0
+        if position is None:
+            with contextlib.suppress(LogError):  # `_find_takeover` reports it
+                passed = await self._takeover.stored_offset(topic, row.partition) or 0
         bounds = PartitionOffsets(0, 0, 0, -1)
         if row.partition < topic.target.partition_count:
             bounds = await self._target.bounds(self._target.region, *partition.target)
         is_compacted = topic.tombstone_ms is not None
         is_copy_compacted = is_compacted and "compact" in policies(topic.target.settings)
-        copy = Side(self._target, partition.target, bounds, is_copy_compacted)
+        copy = Side(
+            self._target, partition.target, bounds, is_copy_compacted, topic.rule.schema_ids
+        )
         source_bounds = await self._source.bounds(self._source.region, *partition.tp)
-        source = Side(self._source, partition.tp, source_bounds, is_compacted)
-        if position is None:
-            passed = await self._find_takeover(partition, row, source_bounds, bounds)
-        else:
+        source = Side(
+            self._source, partition.tp, source_bounds, is_compacted, topic.rule.schema_ids
+        )
+        if position is not None:
             passed = await self._check_position(partition, row, position, source_bounds, bounds)
         # A transaction's markers reach the position and the copy at different times.
         is_writing = bounds.last_stable_offset < bounds.high_watermark
         owed_to = 0 if is_writing or passed > source_bounds.high_watermark else passed
         owed = range(await _owed_from(topic, source, bounds), owed_to)
         pair = PartitionPair(source, copy, owed, self.report.window)
-        comparison = await pair.compare_end()
+        try:
+            comparison = await pair.compare_end()
+        except IncomparableError:
+            if position is None:
+                await self._find_takeover(partition, row, source_bounds, bounds)
+            raise
+        if position is None and owed_to and await self._shows_takeover(comparison, copy):
+            row.start, row.continues_at = Start.TAKEOVER, comparison.copied_to
+            self.preview.taken_over.add(topic)
+        elif position is None:
+            await self._find_takeover(partition, row, source_bounds, bounds)
         self._report_copy("{}/{}".format(*partition.target), row, comparison)
         for reader in sorted(self._readers[partition.tp], key=lambda reader: reader.offset):
-            if not reader.doubt:
-                reader.counts, reader.doubt = await _fail_over(reader, pair, comparison, bounds)
+            reader.counts, reader.doubt = await _fail_over(reader, pair, comparison, bounds)
 
     async def _check_position(
         self,
@@ -168,7 +183,7 @@ class Examination:
         tp, offset = partition.tp, position.offset
         name = "{}/{}".format(*tp)
         self.report.notes += position.warnings
-        if position.topic_id not in (partition.topic.source.info.topic_id, NO_TOPIC_ID):
+        if not may_be_same(position.topic_id, partition.topic.source.info.topic_id):
             self.report.add(Cause.TOPIC_RECREATED, f"{tp[0]} is not the topic that was copied")
             return 0
         if offset > source.high_watermark:
@@ -187,29 +202,40 @@ class Examination:
         starts = {tp: start} if self._readers[tp] else {}
         return (await confirm_purges(self._flow.source_log, starts)).get(tp) is True
 
+    async def _shows_takeover(self, comparison: CopyComparison, copy: Side) -> bool:
+        """Tell whether the takeover's search, which reads both logs again, could add nothing.
+
+        It looks further back in case MirrorMaker has died while it was repeating records.
+        """
+        return comparison.is_faithful and (
+            not comparison.lag
+            or await self._target.bounds(self._target.region, *copy.tp) != copy.bounds
+        )
+
     async def _find_takeover(
         self,
         partition: Partition,
         row: PartitionReport,
         source: PartitionOffsets,
         copy: PartitionOffsets,
-    ) -> int:
-        """Report where a takeover would begin; return the offset that MirrorMaker has stored."""
+    ) -> None:
+        """Report where a takeover would begin, or why it would not."""
         topic, name = partition.topic, "{}/{}".format(*partition.target)
         committed = copy._replace(high_watermark=copy.last_stable_offset)
-        outcome, stored = None, 0
+        outcome, stored = None, None
         try:
-            if await self._takeover.stored_offsets(topic.rule) is not None:
-                stored = await self._takeover.stored_offset(topic, row.partition) or 0
-                if committed.high_watermark:
-                    outcome = await self._takeover.locate(partition, committed, source)
+            stored = await self._takeover.stored_offset(topic, row.partition)
+            has_offsets = await self._takeover.stored_offsets(topic.rule) is not None
+            if has_offsets and committed.high_watermark:
+                outcome = await self._takeover.locate(partition, committed, source)
         except LogError as error:
-            if committed.high_watermark:
-                outcome = Problem(Finding.UNKNOWN, f"the takeover of {topic.target_name}: {error}")
+            outcome = Problem(Finding.UNKNOWN, f"the takeover of {topic.target_name}: {error}")
         if isinstance(outcome, Seam):
             row.start, row.continues_at = Start.TAKEOVER, outcome.source
             self.preview.taken_over.add(topic)
-        elif not committed.high_watermark or (topic.is_ours and copy[0] == copy.high_watermark):
+        elif not committed.high_watermark or (
+            topic.is_ours and copy.start_offset == copy.high_watermark
+        ):
             row.start = Start.RULE
         elif topic.is_ours and await self._has_begun(partition):
             row.start = Start.POSITION
@@ -222,7 +248,6 @@ class Examination:
             cause = Finding.UNKNOWN if self.preview.has_hidden_state else Cause.UNKNOWN_POSITION
             text = "holds records, but no position of DWCP or MirrorMaker was found"
             self.report.add(cause, f"{name} {text}: without one, `mirror run` leaves it alone")
-        return stored
 
     async def _has_begun(self, partition: Partition) -> bool:
         """A running DWCP may have stored a partition's first position since they were read."""
@@ -267,6 +292,8 @@ async def _fail_over(
     reader: GroupPosition, pair: PartitionPair, end: CopyComparison, copy: PartitionOffsets
 ) -> tuple[Counts, str]:
     """Return what a group would skip and repeat in a partition, and why that is unknown."""
+    if reader.doubt:
+        return Counts(), reader.doubt
     offset = reader.target_offset
     if copy.start_offset == copy.high_watermark and offset is None:
         offset = copy.start_offset

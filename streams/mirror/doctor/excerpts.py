@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
-from connectors.log import PartitionOffsets, TopicPartition
+from connectors.log import LogRecord, PartitionOffsets, TopicPartition
 from connectors.record_batch import read_records
 from streams.mirror.doctor.comparison import (
     CopyComparison,
@@ -30,6 +30,7 @@ class Side(NamedTuple):
     tp: TopicPartition
     bounds: PartitionOffsets
     is_compacted: bool
+    has_own_schema_ids: bool
 
     async def offset_at(self, time_ms: int) -> int:
         """Return the first offset that is not older."""
@@ -51,10 +52,7 @@ class Side(NamedTuple):
                 hashed = []
                 for record in read_records(batch):
                     if start <= record.offset < end and room_bytes > 0:
-                        timeless = digest(record._replace(record_time_ms=0))
-                        hashed.append(
-                            Hashed(*timeless, record.record_time_ms, record.value is None)
-                        )
+                        hashed.append(self._hashed(record))
                         room_bytes -= len(record.value or b"") + len(record.key or b"")
                 records += hashed
                 if hashed and (room_bytes <= 0 or is_enough(hashed)):
@@ -62,6 +60,13 @@ class Side(NamedTuple):
                     break
                 await asyncio.sleep(0)  # hashing must not let other requests time out
         return Excerpt(records, range(start, end), self.bounds, self.is_compacted)
+
+    def _hashed(self, record: LogRecord) -> Hashed:
+        offset, time_ms, key, value, _ = record
+        if self.has_own_schema_ids:
+            return Hashed(*digest(record._replace(record_time_ms=0)), time_ms, value is None)
+        # Both logs are read in this process, so Python's own hash serves, which is much faster.
+        return Hashed(offset, hex(hash(record[2:])), hex(hash(key)), time_ms, value is None)
 
 
 class PartitionPair:

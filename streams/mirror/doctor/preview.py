@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from connectors.log import Log, TopicDescription, TopicInfo, TopicPartition, broker_defaults
+from connectors.topic_ids import may_be_same
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError
 from schemas.registry import Record
@@ -145,7 +146,7 @@ class Preview:
     def position(self, topic: MirroredTopic, number: int) -> Position | None:
         """Return a partition's position, unless it belongs to an earlier mirror topic."""
         position = self._positions.get((topic.name, number))
-        return position if position and position.target_id == topic.target_id else None
+        return position if position and may_be_same(position.target_id, topic.target_id) else None
 
     async def plan(self) -> None:
         """Report the changes, and what would hold a topic up."""

@@ -59,6 +59,7 @@ class ReturningRules(Rules):
         self._region = region
 
     def source_of(self, copy: str) -> str:
+        """See `Rules`."""
         return "" if copy in self.restored else super().source_of(copy)
 
     def standbys(self) -> list[str]:
@@ -67,6 +68,7 @@ class ReturningRules(Rules):
         return [name for name in names if Rules.source_of(self, name) == self._region]
 
     def note_renamed(self, name: str, origin: Iterable[str]) -> None:
+        """See `Rules`."""
         source, topic = origin
         if source == self._region:
             super().note_renamed(name, (source, topic))
