@@ -17,6 +17,7 @@ from streams.mirror.cutover.promotion import acl_warning
 from streams.mirror.offset_sync.selection import BATCH_GROUPS
 
 NOTE_S: Final = 15.0  # between notes of what a step waits for; each is audited
+REVERSED_AT_ONCE: Final = 25  # topics; each takes several round trips, and a request has 60 s
 _DRY: Final = "?dry_run=true"
 
 Json = dict[str, Any]
@@ -40,7 +41,7 @@ class Cutover:
         self.on_step: Callable[[Step, Sequence[str]], None] = lambda *_: None
         self._target = target
         self._source = source
-        self._fields = fields | {"begin": True}
+        self._fields: Json = fields | {"begin": True}
         self._plan: Json = {}
         self._noted_s = -math.inf
 
@@ -70,14 +71,21 @@ class Cutover:
     async def abort(self, *, is_dry_run: bool) -> None:
         """Remove the fence, and return the groups."""
         await self._load(step=Step.ABORTING)
-        has_fence = "*" not in self._plan["ignore"]
-        self.result["lifted"] = await self._fence(_DRY, lift=True) if has_fence else []
+        await self._lift(_DRY)
         if not is_dry_run:
             await self._enter(Step.ABORTING)
-            if has_fence:
-                self.result["lifted"] = await self._fence(lift=True)
+            await self._lift()
             await self._enter(Step.ABORTED)
         self.result["ok"] = True
+
+    async def _lift(self, query: str = "") -> None:
+        self.result["lifted"] = []
+        try:
+            self.result["lifted"] = await self._fence(query, lift=True)
+        except NodeError as error:
+            if "*" not in self._plan["ignore"]:
+                raise
+            self._warn([f"if there is a fence, it stays: {error}"])
 
     async def _load(self, **fields: Any) -> None:
         self._plan = await self._target("/mirror/cutover" + _DRY, self._fields | fields)
@@ -112,11 +120,13 @@ class Cutover:
     async def _until_promoted(self) -> tuple[Step, list[str]] | None:
         """Return the first step that has to wait, and for what."""
         plan = await self._refresh()
+        if plan["problems"]:
+            return self.result["step"], plan["problems"]
         if plan["fence"]:
             await self._fence()
             plan = await self._refresh()  # a transaction may have begun until now
         for step in (Step.TRANSACTIONS, Step.CONSUMERS):
-            if plan[step] and not plan["promoted"]:
+            if plan[step]:
                 return step, plan[step]
         promotion = {name: plan[name] for name in ("from", "to", "topic")} | {
             "only": plan["topics"]
@@ -156,7 +166,9 @@ class Cutover:
             choice = {"select": "*", "from": self._plan["from"]}
             return await self._target("/mirror/failover", choice | fields)
 
-        await self._reach(Step.GROUPS)
+        if not {*names} <= {*self._plan["moved"]}:  # an abort must know of them
+            self._fields["moved"] = names
+            await self._enter(Step.GROUPS)
         batches = [names[at : at + BATCH_GROUPS] for at in range(0, len(names), BATCH_GROUPS)]
         many = ManyGroups(ask, {"batches": batches, "here": [], "rules": []}, is_dry_run=False)
         await many.run(deadline_s=-math.inf)
@@ -172,21 +184,26 @@ class Cutover:
         if self._source is None:
             self._warn([self._not_reversed()])
             return True
-        await self._enter(Step.REVERSE)
+        if plan["promoted"] and plan["fence"]:
+            await self._fence()
         fields = {"from": plan["to"], "to": plan["from"], "topic": plan["topic"]}
-        report = await self._source("/mirror/reverse", fields | {"only": plan["topics"]})
-        self.result |= {name: report[name] for name in ("reversed", "unreplicated")}
+        refusals = []
+        for first in range(0, len(plan["topics"]), REVERSED_AT_ONCE):
+            await self._enter(Step.REVERSE)
+            topics = plan["topics"][first : first + REVERSED_AT_ONCE]
+            report = await self._source("/mirror/reverse", fields | {"only": topics})
+            self.result["unreplicated"] += report["unreplicated"]
+            refusals += report["problems"]
+            self._warn(report["warnings"])
         self.result["problems"] += (
             f"{row['topic']}/{row['partition']}: {row['records']:,} records from offset "
             f"{row['from_offset']} on passed the fence, and are only in {plan['from']}"
-            for row in report["unreplicated"]
+            for row in self.result["unreplicated"]
         )
-        self._warn(report["warnings"])
-        if not report["reversed"]:
-            await self._enter(
-                Step.REVERSE, [*report["problems"], "see `dwcp mirror reverse --force`"]
-            )
-        return bool(report["reversed"])
+        if refusals:
+            await self._enter(Step.REVERSE, [*refusals, "see `dwcp mirror reverse --force`"])
+        self.result["reversed"] = not refusals
+        return not refusals
 
     def _not_reversed(self) -> str:
         source, target = self._plan["from"], self._plan["to"]

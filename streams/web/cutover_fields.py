@@ -28,7 +28,7 @@ async def read_options(request: web.Request, mirror: Mirror, defaults: Json) -> 
         if name not in defaults:
             raise InvalidChangeError(name, value, f"known are {', '.join(defaults)}")
         kind: type = type(defaults[name])
-        if type(value) is not kind or (kind is list and {*map(type, value)} - {str}):
+        if type(value) is not kind or (isinstance(value, list) and {*map(type, value)} - {str}):
             raise InvalidChangeError(name, value, f"give {_KINDS[kind]}")
     if fields.get("from", None) not in (None, *(sources := sorted(mirror.regions - {region}))):
         remedy = f"name a region that is mirrored to here: {', '.join(sources) or 'there is none'}"

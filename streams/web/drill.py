@@ -14,11 +14,19 @@ from aiohttp import web
 
 from schemas.errors import DwcpError, InvalidChangeError, LogError
 from streams.mirror.cutover.journal import hints_of
-from streams.mirror.cutover.rehearsal import READING_S, WRITING_S, Rehearsal, group_obstacles, total
+from streams.mirror.cutover.rehearsal import (
+    READING_S,
+    WRITING_S,
+    Rehearsal,
+    group_obstacles,
+    stray_text,
+    total,
+)
 from streams.mirror.cutover.standby_rights import standby_groups, standby_topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.timing import wall_ms
+from streams.mirror.offset_sync.reports import unmatched_rules
 from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import acl_rows
 from streams.mirror.rights.policy import Hints
@@ -28,6 +36,7 @@ from streams.web.server.lines import begin_lines, error_line
 
 PROGRESS_S: Final = 1.0
 NOTES: Final = (
+    "Lost means not mirrored yet, not what --at or the standby's retention leaves out.",
     (
         f"The counts assume that producers write for {WRITING_S:g} s, and consumers commit for "
         f"{READING_S:g} s, after the standby's last contact. More load or lag gives more."
@@ -85,17 +94,18 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
     if not rows:
         remedy = f"{region} is the standby for none of its topics: see `dwcp mirror status`"
         raise InvalidChangeError("from", source, remedy)
-    groups, unsynced = standby_groups(await survey.groups(), source), []
+    all_groups = await survey.groups()
+    groups, unsynced, strays = standby_groups(all_groups, source), list[str](), list[str]()
+    rules = [home for home in mirror.homes.all() if home.region == source]
     try:
         await rehearsal.run(rows, groups, survey.groups)
-        consumers = await mirror.clusters.consumers(source, [row["topic"] for row in rows])
-        unsynced = [name for name in consumers if mirror.homes.of(name) is None]
+        unsynced, strays = await _other_groups(mirror, source, rows)
     except LogError as error:
         rehearsal.errors.append(f"{source} could not be compared: {error}")
     rights, doubts = await _rights(mirror, fields, rows, groups)
     topics, results = [*map(rehearsal.topic_result, rows)], [*map(rehearsal.group_result, groups)]
     problems = [*_status_problems(mirror, source, rows, groups), *rehearsal.errors, *doubts]
-    problems += _count_problems(topics, results)
+    problems += (*strays, *_count_problems(topics, results))
     report = {
         "from": source,
         "to": region,
@@ -110,11 +120,29 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
         "groups": results,
         **rights,
         "problems": [*dict.fromkeys(problems)],
-        "warnings": [*_warnings(results, unsynced, hints)],
+        "warnings": [
+            *(f"group {r['name']}: {r['reason']}" for r in unmatched_rules(rules, all_groups, ())),
+            *_warnings(results, unsynced, hints),
+        ],
         "notes": NOTES,
     }
     await mirror.journal.save_drill(report, hints)
     return report
+
+
+async def _other_groups(
+    mirror: Mirror, source: str, topics: Sequence[Row]
+) -> tuple[list[str], list[str]]:
+    """Return the source's consumers that no rule selects, and texts on those with a wrong home."""
+    clusters, homes = mirror.clusters, mirror.homes
+    there = await clusters.consumers(source, [row["topic"] for row in topics])
+    here = await clusters.consumers(clusters.region, [row["target"] for row in topics])
+    return [name for name in there if homes.of(name) is None], [
+        stray_text(name, source, homes.region_of(name))
+        for name, consumer in there.items()
+        if homes.of(name) and not homes.is_from(name, source)
+        if consumer.has_members or name not in here
+    ]
 
 
 async def _rights(

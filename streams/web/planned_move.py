@@ -12,28 +12,26 @@ POST /mirror/fence            denies writes to "topics" of "region"; "lift": tru
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from aiohttp import web
 
-from schemas.errors import InvalidChangeError, LogError
+from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.commands import promotable
 from streams.mirror.cutover.journal import ENDED, Step, hints_of
-from streams.mirror.cutover.rehearsal import group_obstacles
 from streams.mirror.groups.homes import own_line
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, Row
-from streams.mirror.model.problems import Cause
+from streams.mirror.model.copy_status import Row
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.protocol.queries import Json
-from streams.mirror.rights.comparison import Scope, Shortfall, acl_rows, compare_rights
+from streams.mirror.rights.comparison import acl_rows
 from streams.mirror.rights.fence import plan_fence
-from streams.mirror.rights.policy import EVERYONE, Policy
 from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rules import match_rules
 from streams.web.cutover_fields import read_options
 from streams.web.drill import Survey
+from streams.web.move_plan import MovePlan
 from streams.web.server.body import is_dry_run
 
 PROMOTING_MS: Final = 60_000  # for which the promotion of a killed command may still succeed
@@ -51,7 +49,7 @@ def add_planned_move_routes(
 
     async def on_cutover(request: web.Request) -> web.Response:
         texts = dict.fromkeys(("from", "topic", "step", "waiting"), "")
-        others = {"reverse": True, "begin": False, "producers": [], "groups": []}
+        others = {"reverse": True, "begin": False, "producers": [], "groups": [], "moved": []}
         fields = await read_options(request, mirror, texts | others)
         if fields["step"] not in (*Step, *[""] * is_dry_run(request)):
             raise InvalidChangeError("step", fields["step"], f"choose one of {', '.join(Step)}")
@@ -98,6 +96,7 @@ class PlannedMove:
         self._record: Json = {}
         self._rows: list[Row] = []
         self._promoted: list[str] = []
+        self._late: list[str] = []  # topics that appeared after the promotion
 
     async def load(self) -> None:
         """Find the cutover that this request continues, or else describe a new one."""
@@ -118,6 +117,7 @@ class PlannedMove:
         self._record = record | {name: fields[name] or record.get(name, []) for name in _KEPT}
         self._record |= {
             "groups": sorted({*record["groups"], *fields["groups"]}),
+            "moved": sorted({*record["moved"], *fields["moved"]}),
             "reverse": fields["reverse"],
         }
 
@@ -127,7 +127,9 @@ class PlannedMove:
         pending = {name for name, rule in rules.items() if not rule.promoted}
         if step in _AFTER_PROMOTION:
             # Its topics may have come back since, and a pattern may match new ones.
-            if pending.isdisjoint(record["topics"]) and not (pending and step == Step.DONE):
+            is_over = step == Step.DONE and (record["reverse"] or not self._fields["reverse"])
+            if pending.isdisjoint(record["topics"]) and not (pending and is_over):
+                self._late = sorted(pending)
                 return record
         elif record and step != Step.ABORTED:
             # A topic that was deleted stays fenced, so an abort must still know of it.
@@ -138,29 +140,23 @@ class PlannedMove:
             raise InvalidChangeError("topic", text, remedy)
         names = {"from": self._source, "to": self._region, "topic": text}
         topics = dict.fromkeys(("topics", "fenced"), sorted(pending))
-        return names | topics | {"groups": [], "step": None, "waiting": ""}
+        return names | topics | {"groups": [], "moved": [], "step": None, "waiting": ""}
 
     async def plan(self) -> Json:
         """Return the record, what is left to do, and the `problems` that forbid beginning."""
-        record, clusters = self._record, self._mirror.clusters
-        lists = ("fence", "grants", "transactions", "consumers", "unmoved", "problems", "notes")
-        plan: Json = record | {name: [] for name in lists}
-        plan |= {
-            "promoted": self._promoted == record["topics"],
-            "is_direct": self._source in clusters.logs,
-        }
+        record, is_promoted = self._record, self._promoted == self._record["topics"]
+        plan = MovePlan(self._mirror, record)
         if self._fields["step"] in _UNDOING:
             self._check_abort()
-        elif record["step"] not in _AFTER_PROMOTION:
-            plan["problems"] += (*self._topic_problems(), *self._overlaps())
-            await self._plan_groups(plan)
-            await self._plan_acls(plan)
-            plan["transactions"] = [
-                f"{end['topic']}/{end['partition']} has an open transaction"
-                for end in await self._mirror.inspector.partitions(self._source, record["topics"])
-                if end["last_stable_offset"] < end["high_watermark"]
-            ]
-        return plan
+        elif not is_promoted:
+            groups = await self._survey.groups()
+            await plan.before_promotion(self._rows, groups, is_first=self._fields["begin"])
+            plan.fields["problems"] += self._overlaps()
+        elif record["reverse"]:
+            await plan.before_reversal()
+        plan.fields["notes"] += (f"{name} is new: cut it over by its name" for name in self._late)
+        is_direct = self._source in self._mirror.clusters.logs
+        return plan.fields | {"promoted": is_promoted, "is_direct": is_direct}
 
     async def enter(self, step: Step) -> Json:
         """Store a step, and carry it out if it is this region's."""
@@ -171,17 +167,20 @@ class PlannedMove:
             raise InvalidChangeError("step", step.value, "the topics are not promoted yet")
         record |= {"step": step, "waiting": self._fields["waiting"][:WAITING_MAX]}
         if step == Step.ABORTED:  # another abort must not undo a later failover
-            record["groups"] = []
+            record["moved"] = []
         await mirror.journal.save_cutover(record)
-        if step == Step.ABORTING and not record["waiting"]:
+        # Consumers may have come back to the source since their groups moved.
+        if step in (Step.FENCE, Step.CONSUMERS, Step.ABORTING) and not self._promoted:
             return {"warnings": await self._return_groups()}
         if step == Step.GRANT and not record["waiting"]:
             await self._grant()
         return {"warnings": []}
 
     async def _grant(self) -> None:
-        source, target = await self._policies()
-        shortfall = self._shortfall(source, target, self._record["groups"])
+        plan = MovePlan(self._mirror, self._record)
+        if not (target := await plan.policy(self._region)).is_enforced:
+            return
+        shortfall = await plan.shortfall(target)
         if shortfall.obstacles:
             raise InvalidChangeError("step", Step.GRANT.value, shortfall.obstacles[0])
         changes = self._mirror.clusters.changes(self._region)
@@ -189,81 +188,12 @@ class PlannedMove:
         if target.fence:  # the promotion only warns if it cannot lift it
             await changes.lift(await changes.fence_of(self._record["topics"]))
 
-    def _topic_problems(self) -> Iterator[str]:
-        topics = {*self._record["topics"]}
-        for row in self._rows:
-            is_stuck = row["state"] in (STOPPED, PAUSED, DOWN) and row["cause"] != Cause.PROMOTED
-            if is_stuck and row["topic"] in topics:
-                yield f"topic {row['topic']} is {row['state']}: {row['reason']}"
-
     def _overlaps(self) -> Iterator[str]:
         topics = {*self._record["topics"]}
         for text, other in self._mirror.journal.cutovers(self._source).items():
             is_running = other["step"] not in (*ENDED, *_AFTER_PROMOTION)
             if is_running and text != self._record["topic"] and topics & {*other["topics"]}:
                 yield f"the cutover of {text} has some of these topics: finish it, or --abort it"
-
-    async def _plan_groups(self, plan: Json) -> None:
-        source, homes, topics = self._source, self._mirror.homes, {*plan["topics"]}
-        consumers = await self._mirror.clusters.consumers(source, topics)
-        rows = {row["group"]: row for row in await self._survey.groups() if row["home"] == source}
-        plan["unmoved"] = [name for name in consumers if homes.is_from(name, source)]
-        plan["groups"] = sorted({*plan["groups"], *plan["unmoved"]})
-        plan["notes"] += (
-            f"group {name} reads these topics, but no rule syncs it, so it does not move"
-            for name in consumers
-            if homes.of(name) is None
-        )
-        plan["notes"] += (
-            f"group {name} may read these topics, but does not move: {row['reason']}"
-            for name, row in rows.items()
-            if row["error"] and not row["partitions"] and name not in consumers
-        )
-        for name in sorted(rows.keys() & plan["unmoved"]):
-            plan["problems"] += group_obstacles(rows[name], self._region)
-            if source in rows[name]["members_in"]:
-                plan["consumers"].append(f"group {name} has consumers in {source}: stop them")
-            internal = {topic["topic"] for topic in rows[name].get("internal_topics") or ()}
-            if others := sorted(
-                {entry["topic"] for entry in rows[name]["partitions"]}.union(internal) - topics
-            ):
-                plan["notes"].append(
-                    f"group {name} also uses {', '.join(others)}, not cut over here"
-                )
-
-    async def _plan_acls(self, plan: Json) -> None:
-        source, target = await self._policies()
-        fence = plan_fence(source, plan["topics"], plan["producers"], hints_of(plan))
-        shortfall = self._shortfall(source, target, plan["groups"])
-        plan["fence"] = acl_rows(acl for acl in fence.acls if acl not in source.stored)
-        plan["grants"] = acl_rows(shortfall.grants)
-        plan["notes"] += (*fence.notes, *shortfall.doubts)
-        plan["problems"] += (*fence.obstacles, *shortfall.obstacles)
-        if plan["reverse"] and any(
-            a.principal == EVERYONE and not a.is_allowed for a in fence.acls
-        ):
-            plan["problems"].append(
-                f"everyone may write in {self._source}, and denying that would also stop the "
-                "mirror back: name each producer with --producer, or add --no-reverse"
-            )
-        if self._fields["begin"] and (shortfall.grants or target.fence):
-            try:
-                await self._mirror.clusters.changes(self._region).check()
-            except LogError as error:
-                plan["problems"].append(f"in {self._region}: {error}")
-
-    async def _policies(self) -> tuple[Policy, Policy]:
-        clusters, hints = self._mirror.clusters, hints_of(self._record)
-        if "*" in hints.ignore:  # for clusters whose ACLs cannot be read
-            return Policy(self._source, None, hints), Policy(self._region, None, hints)
-        return await clusters.policy(self._source, hints), await clusters.policy(
-            self._region, hints
-        )
-
-    def _shortfall(self, source: Policy, target: Policy, groups: Sequence[str]) -> Shortfall:
-        topics = frozenset((name, name) for name in self._record["topics"])
-        scope = Scope(topics, frozenset(groups))
-        return compare_rights(source, target, scope, hints_of(self._record))
 
     def _check_abort(self) -> None:
         record = self._record
@@ -279,7 +209,7 @@ class PlannedMove:
     async def _return_groups(self) -> list[str]:
         """Let the moved groups be at home at the source again, which still has their offsets."""
         homes = self._mirror.homes
-        moved = [name for name in self._record["groups"] if homes.region_of(name) == self._region]
+        moved = [name for name in self._record["moved"] if homes.region_of(name) == self._region]
         async with self._mirror.log.consumer_groups() as kafka:
             active = await kafka.active()
         idle = (own_line(name) for name in moved if not active.get(name))

@@ -8,61 +8,27 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
-from dwcp.client.cutover import Cutover
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, InvalidChangeError, NodeError
 from streams.mirror.rules.rule import Rule
 from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
-from tests.harness.simulated.mirror_regions import SOURCE
+from tests.harness.simulated.mirror_regions import SOURCE, reading
+from tests.harness.simulated.planned_move import (
+    KilledError,
+    abort,
+    add,
+    command,
+    cut_over,
+    drill,
+    linked,
+    locked,
+)
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
+__all__ = ["linked", "locked"]
 FENCE = ("deny shop WRITE topic t", "deny shop WRITE topic dwcp.fenced.t")
 REQUESTS = 15  # of a cutover that waits for nothing
-
-
-class KilledError(Exception):
-    pass
-
-
-def command(regions, *, is_direct=False, back=False, dies=lambda _path: False, **fields):
-    async def post(node, path, body):
-        try:
-            answer = await regions.ask(node, path, body)
-        except DwcpError as error:
-            raise NodeError(str(error)) from error
-        if dies(path):
-            raise KilledError
-        return answer
-
-    source, target = (regions.target, regions.source) if back else (regions.source, regions.target)
-    fields = {"from": source.inspector.region, "topic": "t"} | fields
-    return Cutover(partial(post, target), None if is_direct else partial(post, source), fields)
-
-
-async def cut_over(regions, wait_s=30, **options):
-    cutover = command(regions, **options)
-    await cutover.prepare()
-    if cutover.result["ok"]:
-        await cutover.run(wait_s)
-    return cutover.result
-
-
-async def abort(regions, **options):
-    await command(regions, **options).abort(is_dry_run=False)
-
-
-@pytest.fixture
-async def locked(regions):
-    await enforce(regions.east, *APPLICATIONS)
-    await enforce(regions.west)
-    return regions
-
-
-@pytest.fixture
-async def linked(locked):
-    async with syncing(locked, is_direct=False, same_name=True):
-        yield locked
 
 
 @either_route
@@ -269,3 +235,117 @@ async def test_a_group_that_kafka_hides_is_named(locked):
     async with syncing(locked, is_direct=False, groups="billing", same_name=True):
         await (trial := command(locked)).prepare()
     assert "billing may read these topics, but does not move" in trial.result["notes"][0]
+
+
+async def test_a_moved_group_may_read_its_other_topics(linked):
+    await enforce(linked.east, *APPLICATIONS, "billing READ topic u")
+    await add(linked, "u")
+    linked.east.group_offsets["billing"]["u", 0] = 0
+    await pause_s(15)
+    assert (await cut_over(linked))["ok"]
+    assert acls("billing READ topic u") <= await stored(linked.west)
+
+
+async def test_a_group_that_failed_over_first_gets_its_rights(linked):
+    await pause_s(15)
+    assert (await linked.ask(linked.target, "/mirror/failover", {"group": "billing"}))["moved"]
+    assert (await cut_over(linked))["ok"]
+    assert acls("billing READ group billing") <= await stored(linked.west)
+
+
+async def test_an_abort_lifts_the_fence_even_if_acls_were_ignored_since(linked):
+    linked.east.groups_with_members.add("billing")
+    await cut_over(linked, 3)
+    await cut_over(linked, 3, ignore=["*"])
+    await abort(linked)
+    assert await stored(linked.east) == acls(*APPLICATIONS)
+
+
+async def test_an_abort_leaves_a_group_that_another_cutover_moved(linked):
+    await add(linked, "u")
+    linked.east.group_offsets["billing"]["u", 0] = 0
+    linked.east.groups_with_members.add("billing")
+    await pause_s(15)
+    await cut_over(linked, 3, topic="u")
+    linked.east.groups_with_members.clear()
+    assert (await cut_over(linked))["ok"]
+    await abort(linked, topic="u")
+    assert linked.target.homes.region_of("billing") == "west"
+
+
+async def test_a_late_problem_stops_it_before_the_promotion(linked):
+    await enforce(linked.east, "shop WRITE topic *")
+    await enforce(linked.west, "deny shop WRITE topic u")
+    linked.east.groups_with_members.add("billing")
+    running = asyncio.create_task(cut_over(linked, 60, topic="*"))
+    await pause_s(3)
+    await add(linked, "u")
+    linked.east.groups_with_members.clear()
+    assert not (await running)["promoted"]
+
+
+async def test_a_new_topic_does_not_displace_the_reversal(linked):
+    await cut_over(linked, topic="*", reverse=False)
+    await add(linked, "u")
+    result = await cut_over(linked, topic="*")
+    assert linked.source.rules.source_of("t") == "west", (result["ok"], result["topics"])
+
+
+async def test_a_group_that_began_after_the_cutover_is_not_left_behind(linked):
+    await cut_over(linked)
+    linked.west.group_offsets["fresh"] = {SOURCE: 1}
+    await pause_s(15)
+    for result in (await drill(linked, back=True), await cut_over(linked, back=True)):
+        assert "add-group --home west" in result["problems"][0]
+    await linked.ask(linked.target, "/mirror/groups", {"group": "fresh", "home": "west"})
+    await pause_s(15)
+    assert (await cut_over(linked, back=True))["groups"] == ["billing", "fresh"]
+
+
+async def test_a_group_moves_again_if_it_went_on_at_the_source(linked):
+    with pytest.raises(KilledError):
+        await cut_over(linked, dies="/mirror/failover".__eq__)
+    linked.east.group_offsets["billing"] = {SOURCE: 2}
+    assert (await cut_over(linked))["ok"]
+    assert not linked.west.values("t", offset=linked.west.group_offsets["billing"][SOURCE])
+
+
+async def test_a_fence_against_everyone_is_narrowed_before_a_reversal(linked):
+    await enforce(linked.east, "* ALL topic t")
+    assert (await cut_over(linked, reverse=False))["ok"]
+    assert "--producer" in (await cut_over(linked))["problems"][0]
+    assert (await cut_over(linked, producers=["User:shop"]))["reversed"]
+    assert await stored(linked.east) == acls("* ALL topic t", *FENCE)
+
+
+async def test_it_can_be_ended_if_the_source_is_lost_after_the_promotion(linked):
+    with pytest.raises(KilledError):
+        await cut_over(linked, dies="/mirror/promote".__eq__)
+    await linked.stop(linked.source)
+    assert (await cut_over(linked, reverse=False, ignore=["*"]))["step"] == "done"
+
+
+async def test_many_topics_are_reversed_in_several_requests(linked, monkeypatch):
+    monkeypatch.setattr("dwcp.client.cutover.REVERSED_AT_ONCE", 1)
+    await add(linked, "u")
+    await cut_over(linked, topic="*", dies=(paths := []).append)
+    assert paths.count("/mirror/reverse") == 2
+    assert [*map(linked.source.rules.source_of, "tu")] == ["west", "west"]
+
+
+async def test_a_reversal_needs_the_right_to_read_the_promoted_positions(linked):
+    await add(linked, "u", 2)
+    linked.east.write("u", "a", 1)
+    await cut_over(linked, topic="u", reverse=False)
+    await linked.stop(linked.target)
+    linked.west.write("u", "b", 1)
+    linked.west.denied_topics.add("dwcp.mirror")
+    reverse = partial(linked.ask, linked.source, "/mirror/reverse", {"from": "west", "topic": "u"})
+    async with reading(linked.source, "west", linked.west):
+        await pause_s(3)
+        with pytest.raises(DwcpError, match="grant READ"):
+            await reverse()
+        linked.west.denied_topics.clear()
+        await reverse()
+        await pause_s(15)
+    assert linked.east.values("u", 1) == "a b"

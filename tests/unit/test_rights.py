@@ -3,7 +3,7 @@
 import pytest
 
 from connectors.acls import Authorizer
-from streams.mirror.rights.comparison import Scope, compare_rights
+from streams.mirror.rights.comparison import Scope, Use, compare_rights
 from streams.mirror.rights.fence import plan_fence
 from streams.mirror.rights.policy import Hints, Policy
 from tests.harness.acls import acls
@@ -21,7 +21,9 @@ def policy(text="", *, is_open=False, hints=NO_HINTS):
 
 
 def compared(source, target, name="t", hints=NO_HINTS):
-    return compare_rights(source, target, Scope({("t", name)}, {"g"}), hints)
+    return compare_rights(
+        source, target, Scope({("t", name, Use.ANY if name == "t" else Use.READ)}, {"g"}), hints
+    )
 
 
 @pytest.mark.parametrize(
@@ -43,6 +45,8 @@ def compared(source, target, name="t", hints=NO_HINTS):
             "a WRITE transactional-id x*; deny a WRITE transactional-id xy",
         ),
         ("dwcp ALL topic *", "", ""),
+        ("* WRITE topic t; deny dwcp WRITE topic *", "", "* WRITE topic t"),
+        ("* DESCRIBE topic t; b WRITE transactional-id x", "", "* DESCRIBE topic t"),
         ("CN=n ALL topic *; CN=n WRITE transactional-id dwcp-r-*", "", ""),
         (f"a WRITE topic t; {FENCE}", "", "a WRITE topic t"),
         ("a WRITE topic t", f"a WRITE topic t; {FENCE}", ""),

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Sequence
 from functools import partial
+from typing import NamedTuple
 
 from connectors.acls import Acl, Authorizer, Resource
 from connectors.log import GroupCommits, Log
@@ -18,16 +19,25 @@ from streams.mirror.topics.plan import Change
 from streams.topics import MIRROR
 
 
+class Consumer(NamedTuple):
+    """A group in one cluster, with all topics in which it has offsets."""
+
+    has_members: bool
+    topics: Sequence[str]
+
+
 class Clusters:
     """Asks a cluster itself, or else a node of its region. Coroutines raise `LogError`.
 
     Attributes:
         logs: Those that this node logs in to, by region. Only they can be changed from here.
+        prefixes: See `prefix_in`; only where that is not our region's name.
     """
 
     def __init__(self, log_: Log, inspector: Inspector, node: str) -> None:
         self.region = inspector.region
         self.logs = {self.region: log_}
+        self.prefixes: dict[str, str] = {}
         self._inspector = inspector
         self._change_log = ChangeLog(log_, self.region, node)
         inspector.queries.handlers |= {
@@ -52,11 +62,11 @@ class Clusters:
         except LogError as error:
             raise LogUnavailableError(f"the ACLs of {region} are unknown: {error}") from error
 
-    async def consumers(self, region: str, topics: Collection[str]) -> list[str]:
+    async def consumers(self, region: str, topics: Collection[str]) -> dict[str, Consumer]:
         """Return the groups that have committed offsets in these topics, synced or not."""
         if region not in self.logs:
             reply = await self._inspector.queries.ask(region, "consumers", {"topics": [*topics]})
-            return [*reply["groups"]]
+            return {name: Consumer(*fields) for name, fields in reply["groups"].items()}
         async with self.logs[region].consumer_groups() as kafka:
             listed = await kafka.listed()
             shared = {name for name, group in listed.items() if group.is_share_group}
@@ -68,11 +78,15 @@ class Clusters:
             elif not isinstance(result, KafkaAccessError):
                 raise result
         wanted = {*topics}
-        return sorted(
-            group
-            for group, names in used.items()
+        return {
+            group: Consumer(listed[group].has_members, sorted({*names}))
+            for group, names in sorted(used.items())
             if isinstance(names, tuple) and not wanted.isdisjoint(names)
-        )
+        }
+
+    def prefix_in(self, region: str) -> str:
+        """Return what the names of our topics' mirror topics begin with in another region."""
+        return self.prefixes.get(region, f"{self.region}.")
 
     def changes(self, region: str) -> AclChanges:
         """Return the audited way to change a cluster's ACLs; raises InvalidChangeError."""

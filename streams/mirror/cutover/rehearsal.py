@@ -58,6 +58,14 @@ def group_obstacles(row: Row, region: str) -> Iterator[str]:
     return (f"group {row['group']}: {text}" for text in texts)
 
 
+def stray_text(group: str, source: str, home: str) -> str:
+    """Describe a group that consumes at the source, although its rule has another home."""
+    return (
+        f"group {group} consumes in {source}, but is at home in {home}, so its offsets are not "
+        f"synced: name it with `dwcp mirror add-group --home {source}`, or fail it over to there"
+    )
+
+
 class Rehearsal:
     """One drill's reading of both clusters.
 
@@ -171,7 +179,8 @@ class Rehearsal:
                 await self._count(region, LogRange(*target_tp, start, wanted)),
             )
         elif position is not None:
-            end = position.target_end.offset if position.target_end else None
+            begin = position.seam.target if position.seam else None if position.offset else 0
+            end = position.target_end.offset if position.target_end else begin
             self._outcomes[_key(entry)] = await self._compare(
                 LogRange(*tp, entry["home_offset"] or 0, position.offset),
                 LogRange(*target_tp, start, end),
@@ -184,7 +193,14 @@ class Rehearsal:
         if here.topic not in self._compacted:
             settings = (await inspector.describe(inspector.region, here.topic))["settings"]
             self._compacted[here.topic] = "compact" in settings.get("cleanup.policy", "")
-        return outcome_of(unread, ahead, is_compacted=self._compacted[here.topic])
+        outcome = outcome_of(unread, ahead, is_compacted=self._compacted[here.topic])
+        if outcome.skipped and self._compacted[here.topic] and here.end is not None:
+            # A record that was mirrored during the drill may have replaced them.
+            later = await inspector.window(inspector.region, LogRange(*here[:2], here.end))
+            keys = {record.key for record in later.records}
+            kept = Window([record for record in unread.records if record.key not in keys])
+            return outcome._replace(skipped=outcome_of(kept, ahead, is_compacted=True).skipped)
+        return outcome
 
 
 def outcome_of(unread: Window, ahead: Window, *, is_compacted: bool) -> Outcome:

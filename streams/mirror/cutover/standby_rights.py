@@ -13,7 +13,7 @@ from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.offset_sync.reports import LEFT_OUT
-from streams.mirror.rights.comparison import Scope, Shortfall, acl_rows, compare_rights
+from streams.mirror.rights.comparison import Scope, Shortfall, Use, acl_rows, compare_rights
 from streams.mirror.rights.policy import Hints, Policy
 from streams.mirror.rules.naming import RESERVED
 from streams.mirror.rules.rules import Rules
@@ -87,9 +87,17 @@ class StandbyRights:
         error = self._errors.get(source, "the ACLs have not been read yet")
         if (policies := self._policies.get(source)) is None:
             return Shortfall([], [], [], [error] if error else [])
-        names = {(row["topic"], row["target"]) for row in topics if row["partitions"]}
-        # Beside a mirror topic with a prefix, producers fail over to one of the source's name.
-        names |= {(topic, topic) for topic, _ in names if topic in policies.target_topics}
+        names = set()
+        for topic, name in ((row["topic"], row["target"]) for row in topics if row["partitions"]):
+            names.add((topic, name, Use.ANY if topic == name else Use.READ))
+            if topic != name and topic in policies.target_topics:  # producers fail over to it
+                names.add((topic, topic, Use.WRITE))
+        names.update(
+            (self._clusters.prefix_in(source) + entry["topic"], entry["topic"], Use.READ)
+            for row in groups
+            for entry in row["partitions"]
+            if entry["region"] == self._clusters.region
+        )
         scope = Scope(frozenset(names), frozenset(row["group"] for row in groups))
         result = self._compare(policies.source, policies.target, scope, policies.hints)
         return result._replace(doubts=[error, *result.doubts]) if error else result

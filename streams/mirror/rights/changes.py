@@ -7,6 +7,7 @@ from typing import Final
 from connectors.acls import Acl, Resource
 from connectors.log import Log
 from schemas.errors import LogUnavailableError
+from streams.mirror.rights.fence import denies_everyone
 from streams.mirror.rights.policy import EVERYONE
 from streams.mirror.rights.receipts import PREFIX, receipt, receipted
 
@@ -37,10 +38,12 @@ class AclChanges:
             await self._change(added, ())
 
     async def fence(self, acls: Sequence[Acl]) -> None:
-        """Add ACLs that `lift` removes again."""
+        """Add ACLs that `lift` removes again, in place of an earlier denial for everyone."""
         await self._audit(acls, ())
         for added in ([*map(receipt, acls)], *_split(acls)):
             await self._change(added, ())
+        earlier = {*await self.fence_of([acl.name for acl in acls])} - {*acls}
+        await self.lift(sorted(filter(denies_everyone, earlier)))
 
     async def fence_of(self, topics: Collection[str]) -> list[Acl]:
         """Return what `fence` has added to these topics, or was about to."""

@@ -5,6 +5,7 @@ An application is a principal that an ACL of the source allows to use one of the
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from enum import Enum
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -12,6 +13,7 @@ from connectors.acls import Acl, Resource
 from streams.mirror.rights.policy import EVERYONE, Hints, Pattern, Policy
 
 _READING: Final = ("READ", "DESCRIBE", "DESCRIBE_CONFIGS")
+_USING: Final = ("READ", "WRITE")
 _OPERATIONS: Final = {
     Resource.TOPIC: (*_READING, "WRITE", "CREATE", "DELETE", "ALTER", "ALTER_CONFIGS"),
     Resource.GROUP: ("READ", "DESCRIBE", "DELETE"),
@@ -19,10 +21,18 @@ _OPERATIONS: Final = {
 }
 
 
+class Use(Enum):
+    """The operations that matter on a topic of the standby."""
+
+    READ = _READING
+    WRITE = ("WRITE",)
+    ANY = _OPERATIONS[Resource.TOPIC]
+
+
 class Scope(NamedTuple):
     """What applications use: each topic's name at the source and at the standby, and groups."""
 
-    topics: frozenset[tuple[str, str]]
+    topics: frozenset[tuple[str, str, Use]]
     groups: frozenset[str]
 
 
@@ -50,6 +60,7 @@ def compare_rights(source: Policy, target: Policy, scope: Scope, hints: Hints) -
         if not target.allows(right._replace(name=name))
     }
     denials = {acl for wanted, right in missing.items() for acl in _denials(source, right, wanted)}
+    denials = {acl for acl in denials if acl.principal not in target.own}
     rights = sorted(missing)
     obstacles = [
         f"{target.region} denies {right_text(row)}: remove that ACL, or --ignore the principal"
@@ -99,12 +110,12 @@ def _rights(source: Policy, scope: Scope, hints: Hints) -> Iterator[tuple[Acl, s
     """Yield each right of an application, with the name of its resource at the standby."""
     held = partial(_held, source, hints)
     users = set[str]()
-    for topic, mirror_topic in scope.topics:
+    for topic, mirror_topic, use in scope.topics:
         if source.is_open and not source.covering((Resource.TOPIC, topic, False)):
             users.add(EVERYONE)
         for right in held((Resource.TOPIC, topic, False), [EVERYONE]):
-            if topic == mirror_topic or right.operation in _READING:
-                users.add(right.principal)
+            if right.operation in use.value:
+                users.update([right.principal] if right.operation in _USING else ())
                 yield right, mirror_topic
     for group in scope.groups:
         yield from ((right, group) for right in held((Resource.GROUP, group, False), users))
@@ -144,8 +155,12 @@ def _denials(source: Policy, right: Acl, wanted: Acl) -> Iterator[Acl]:
 def _unnamed_users(source: Policy, target: Policy, scope: Scope) -> list[str]:
     """Where only the source is open to all, nobody knows who needs a right."""
     uses = [
-        *((Resource.TOPIC, topic, mirror_topic, "READ") for topic, mirror_topic in scope.topics),
-        *((Resource.TOPIC, topic, name, "WRITE") for topic, name in scope.topics if name == topic),
+        *(
+            (Resource.TOPIC, topic, name, operation)
+            for topic, name, use in scope.topics
+            for operation in _USING
+            if operation in use.value
+        ),
         *((Resource.GROUP, group, group, "READ") for group in scope.groups),
     ]
     for resource, name, target_name, operation in () if source.is_open is False else sorted(uses):

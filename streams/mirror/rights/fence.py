@@ -16,6 +16,11 @@ class Fence(NamedTuple):
     notes: list[str]
 
 
+def denies_everyone(acl: Acl) -> bool:
+    """Tell whether an ACL of a fence also stops DWCP, unless that is a super user."""
+    return acl.principal == EVERYONE and not acl.is_allowed
+
+
 def plan_fence(
     policy: Policy, topics: Sequence[str], producers: Collection[str], hints: Hints
 ) -> Fence:

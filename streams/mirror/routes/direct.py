@@ -24,6 +24,7 @@ from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.origin import Origin
+from streams.mirror.model.timing import Wakeup
 from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.slot_contents import SlotContents
@@ -105,9 +106,14 @@ class DirectSource:
         self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
         self._all_groups = self._queries.handlers["groups"]
         self._queries.handlers["groups"] = self._answer_groups
+        self._all_promoted = self._queries.handlers["promoted"]
+        self._queries.handlers["promoted"] = self._answer_promoted
+        self._is_denied = False  # the source's `dwcp.mirror`
+        self._retry = Wakeup()
         self._lost = LostTopics(mirror, source, source_log)
         self._moves: dict[str, Home] = {}
         mirror.clusters.logs[source] = source_log
+        mirror.clusters.prefixes[source] = reverse_prefix
         mirror.homes.is_foreign = self._is_foreign
 
     async def run(self) -> None:
@@ -145,10 +151,10 @@ class DirectSource:
         while True:
             with contextlib.suppress(LogError):  # the catalog reports an unreachable source
                 description = (await self._log.inspect_topics([topics.MIRROR])).get(topics.MIRROR)
+            self._is_denied = isinstance(description, KafkaAccessError)
             if isinstance(description, TopicDescription):
                 break
-            is_denied = isinstance(description, KafkaAccessError)
-            await asyncio.sleep(DENIED_RETRY_S if is_denied else RETRY_S)
+            await self._retry.sleep(DENIED_RETRY_S if self._is_denied else RETRY_S)
         self._slot_count = description.info.partition_count
         # Its rules may be in a file, but it marks each same-named copy in Kafka.
         any_copy = Rule(self._target, "*", same_name=True)
@@ -200,6 +206,15 @@ class DirectSource:
     async def _answer_groups(self, peer: str, query: Json) -> Json:
         self._slots.clear()
         return await self._all_groups(peer, query)
+
+    async def _answer_promoted(self, peer: str, query: Json) -> Json:
+        """A reversal begins with this query, and needs the source's rules and count of slots."""
+        if not self._source_peers:  # the right may have been granted since the last try
+            self._retry.set()
+            await asyncio.sleep(RETRY_S)
+        if self._is_denied:
+            raise KafkaAccessError(f"grant READ and DESCRIBE_CONFIGS on its topic {topics.MIRROR}")
+        return await self._all_promoted(peer, query)
 
     async def _read_slot(self, origin: Origin, _up_to: int | None) -> SlotContents:
         """A claim would fence the nodes that mirror into that cluster."""

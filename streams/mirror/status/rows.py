@@ -140,7 +140,7 @@ def left_out_rows(task: MirrorTask, region: str) -> list[Row]:
         reason = "its name begins with that of a region, so it counts as a mirror topic"
         skipped[name] = (
             "names that begin with dwcp. are reserved" if is_internal(name) else reason,
-            False,
+            name in (f"{region}.heartbeats", f"{region}.checkpoints.internal"),
         )
     return [
         {"from": task.source, "to": region, "topic": name, "reason": reason, "is_copy": is_copy}

@@ -1,0 +1,75 @@
+"""Drills and cutovers between the regions of `Regions`, through the nodes' routes."""
+
+from functools import partial
+from unittest.mock import AsyncMock, patch
+
+import pytest
+
+from connectors.log import TopicSpec
+from dwcp.client.cutover import Cutover
+from schemas.errors import DwcpError, NodeError
+from streams.mirror.rules.rule import Rule
+from tests.harness.acls import APPLICATIONS, enforce
+from tests.harness.simulated.synced_group import syncing
+from tests.harness.waiting import pause_s
+
+
+class KilledError(Exception):
+    pass
+
+
+def command(regions, *, is_direct=False, back=False, dies=lambda _path: False, **fields):
+    async def post(node, path, body):
+        try:
+            answer = await regions.ask(node, path, body)
+        except DwcpError as error:
+            raise NodeError(str(error)) from error
+        if dies(path):
+            raise KilledError
+        return answer
+
+    source, target = (regions.target, regions.source) if back else (regions.source, regions.target)
+    fields = {"from": source.inspector.region, "topic": "t"} | fields
+    return Cutover(partial(post, target), None if is_direct else partial(post, source), fields)
+
+
+async def cut_over(regions, wait_s=30, **options):
+    cutover = command(regions, **options)
+    await cutover.prepare()
+    if cutover.result["ok"]:
+        await cutover.run(wait_s)
+    return cutover.result
+
+
+async def abort(regions, **options):
+    await command(regions, **options).abort(is_dry_run=False)
+
+
+@pytest.fixture
+async def locked(regions):
+    await enforce(regions.east, *APPLICATIONS)
+    await enforce(regions.west)
+    return regions
+
+
+@pytest.fixture
+async def linked(locked):
+    async with syncing(locked, is_direct=False, same_name=True):
+        yield locked
+
+
+class _LastLine:
+    async def write(self, line):
+        self.text = line
+
+
+async def drill(regions, *, back=False, **fields):
+    node, source = (regions.source, "west") if back else (regions.target, "east")
+    with patch("streams.web.drill.begin_lines", AsyncMock(return_value=_LastLine())):
+        return (await regions.ask(node, "/mirror/drill", {"from": source} | fields))["report"]
+
+
+async def add(regions, name, partitions=1, **options):
+    regions.east.create(TopicSpec(name, partitions))
+    await regions.target.rule_store.save([Rule("east", name, same_name=True, **options)])
+    await pause_s(15)
