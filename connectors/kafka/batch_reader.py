@@ -27,25 +27,22 @@ from aiokafka import errors
 from connectors.errors import (
     CorruptBatchError,
     LogDivergedError,
-    TopicIdChangedError,
-    for_partition,
 )
-from connectors.kafka.by_name import confirming_leaders, ids_at
-from connectors.kafka.cluster import Cluster, ClusterPool, Leader
+from connectors.kafka.by_name import ids_at, is_by_name
+from connectors.kafka.cluster import Cluster, ClusterPool
 from connectors.kafka.connections import FAILURES, Address, Lane
 from connectors.kafka.error_codes import broker_error, raise_for
 from connectors.kafka.errors import leader_error
 from connectors.kafka.fetch import NO_REPLICA, PartitionData, PartitionFetch
 from connectors.kafka.fetch_session import SESSION_ERRORS, FetchSession
-from connectors.kafka.followed import Followed
-from connectors.kafka.offsets import outdated_leader
+from connectors.kafka.followed import Followed, FollowedPartitions
+from connectors.kafka.leader_finder import LeaderFinder
 from connectors.kernel.selection import KERNEL_NAME, KernelName
-from connectors.log import EpochOffset, FetchedBatches, ReadStatus, TopicPartition
+from connectors.log import FetchedBatches, ReadStatus, TopicPartition
 from connectors.old_formats import is_old
 from connectors.record_batch import JOINED_BYTES, first_batch_bytes, scan_fetch
 from connectors.topic_ids import NO_TOPIC_ID
-from schemas.access_errors import UnsupportedApiError
-from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
+from schemas.errors import LogError, LogUnavailableError
 
 SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
 SMALL_BYTES: Final = 256 << 10  # after a larger response, the next fetch is sent before it is read
@@ -55,13 +52,10 @@ FETCH_BYTES: Final = 1 << 20  # of one partition; one larger batch still passes
 RESPONSE_BYTES: Final = (16 if KERNEL_NAME is KernelName.COMPILED else 4) << 20
 RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
 WAITING_BYTES_MAX: Final = 32 << 20  # of all results that wait to be read
-RETRY_S: Final = 0.2
 PACE_S: Final = 0.000_3  # between two fetches from a broker, for each partition in them
 PACE_MAX_S: Final = 0.5
 WAIT_MAX_MS: Final = 2_000  # an idle fetch is held for a millisecond for each partition
 SETTLED_S: Final = 10.0  # but only if no partition was added for so long
-REPLICAS_S: Final = 5.0  # between checks that the followers which are read are in sync
-LEADERS_S: Final = 15.0  # only leaders are read for so long after a follower has failed
 
 
 class ReaderOptions(NamedTuple):
@@ -105,28 +99,28 @@ class KafkaBatchReader:
         self._sessions: dict[
             Address, FetchSession
         ] = {}  # with each broker that has led a partition
-        self._added_s = self._leaders_until_s = 0.0
+        self._added_s = 0.0
         self._response_bytes = RESPONSE_BYTES
         self._options = options or ReaderOptions()
         self._rack: str = client.get("client_rack", "") if self._options.is_for_producing else ""
-        self._followed: dict[TopicPartition, Followed] = {}
-        self._unread: dict[TopicPartition, Followed] = {}  # those with results
-        self._is_wanted = self._is_behind = self._is_closed = False
-        self._needs_leaders = asyncio.Event()
+        self._followed = FollowedPartitions()
+        self._is_behind = self._is_closed = False
         self._changed = asyncio.Event()
-        self._came = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Begin to fetch in the background."""
+        finder = LeaderFinder(
+            self._cluster, self._followed, self._options.missing_s, self._on_leader
+        )
         self._tasks = [
             asyncio.create_task(self._fetch_all()),
-            asyncio.create_task(self._find_leaders()),
+            asyncio.create_task(finder.find_leaders()),
         ]
         if self._rack:
-            self._tasks.append(asyncio.create_task(self._watch_replicas()))
+            self._tasks.append(asyncio.create_task(finder.watch_replicas()))
         for task in self._tasks:
-            task.add_done_callback(lambda _: self._came.set())  # `read` raises its error
+            task.add_done_callback(lambda _: self._followed.came.set())  # `read` raises its error
 
     def follow(
         self,
@@ -141,12 +135,12 @@ class KafkaBatchReader:
         self.unfollow(topic, partition)
         ends_on_error = topic_id == NO_TOPIC_ID
         self._followed[topic, partition] = Followed(offset, topic_id, leader_epoch, ends_on_error)
-        self._needs_leaders.set()
+        self._followed.needs_leaders.set()
 
     def unfollow(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
         self._followed.pop((topic, partition), None)
-        self._unread.pop((topic, partition), None)
+        self._followed.unread.pop((topic, partition), None)
 
     def status(self, topic: str, partition: int) -> ReadStatus:
         """See `BatchReader`."""
@@ -165,7 +159,7 @@ class KafkaBatchReader:
         """See `BatchReader`."""
         if followed := self._followed.get((topic, partition)):
             followed.is_paused = False
-            self._came.set()
+            self._followed.came.set()
             self._changed.set()
 
     async def read(self) -> list[FetchedBatches]:
@@ -173,8 +167,10 @@ class KafkaBatchReader:
         while True:
             self._changed.set()
             results: list[FetchedBatches] = []
-            for tp in [tp for tp, followed in self._unread.items() if not followed.is_paused]:
-                followed = self._unread.pop(tp)
+            for tp in [
+                tp for tp, followed in self._followed.unread.items() if not followed.is_paused
+            ]:
+                followed = self._followed.unread.pop(tp)
                 results += (result for result, _ in followed.results)
                 followed.results.clear()
                 if followed.has_ended:
@@ -185,9 +181,9 @@ class KafkaBatchReader:
                 if task.done():
                     cause = None if task.cancelled() else task.exception()
                     raise LogUnavailableError(f"the fetcher has ended: {cause!r}") from cause
-            self._is_wanted = True
-            self._came.clear()
-            await self._came.wait()
+            self._followed.is_wanted = True
+            self._followed.came.clear()
+            await self._followed.came.wait()
 
     async def close(self) -> None:
         """See `BatchReader`."""
@@ -201,89 +197,10 @@ class KafkaBatchReader:
         finally:
             await (self._pool.give_back(self._cluster) if self._pool else self._cluster.close())
 
-    async def _find_leaders(self) -> None:
-        """Look up the partitions that have no leader, while the others are fetched."""
-        while True:
-            await self._needs_leaders.wait()
-            self._needs_leaders.clear()
-            lost = {tp: f for tp, f in self._followed.items() if not (f.leader or f.has_ended)}
-            is_retry = any(followed.error for followed in lost.values())
-            try:
-                await self._cluster.refresh(topic for topic, _ in lost)
-            except FAILURES as error:
-                for tp, followed in lost.items():
-                    self._retry(tp, followed, leader_error(tp, error))
-            else:
-                await self._assign_leaders(lost)
-                self._changed.set()
-            if is_retry:
-                await asyncio.sleep(RETRY_S)
-
-    async def _assign_leaders(self, lost: Mapping[TopicPartition, Followed]) -> None:
-        """Where fetches will not reveal truncation, a leader has to confirm the position first."""
-        positions = {}
-        for tp, followed in lost.items():
-            if self._followed.get(tp) is followed and (leader := self._leader_of(tp, followed)):
-                epoch = followed.leader_epoch
-                if epoch is not None and epoch < leader.epoch and self._is_by_name(leader.topic_id):
-                    positions[tp] = EpochOffset(followed.offset, epoch)
-                else:
-                    self._assign(followed, leader)
-        self._changed.set()
-        for tp, confirming in (await confirming_leaders(self._cluster, positions)).items():
-            if self._followed.get(tp) is not (followed := lost[tp]):
-                continue
-            if isinstance(confirming, LogError):
-                self._fail(tp, followed, confirming)
-            elif self._leader_of(tp, followed) == confirming:
-                self._assign(followed, confirming)
-            else:
-                self._needs_leaders.set()
-
-    def _leader_of(self, tp: TopicPartition, followed: Followed) -> Leader | None:
-        """Return a partition's leader, or fail the partition."""
-        leader, topic = self._cluster.leader(tp), self._cluster.topics.get(tp[0])
-        now_s = asyncio.get_running_loop().time()
-        is_missing = isinstance(leader, UnknownPartitionError)
-        followed.missing_since_s = (followed.missing_since_s or now_s) if is_missing else None
-        if topic and not topic.error_code and followed.topic_id not in ("", topic.topic_id):
-            self._end(tp, followed, TopicIdChangedError(tp[0], followed.topic_id, topic.topic_id))
-        elif isinstance(leader, LogError):
-            if now_s - (followed.missing_since_s or now_s) > self._options.missing_s:
-                self._end(tp, followed, leader)
-            else:
-                self._fail(tp, followed, leader)
-        elif followed.leader_epoch is not None and 0 <= leader.epoch < followed.leader_epoch:
-            self._retry(tp, followed, outdated_leader(tp, followed.leader_epoch))
-        else:
-            return leader
-        return None
-
-    def _assign(self, followed: Followed, leader: Leader) -> None:
-        followed.leader, followed.topic_id, followed.fetch = leader, leader.topic_id, None
+    def _on_leader(self, address: Address) -> None:
         self._added_s = asyncio.get_running_loop().time()
-        self._sessions.setdefault(leader.address, FetchSession())
-
-    def _is_by_name(self, *topic_ids: str) -> bool:
-        return (
-            NO_TOPIC_ID in topic_ids or not self._cluster.connections.capabilities.has_fetch_by_id
-        )
-
-    async def _watch_replicas(self) -> None:
-        """A follower that has lost its leader goes on answering that there is nothing new."""
-        while True:
-            await asyncio.sleep(REPLICAS_S)
-            read = {tp: f for tp, f in self._followed.items() if f.replica}
-            try:
-                topics = await self._cluster.refresh(t for t, _ in read) if read else {}
-            except FAILURES:
-                topics = {}
-            for (topic, number), followed in read.items():
-                partition = topics[topic].partitions.get(number) if topic in topics else None
-                if followed.replica and not (
-                    partition and followed.replica[0] in partition.in_sync
-                ):
-                    self._look_up(followed)
+        self._sessions.setdefault(address, FetchSession())
+        self._changed.set()
 
     async def _fetch_all(self) -> None:
         """Keep one fetch in flight at every broker that leads a partition we can take more of."""
@@ -295,7 +212,7 @@ class KafkaBatchReader:
                 for address in [address for address, task in in_flight.items() if task.done()]:
                     in_flight.pop(address).result()
                 is_all_busy = in_flight.keys() >= self._sessions.keys()
-                if (self._is_wanted or self._is_behind) and not is_all_busy:
+                if (self._followed.is_wanted or self._is_behind) and not is_all_busy:
                     self._make_room()
                     by_broker, wait_ms = self._next_fetches(in_flight)
                     for address, fetches in by_broker.items():
@@ -333,25 +250,28 @@ class KafkaBatchReader:
 
     def _make_room(self) -> None:
         """Drop the results of paused partitions if too much waits; they are fetched again."""
-        results = (result for followed in self._unread.values() for result, _ in followed.results)
+        results = (
+            result for followed in self._followed.unread.values() for result, _ in followed.results
+        )
         if sum(sum(map(len, result.batches)) for result in results) <= WAITING_BYTES_MAX:
             return
-        for tp, followed in [*self._unread.items()]:
+        for tp, followed in [*self._followed.unread.items()]:
             if followed.is_paused and not followed.has_ended:
                 oldest, followed.leader_epoch = followed.results[0]
                 followed.offset, followed.fetch = oldest.from_offset, None
                 followed.results.clear()
-                del self._unread[tp]
+                del self._followed.unread[tp]
 
     async def _fetch(self, address: Address, fetches: _Fetches, wait_ms: int) -> None:
         loop, session = asyncio.get_running_loop(), self._sessions[address]
         began_s = loop.time()
         due_s = began_s + min(PACE_MAX_S, PACE_S * len(fetches))
         ordered = [fetch for _, fetch in fetches.values()]
-        if has_large := any(followed.large_bytes for followed, _ in fetches.values()):
+        unusual = [f for f, _ in fetches.values() if f.large_bytes or f.wait_ms]
+        if has_large := any(followed.large_bytes for followed in unusual):
             ordered.sort(key=lambda f: -f.bytes_max)  # only the first batch may exceed the limits
-        wait_ms = max(wait_ms, *(followed.wait_ms for followed, _ in fetches.values()))
-        rack = self._rack if began_s >= self._leaders_until_s else ""
+        wait_ms = max([wait_ms, *(followed.wait_ms for followed in unusual)])
+        rack = self._rack if began_s >= self._followed.leaders_until_s else ""
         request = session.request(
             ordered, wait_ms, self._response_bytes, in_order=has_large, rack=rack
         )
@@ -360,12 +280,13 @@ class KafkaBatchReader:
             if response.error_code in SESSION_ERRORS and session.is_incremental:
                 return  # the next fetch is a full one
             raise_for(response.error_code)
-            await self._confirm_topics(address, fetches, response.partitions, wait_ms)
+            if is_by_name(self._cluster, session.topic_ids):
+                await self._confirm_topics(address, fetches, response.partitions, wait_ms)
         except FAILURES as error:
             if isinstance(error, errors.RequestTimedOutError):  # perhaps too much for a slow link
                 self._response_bytes = max(RESPONSE_BYTES_MIN, self._response_bytes // 4)
             for tp, (followed, _) in fetches.items():
-                self._retry(tp, followed, leader_error(tp, error))
+                self._followed.retry(tp, followed, leader_error(tp, error))
             return
         if not await self._take_all(fetches, session.complete(response), ordered[0]):
             if due_s > loop.time():
@@ -381,21 +302,19 @@ class KafkaBatchReader:
         wait_ms: int,
     ) -> None:
         """Fail the partitions that were fetched by name, and may have come from another topic."""
-        if not self._is_by_name(*(fetch.topic_id for _, fetch in fetches.values())):
-            return
         since_s = asyncio.get_running_loop().time() - wait_ms / 1_000 - self._cluster.timeout_s
         answered = []
         for tp, (followed, _) in fetches.items():
             data = partitions.get(tp)
             if followed.ends_on_error and (followed.answered_s or math.inf) < since_s:
                 text = f"{tp[0]}/{tp[1]} was not fetched for a while, and has to be confirmed"
-                self._retry(tp, followed, LogUnavailableError(text))
+                self._followed.retry(tp, followed, LogUnavailableError(text))
             elif followed.topic_id != NO_TOPIC_ID and data and (data.records or data.error_code):
                 answered.append((tp[0], followed))
         ids = await ids_at(self._cluster, address, {topic for topic, _ in answered})
         for topic, followed in answered:
             if ids.get(topic) != followed.topic_id:
-                self._look_up(followed)
+                self._followed.look_up(followed)
 
     async def _take_all(
         self,
@@ -432,7 +351,7 @@ class KafkaBatchReader:
             followed.replica = (replica_id, address)
             self._sessions.setdefault(address, FetchSession())
         else:
-            self._look_up(followed)
+            self._followed.look_up(followed)
 
     def _take(
         self,
@@ -446,15 +365,17 @@ class KafkaBatchReader:
         """Queue what came of a partition."""
         at, followed.fetch = followed.offset, None
         if followed.replica and (data.error_code or data.diverging):
-            self._retry(tp, followed, LogUnavailableError(f"a follower refuses {tp[0]}/{tp[1]}"))
+            self._followed.retry(
+                tp, followed, LogUnavailableError(f"a follower refuses {tp[0]}/{tp[1]}")
+            )
             return
-        is_by_id = not self._is_by_name(followed.topic_id)
+        is_by_id = not is_by_name(self._cluster, (followed.topic_id,))
         is_refused = data.error_code == errors.OffsetOutOfRangeError.errno
         if is_by_id and is_refused and followed.leader_epoch is not None:
             followed.leader_epoch = None  # a log in an old format refuses every epoch that way
             return
         if error := _fetch_error(tp, at, data):
-            self._fail(tp, followed, error)
+            self._followed.fail(tp, followed, error)
             return
         if data.diverging:  # right at our offset: nothing had been written in our epoch
             followed.leader_epoch = data.diverging.leader_epoch
@@ -486,7 +407,7 @@ class KafkaBatchReader:
                 high_watermark,
                 scan.leader_epoch,
             )
-            self._queue(tp, followed, result)
+            self._followed.queue(tp, followed, result)
             followed.offset, followed.leader_epoch = scan.next_offset, scan.leader_epoch
             followed.large_bytes = 0
         elif is_first and followed.large_bytes:
@@ -494,37 +415,7 @@ class KafkaBatchReader:
         else:
             followed.large_bytes = min(first_batch_bytes(data.records), (1 << 31) - 1)
         if error:
-            self._end(tp, followed, error)
-
-    def _fail(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
-        if isinstance(error, LogUnavailableError):
-            self._retry(tp, followed, error)
-        else:
-            self._end(tp, followed, error)
-
-    def _retry(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
-        if followed.replica:
-            self._leaders_until_s = asyncio.get_running_loop().time() + LEADERS_S
-        if not (followed.ends_on_error or isinstance(error, UnsupportedApiError)):
-            followed.error = error
-            self._look_up(followed)
-        elif self._followed.get(tp) is followed and not followed.has_ended:
-            self._end(tp, followed, error)
-
-    def _look_up(self, followed: Followed) -> None:
-        followed.leader = followed.replica = None
-        self._needs_leaders.set()
-
-    def _end(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
-        followed.leader, followed.replica, followed.has_ended = None, None, True
-        at = followed.offset
-        self._queue(tp, followed, FetchedBatches(*tp, at, at, at, [], for_partition(error, tp)))
-
-    def _queue(self, tp: TopicPartition, followed: Followed, result: FetchedBatches) -> None:
-        followed.results.append((result, followed.leader_epoch))
-        self._unread[tp] = followed
-        self._is_wanted = False
-        self._came.set()
+            self._followed.end(tp, followed, error)
 
 
 def _fetch_error(tp: TopicPartition, offset: int, data: PartitionData) -> LogError | None:

@@ -7,7 +7,13 @@ from connectors.kafka.connections import Address
 from connectors.kafka.offsets import Leaders, ask_leaders, compare, epoch_ends
 from connectors.kafka.topic_ids import TopicQuestion
 from connectors.log import EpochOffset, TopicPartition
+from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError
+
+
+def is_by_name(cluster: Cluster, topic_ids: Collection[str]) -> bool:
+    """Tell whether a fetch of these topics names them, so that the broker checks no id or epoch."""
+    return NO_TOPIC_ID in topic_ids or not cluster.connections.capabilities.has_fetch_by_id
 
 
 async def confirming_leaders(

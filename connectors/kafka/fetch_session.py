@@ -4,7 +4,7 @@ A request names only the partitions whose position has changed. The broker still
 as if they were named, and leaves out of its response those with nothing new.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from connectors.kafka.fetch import NO_SESSION, Fetch, FetchResponse, PartitionData, PartitionFetch
@@ -31,6 +31,11 @@ class FetchSession:
     def is_incremental(self) -> bool:
         """Whether the last request relied on the session."""
         return self._sent_epoch > 0
+
+    @property
+    def topic_ids(self) -> Collection[str]:
+        """Of all topics that it has fetched since its last full request."""
+        return self._names.keys()
 
     def request(
         self,

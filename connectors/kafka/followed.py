@@ -1,15 +1,19 @@
-"""What a reader knows of one partition that it follows. Pure."""
+"""What a reader knows of the partitions that it follows."""
 
+import asyncio
 from dataclasses import dataclass, field
 from typing import Final
 
+from connectors.errors import for_partition
 from connectors.kafka.cluster import Leader
 from connectors.kafka.connections import Address
 from connectors.kafka.fetch import PartitionData, PartitionFetch
-from connectors.log import FetchedBatches
-from schemas.errors import LogError
+from connectors.log import FetchedBatches, TopicPartition
+from schemas.access_errors import UnsupportedApiError
+from schemas.errors import LogError, LogUnavailableError
 
 REMOTE_WAIT_MS: Final = 500  # at first, for a read from tiered storage
+LEADERS_S: Final = 15.0  # only leaders are read for so long after a follower has failed
 
 
 @dataclass(slots=True)
@@ -54,3 +58,54 @@ class Followed:
     def wait_longer(self, limit_ms: int) -> None:
         """Kafka 3.6 and 3.7 cancel a read from tiered storage when the fetch's wait ends."""
         self.wait_ms = min(limit_ms, max(REMOTE_WAIT_MS, 2 * self.wait_ms))
+
+
+class FollowedPartitions(dict[TopicPartition, Followed]):
+    """All of one reader, in the order of the next fetch.
+
+    Attributes:
+        unread: Those with results; `came` is set for each new one.
+        is_wanted: The caller has read all results, and has asked for more.
+        leaders_until_s: No follower is read before then.
+    """
+
+    def __init__(self) -> None:
+        self.unread: dict[TopicPartition, Followed] = {}
+        self.came, self.needs_leaders = asyncio.Event(), asyncio.Event()
+        self.is_wanted = False
+        self.leaders_until_s = 0.0
+
+    def fail(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
+        """Retry a partition if the error may pass; otherwise end it."""
+        if isinstance(error, LogUnavailableError):
+            self.retry(tp, followed, error)
+        else:
+            self.end(tp, followed, error)
+
+    def retry(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
+        """Have its leader looked up again, unless its topic may be another one by then."""
+        if followed.replica:
+            self.leaders_until_s = asyncio.get_running_loop().time() + LEADERS_S
+        if not (followed.ends_on_error or isinstance(error, UnsupportedApiError)):
+            followed.error = error
+            self.look_up(followed)
+        elif self.get(tp) is followed and not followed.has_ended:
+            self.end(tp, followed, error)
+
+    def look_up(self, followed: Followed) -> None:
+        """Fetch no more of a partition until it has a leader again."""
+        followed.leader = followed.replica = None
+        self.needs_leaders.set()
+
+    def end(self, tp: TopicPartition, followed: Followed, error: LogError) -> None:
+        """Make an error a partition's last result."""
+        followed.leader, followed.replica, followed.has_ended = None, None, True
+        at = followed.offset
+        self.queue(tp, followed, FetchedBatches(*tp, at, at, at, [], for_partition(error, tp)))
+
+    def queue(self, tp: TopicPartition, followed: Followed, result: FetchedBatches) -> None:
+        """Keep a result until it is read."""
+        followed.results.append((result, followed.leader_epoch))
+        self.unread[tp] = followed
+        self.is_wanted = False
+        self.came.set()

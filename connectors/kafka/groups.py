@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Final, TypeVar
 
+from aiokafka import errors
 from aiokafka.client import CoordinationType
 from aiokafka.protocol.commit import OffsetCommitRequest
 
@@ -13,7 +14,6 @@ from connectors.kafka.errors import log_error, mapped
 from connectors.kafka.group_requests import (
     DescribeGroups,
     DescribeShareGroupOffsets,
-    FindCoordinator,
     FindCoordinators,
     ListGroups,
     OffsetFetch,
@@ -137,15 +137,15 @@ class KafkaGroups:
 
     async def _find_coordinators(self, groups: list[str]) -> dict[str, Address | LogError]:
         kind = CoordinationType.GROUP
-        if len(groups) > 1:
-            response = await self._cluster.ask_any(FindCoordinators(kind, groups, {}))
-            rows = [(row[0], row[4], (row[2], row[3])) for row in response.coordinators]
-        else:
-            response = await self._cluster.ask_any(FindCoordinator(groups[0], kind))
-            rows = [(groups[0], response.error_code, (response.host, response.port))]
+        if len(groups) == 1:
+            try:
+                return {groups[0]: await self._cluster.coordinator(kind, groups[0])}
+            except errors.BrokerResponseError as error:
+                return {groups[0]: _read_error(groups[0], error)}
+        response = await self._cluster.ask_any(FindCoordinators(kind, groups, {}))
         return {
-            group: _read_error(group, broker_error(code)) if code else address
-            for group, code, address in rows
+            group: _read_error(group, broker_error(code)) if code else (host, port)
+            for group, _, host, port, code, *_ in response.coordinators
         }
 
     async def _ask_coordinators(

@@ -53,10 +53,8 @@ async def test_a_pending_offset_commit_is_seen(code, is_pending):
         return prepared.RESPONSE_TYPE.decode(BytesIO(bytes.fromhex(response)))
 
     coordinators = [("g", 1, "host", 1, 0, None, {}), ("hidden", -1, "", -1, 30, None, {})]
-    found = Mock(coordinators=coordinators, error_code=0)
-    groups = KafkaGroups(
-        Mock(ask=ask, ask_any=AsyncMock(return_value=found), capabilities=AsyncMock())
-    )
+    found = Mock(coordinators=coordinators)
+    groups = KafkaGroups(AsyncMock(ask=ask, ask_any=AsyncMock(return_value=found)))
     assert await groups.has_pending_commit("g") is is_pending
     results = await groups.commits_of(["g", "hidden"])
     assert results["g"] == ({("t", 0): (7, "")}, is_pending)
