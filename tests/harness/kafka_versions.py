@@ -25,6 +25,9 @@ def is_before(version):
     return bool(CHOSEN_KAFKA) and as_numbers(CHOSEN_KAFKA) < as_numbers(version)
 
 
+HAS_ZOOKEEPER = is_before("3.6")
+
+
 def jars_of(version, **options):
     """Return a version's jars, fetched on first use; `options` are those of `ensure_jars`."""
     name = f"kafka-{version}"

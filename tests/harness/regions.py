@@ -16,12 +16,10 @@ from connectors.embedded.settings import DATA_NAME, new_cluster_id
 from dwcp.client.http import post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.node import NodeProcess
-from tests.harness.kafka_versions import CHOSEN_KAFKA, as_numbers
+from tests.harness.kafka_versions import CHOSEN_KAFKA, HAS_ZOOKEEPER
 from tests.harness.releases import unpack_release
 from tests.harness.servers import call, entered, pinned
 from tests.harness.zookeeper import ZooKeeperKafka
-
-_FIRST_WITHOUT_ZOOKEEPER = (3, 6)  # of the versions that `make test-kafka` runs
 
 
 class _Broker(KafkaBroker):
@@ -35,7 +33,7 @@ class _Broker(KafkaBroker):
 
 def new_broker(folder, settings=None, *, port=None, version=None, **options):
     """Return the embedded Kafka; or, with a `version` such as `OLD_KAFKA`, a `ZooKeeperKafka`."""
-    if not version and CHOSEN_KAFKA and as_numbers(CHOSEN_KAFKA) < _FIRST_WITHOUT_ZOOKEEPER:
+    if not version and HAS_ZOOKEEPER:
         version = CHOSEN_KAFKA
     if version:
         cluster = ZooKeeperKafka(folder, version, settings, port=port, **options)

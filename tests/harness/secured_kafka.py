@@ -24,6 +24,7 @@ from connectors.embedded.host import free_port
 from connectors.embedded.settings import Listener
 from connectors.kafka.access import Access
 from dwcp.certs.authority import Authority
+from tests.harness.kafka_versions import HAS_ZOOKEEPER
 from tests.harness.regions import new_broker, running
 from tests.harness.servers import call
 from tests.harness.waiting import until
@@ -126,6 +127,13 @@ def secured_kafka(folder: Path, *, is_open: bool = False) -> Iterator[SecuredKaf
     }
     if is_open:
         settings["allow.everyone.if.no.acl.found"] = "true"
+    if HAS_ZOOKEEPER:  # Kafka 2 also reads no file with an unencrypted key
+        del settings[f"{way}.ssl.keystore.location"]
+        settings |= {
+            "authorizer.class.name": "kafka.security.authorizer.AclAuthorizer",
+            f"{way}.ssl.keystore.key": cert.with_suffix(".key").read_text().replace("\n", " "),
+            f"{way}.ssl.keystore.certificate.chain": cert.read_text().replace("\n", " "),
+        }
     more = Listener(port, "SASL_SSL")
     with running(new_broker(folder / "kafka", settings, more=more)) as broker:
         kafka = SecuredKafka(broker, port, ca)

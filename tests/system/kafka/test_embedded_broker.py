@@ -12,8 +12,11 @@ from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.ready import answers
 from schemas.errors import BrokerDiedError, BrokerStartError, PortInUseError
 from tests.harness.kafka import free_port, unique_topic
+from tests.harness.kafka_versions import HAS_ZOOKEEPER
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import is_gone, until, wait_until
+
+pytestmark = pytest.mark.skipif(HAS_ZOOKEEPER, reason="the embedded broker needs KRaft")
 
 TOPIC = unique_topic("embedded")
 

@@ -33,6 +33,7 @@ from tests.harness.clusters import OnKafka, flat, impatient, new_topic, take, va
 from tests.harness.faults.relays import hang_up, serving
 from tests.harness.faults.signals import paused
 from tests.harness.kafka import free_port, unique_topic
+from tests.harness.kafka_versions import is_before
 from tests.harness.regions import new_broker, running
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
@@ -186,7 +187,8 @@ async def test_our_topics_take_what_a_peer_s_broken_clock_says(cluster: OnKafka)
     """A peer's append time comes along into the replica topic, be it years ahead."""
     (spec,) = (s for s in topic_specs(TopicSettings()) if s.name == "dwcp.replica.state")
     spec = dataclasses.replace(spec, name=unique_topic("replica"))
-    assert await cluster.log.create_topics([spec]) == []
+    # Older brokers know neither limit on timestamps, and by default have none.
+    assert len(await cluster.log.create_topics([spec])) == (2 if is_before("3.6") else 0)
     for hours in (2, 100_000):
         ahead_ms = time.time_ns() // 1_000_000 + hours * 3_600_000
         (at,) = await cluster.log.append(spec.name, 0, [NewRecord(None, b"", (), ahead_ms)])

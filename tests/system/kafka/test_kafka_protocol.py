@@ -16,9 +16,14 @@ from tests.harness.copying import copy, in_batches, source_records, stored
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.faults.kafka_proxy import Action, Api
 from tests.harness.kafka import unique_topic
+from tests.harness.kafka_versions import HAS_ZOOKEEPER, is_before
 from tests.harness.regions import running
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
+
+NO_FAR_FUTURE = {
+    f"message_timestamp_{'difference' if is_before('3.6') else 'after'}_max_ms": str(5 * 10**12)
+}
 
 
 @pytest.fixture(scope="module")
@@ -46,7 +51,7 @@ async def copy_all(log, topic, batches):
 
 
 async def test_a_timestamp_that_the_topic_refuses_is_named(log):
-    topic = await new_topic(log, 2, message_timestamp_after_max_ms="1000")
+    topic = await new_topic(log, 2, **NO_FAR_FUTURE)
     records = source_records(10)
     records[7] = records[7]._replace(record_time_ms=10**13)
     results = await copy_all(log, topic, in_batches(records, 5))
@@ -64,7 +69,7 @@ async def test_a_record_that_is_too_large_only_once_the_broker_expands_it(log):
 
 
 async def test_the_refusal_of_a_repeated_produce_fails_only_that_transaction(site, log):
-    topic = await new_topic(log, 2, message_timestamp_after_max_ms="1000")
+    topic = await new_topic(log, 2, **NO_FAR_FUTURE)
     records = source_records(2)
     records[1] = records[1]._replace(record_time_ms=10**13)
     with (
@@ -127,14 +132,17 @@ async def test_all_clients_find_a_broker_that_returns_at_another_address(site, l
     assert await log.append(other, 0, values("after")) == [1]
     assert [(fetched.to_offset, fetched.error) for fetched in await reading] == [(2, None)]
     (after,) = await copy(writer, topic, batches[1:])
-    assert after.end.leader_epoch > before.end.leader_epoch + 1
     for written in (before, after):
         assert await log.check_positions({(topic, 0): written.end}) == {}
-    # The epoch in which the broker was away has no records, which is no sign of a loss.
-    empty_epoch = after.end.leader_epoch - 1
-    assert await log.check_positions({(other, 0): EpochOffset(1, empty_epoch)}) == {}
-    reader.follow(other, 0, 1, leader_epoch=empty_epoch)
-    assert [(fetched.to_offset, fetched.error) for fetched in await reader.read()] == [(2, None)]
+    if not HAS_ZOOKEEPER:  # where a single broker keeps its epoch
+        assert after.end.leader_epoch > before.end.leader_epoch + 1
+        # The epoch in which the broker was away has no records, which is no sign of a loss.
+        empty_epoch = after.end.leader_epoch - 1
+        assert await log.check_positions({(other, 0): EpochOffset(1, empty_epoch)}) == {}
+        reader.follow(other, 0, 1, leader_epoch=empty_epoch)
+        assert [(fetched.to_offset, fetched.error) for fetched in await reader.read()] == [
+            (2, None)
+        ]
     await reader.close()
     await writer.close()
 
