@@ -89,6 +89,7 @@ class Cluster:
         self.old_format_topics: set[str] = set()
         self.refresh = Coalescer(self._load_metadata)
         self._fresh: set[str] = set()  # topics refreshed since a connection last failed
+        self._without_ids: set[str] = set()
         self.connections = Connections(settings, self._fresh.clear)
         self._bootstrap_servers = settings.get("bootstrap_servers", "localhost")
         self._preferred: Address | None = None
@@ -109,7 +110,7 @@ class Cluster:
     def limits(self, *, is_target: bool) -> list[str]:
         """See `Capabilities.limits`; by what is known so far."""
         capabilities = self.connections.capabilities
-        if any(t.topic_id == NO_TOPIC_ID and not t.error_code for t in self.topics.values()):
+        if self._without_ids:
             capabilities = capabilities._replace(has_topic_ids=False)
         return [*capabilities.limits(sorted(self.old_format_topics), is_target=is_target)]
 
@@ -242,6 +243,10 @@ class Cluster:
             }
             loaded[name] = self.topics[name] = TopicMetadata(code, topic_id.hex, partitions)
             self._fresh.add(name)
+            if not code and topic_id.hex == NO_TOPIC_ID:
+                self._without_ids.add(name)
+            elif not code and name in self._without_ids:  # an upgrade gives ids to all topics
+                self._without_ids.clear()
             if loaded[name].is_missing:
                 del self.topics[name]
                 self._fresh.remove(name)
