@@ -88,9 +88,10 @@ async def test_an_id_from_an_upgrade_is_adopted(old, is_restarted):
     assert (await verify(old))["records"] == 4
 
 
-async def test_an_id_of_another_topic_is_not(old):
+@pytest.mark.parametrize("words", ["v w x y", ""])
+async def test_an_id_of_another_topic_is_not(old, words):
     del old.east.topic_id
-    await replace_topic(old, "v w x y")
+    await replace_topic(old, words)
     assert await old.verdict() == ("stopped", "TopicRecreated")
 
 

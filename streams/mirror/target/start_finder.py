@@ -197,10 +197,14 @@ class StartFinder:
                 "was truncated"
             )
             return Problem(Cause.TOPIC_RECREATED, text)
-        outcome = await self._after_position(
-            partition, position._replace(topic_id=topic_id), bounds
-        )
-        return outcome or (None if topic_id == NO_TOPIC_ID else Decision(position.offset, topic_id))
+        if topic_id == NO_TOPIC_ID:
+            return await self._after_position(partition, position, bounds)
+        if (await self._inspector.bounds(region, *partition.tp)).high_watermark < position.offset:
+            text = f"{topic.name}/{partition.number} has an id now, and ends before its position"
+            return Problem(Cause.TOPIC_RECREATED, text)
+        adopted = position._replace(topic_id=topic_id)
+        outcome = await self._after_position(partition, adopted, bounds)
+        return outcome or Decision(position.offset, topic_id)
 
     def _is_mute(self, region: str) -> bool:
         return self._is_linked() and not self._inspector.queries.reaches(region)
