@@ -303,17 +303,17 @@ class KafkaBatchReader:
     ) -> None:
         """Fail the partitions that were fetched by name, and may have come from another topic."""
         since_s = asyncio.get_running_loop().time() - wait_ms / 1_000 - self._cluster.timeout_s
-        answered = []
+        answered = set()
         for tp, (followed, _) in fetches.items():
             data = partitions.get(tp)
             if followed.ends_on_error and (followed.answered_s or math.inf) < since_s:
                 text = f"{tp[0]}/{tp[1]} was not fetched for a while, and has to be confirmed"
                 self._followed.retry(tp, followed, LogUnavailableError(text))
             elif followed.topic_id != NO_TOPIC_ID and data and (data.records or data.error_code):
-                answered.append((tp[0], followed))
-        ids = await ids_at(self._cluster, address, {topic for topic, _ in answered})
-        for topic, followed in answered:
-            if ids.get(topic) != followed.topic_id:
+                answered.add(tp[0])
+        ids = await ids_at(self._cluster, address, answered)
+        for (topic, _), (followed, _) in fetches.items() if answered else ():
+            if topic in answered and ids.get(topic) != followed.topic_id:
                 self._followed.look_up(followed)
 
     async def _take_all(

@@ -184,3 +184,18 @@ async def test_a_broker_without_our_fetch_versions_is_named(brokers, open_reader
     brokers.fetch_versions, reader = (0, 4), open_reader()
     reader.follow("t", 0, 0)
     assert "has Fetch v0 to v4" in str((await next_result(reader)).error)
+
+
+async def test_by_name_one_partition_of_a_new_topic_ends_the_idle_ones_too(brokers, open_reader):
+    async def only_the_first_has_records(broker, request):
+        response = await fetch(broker, request)
+        response.partitions["t", 1] = PartitionData(0, 0, 0, [], b"", None)
+        brokers.topic_id = "cd" * 16
+        return response
+
+    fetch, brokers._fetch = brokers._fetch, only_the_first_has_records
+    brokers.capabilities = Capabilities(has_fetch_by_id=False)
+    reader = open_reader()
+    for partition in range(2):
+        reader.follow("t", partition, 0)
+    assert [type(result.error) for result in await reader.read()] == [TopicIdChangedError] * 2
