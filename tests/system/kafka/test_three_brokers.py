@@ -9,12 +9,16 @@ from connectors.log import NewRecord, TopicSpec
 from dwcp.config.region import RegionConfig
 from dwcp.node.preparation import prepare_topics
 from streams.topics import TopicSettings, topic_specs
+from tests.harness.kafka_versions import HAS_ZOOKEEPER
 from tests.harness.regions import running
 from tests.harness.servers import on_server_loop
 from tests.harness.three_brokers import ThreeBrokers
 from tests.harness.waiting import until
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(HAS_ZOOKEEPER, reason="these brokers are their own KRaft controllers"),
+]
 
 
 @pytest.fixture(scope="module")
