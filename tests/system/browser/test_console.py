@@ -70,6 +70,7 @@ async def test_commands_in_messages_become_code_and_names_keep_their_backticks()
     async with node:
         with chromium(node.url) as browser:
             await browser.open("events")
+            await browser.until_text("newest first")  # else files are still being served at the end
             message = "<b>a`b`: run `dwcp mirror failover 'a`b`'`."
             parts = await asyncio.to_thread(browser.driver.execute_script, script, message)
     assert parts == ["<b>a`b`: run ", ["code", "dwcp mirror failover 'a`b`'"], "."]
