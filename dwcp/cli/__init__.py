@@ -160,7 +160,7 @@ To try it on this machine:
 
 \b
 To replace MirrorMaker 2, with its own file:
-  dwcp config import mm2.properties   # what becomes of each key
+  dwcp mirror doctor mm2.properties   # check the file and the clusters
   dwcp mirror run mm2.properties      # continue where MirrorMaker stopped""",
     context_settings={"help_option_names": ["-h", "--help"]},
 )
