@@ -115,12 +115,8 @@ def _bootstrap_of(url: str, credentials: dict[str, Any]) -> str:
 
 def _local(region: str | None) -> str | None:
     """Return the Kafka of a region that `dwcp up` started: the first, unless one is named."""
-    from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
-    from dwcp.local import find_local, local_folder  # noqa: PLC0415
+    from dwcp.local import find_local, local_folder  # noqa: PLC0415 - `dwcp --help` stays fast
 
-    contexts = Contexts()
-    if contexts.current and region in contexts.saved:
-        return None  # the name means that context, as in `named_url`
     regions = (find_local(local_folder()) or {"regions": []})["regions"]
     found = (one["bootstrap"] for one in regions if not region or one["region"] == region)
     if (address := next(found, None)) is not None:

@@ -101,15 +101,14 @@ def test_a_node_that_is_not_there_is_started_by_up() -> None:
 
 
 @pytest.mark.parametrize("command", ["deadletter list", "kv dump", "state get vm-17"])
-@pytest.mark.parametrize("options", ["", "--region eu-west"])
 @pytest.mark.usefixtures("urls")
-def test_a_context_goes_before_a_local_region_of_its_name(command, options, monkeypatch, tmp_path):
+def test_a_context_goes_before_the_local_regions(command, monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setattr("dwcp.cli.kafka_option._client", lambda *_: sys.exit(0))
     url = f"http://{LOOPBACK}:{free_port()}"
     run("context", "add", "eu-west", "--url", url)
 
-    assert url in run(*command.split(), *options.split()).output
+    assert url in run(*command.split()).output
 
 
 @pytest.mark.parametrize("command", ["quota list", "quota list --region B", "audit list"])
