@@ -8,7 +8,7 @@ may describe it, which WRITE implies.
 import contextlib
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from aiokafka import errors
 from aiokafka.protocol.types import Int8, Int16, Int32, Schema
@@ -74,7 +74,7 @@ class _ClusterAcls(VersionedRequest):
 class _DescribeTransaction(VersionedRequest):
     """Asks about one id; only its error code is read."""
 
-    API, VERSIONS, FLEXIBLE_FROM = cast("Api", 65), (0,), 0
+    API, VERSIONS, FLEXIBLE_FROM = Api.DescribeTransactions, (0,), 0
 
     @staticmethod
     def request(v: Version) -> Schema:

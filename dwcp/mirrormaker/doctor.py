@@ -29,7 +29,7 @@ from streams.mirror.doctor.report import Finding, FlowReport, Row
 from streams.mirror.doctor.rights import source_rights, target_rights
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.topics.plan import Change, TopicPlan
-from streams.topics import REGION
+from streams.topics import MIRROR, REGION, SETTINGS
 
 RIGHTS_NAMED: Final = 3  # in a finding; `missing_rights` has all
 
@@ -168,6 +168,10 @@ class Doctor:
             examination.report.problems.append(Problem.of(error))
         topics = examination.preview.topics
         source.needs += source_rights(topics, examination.report)
+        if source.alias in self._translation.configs:  # to find loops, and for a failback
+            source.needs += (
+                Access("topic", t, ("READ", "DESCRIBE_CONFIGS")) for t in (SETTINGS, MIRROR)
+            )
         target.needs += target_rights(flow, topics, examination.report)
         self._add_changes(target, examination.report.changes)
         self._add_flow(name, examination.report)

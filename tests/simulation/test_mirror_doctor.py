@@ -175,6 +175,7 @@ async def test_the_window_is_stated_and_groups_before_it_are_compared_too(sites)
     assert counts(report) == (1, 0)
     assert report.topics[0]["partitions"][0]["source_offsets"] == (5_899, 6_000)
     assert moves(report) == {"ahead": (7 + 1, 0), "far-behind": (0, 4_999)}
+    assert any(note.startswith("group ahead has a backlog") for note in report.notes)
 
 
 async def test_a_window_that_begins_among_repeats_is_widened(sites):

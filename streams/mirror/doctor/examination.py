@@ -99,7 +99,8 @@ class Examination:
         for topic, partitions in rows.items():
             keys = ("compared", "missing", "repeated", "foreign", "lag")
             sums = {key: total(getattr(row, key) for row in partitions) for key in keys}
-            has_copy = topic.target is not None or (None if topic.blocker else False)
+            is_unknown = topic.target is None and (topic.blocker or topic.check_error)
+            has_copy = None if is_unknown else topic.target is not None
             names = {"topic": topic.name, "target": topic.target_name, "has_copy": has_copy}
             report.topics.append({**names, **sums, "partitions": [*map(asdict, partitions)]})
         for name, positions in groups.items():
@@ -168,8 +169,20 @@ class Examination:
         elif position is None:
             await self._find_takeover(partition, row, source_bounds, bounds)
         self._report_copy("{}/{}".format(*partition.target), row, comparison)
-        for reader in sorted(self._readers[partition.tp], key=lambda reader: reader.offset):
+        await self._check_readers(partition.tp, pair, comparison, bounds)
+
+    async def _check_readers(
+        self,
+        tp: TopicPartition,
+        pair: PartitionPair,
+        comparison: CopyComparison,
+        bounds: PartitionOffsets,
+    ) -> None:
+        for reader in sorted(self._readers[tp], key=lambda reader: reader.offset):
             reader.counts, reader.doubt = await _fail_over(reader, pair, comparison, bounds)
+            if reader.offset < comparison.source_offsets.start and not reader.doubt:
+                text = "has a backlog before the window, of which only the start was compared"
+                self.report.notes.append(f"group {reader.group} {text}")
 
     async def _check_position(
         self,

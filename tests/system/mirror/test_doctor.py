@@ -5,6 +5,7 @@ import pytest
 from connectors.embedded.host import free_port
 from tests.harness.cli import dwcp
 from tests.harness.doctor import causes, counts, grant, secured, write_again
+from tests.harness.mirror_run import IDENTITY
 
 __all__ = ["secured"]
 pytestmark = pytest.mark.timeout(400)
@@ -66,8 +67,22 @@ async def test_a_reader_finds_planted_faults(secured):
     )
 
 
-def test_a_cluster_that_does_not_answer_is_a_finding(secured):
-    report = secured.audit(f"A.bootstrap.servers = 127.0.0.1:{free_port()}", exit_code=1)
+def test_a_silent_cluster_and_flows_that_cannot_work_are_findings(secured):
+    secured.a.create("shared")
+    path = secured.properties(f"""
+        clusters = A, B, Twin, Silent
+        Twin.bootstrap.servers = {secured.brokers[0].bootstrap}
+        Silent.bootstrap.servers = 127.0.0.1:{free_port()}
+        Twin->B.enabled = true
+        Silent->B.enabled = true
+        A->B.replication.factor = 3
+        topics = shared
+        {IDENTITY}
+    """)
+    report = secured.dwcp("mirror", "doctor", path, exit_code=1)
 
-    assert causes(report) == {"LogUnavailable"}
-    assert [row["cluster"] for row in report["clusters"] if not row["kafka_at_least"]] == ["A"]
+    flows, factor, silent = sorted(problem["text"] for problem in report["problems"])
+    assert flows.startswith("B: several flows lead to shared")
+    assert factor.startswith("B: the replication factor of new topics, 3,")
+    assert silent.startswith("Silent: ")
+    assert [row["cluster"] for row in report["clusters"] if not row["kafka_at_least"]] == ["Silent"]
