@@ -144,6 +144,7 @@ def test_kafkas_own_tool_grants_the_rights_with_the_printed_commands(secured):
 
 def test_500_topics(secured):
     a, b, lines = secured.a, secured.b, "topics = wide-.*\nemit.heartbeats.enabled = false"
+    lines += "\nB.offset.flush.interval.ms = 3600000"  # the harder case: no offset is stored yet
     names = [f"wide-{number}" for number in range(500)]
     for future in a.admin.create_topics([NewTopic(name, 1, 1) for name in names]).values():
         future.result(WAIT_S)

@@ -163,7 +163,7 @@ class Examination:
             if position is None:
                 await self._find_takeover(partition, row, source_bounds, bounds)
             raise
-        if position is None and owed_to and await self._shows_takeover(comparison, copy):
+        if position is None and await self._shows_takeover(topic, comparison, copy, passed):
             row.start, row.continues_at = Start.TAKEOVER, comparison.copied_to
             self.preview.taken_over.add(topic)
         elif position is None:
@@ -215,13 +215,22 @@ class Examination:
         starts = {tp: start} if self._readers[tp] else {}
         return (await confirm_purges(self._flow.source_log, starts)).get(tp) is True
 
-    async def _shows_takeover(self, comparison: CopyComparison, copy: Side) -> bool:
+    async def _shows_takeover(
+        self, topic: MirroredTopic, comparison: CopyComparison, copy: Side, stored: int
+    ) -> bool:
         """Tell whether the takeover's search, which reads both logs again, could add nothing.
 
         It looks further back in case MirrorMaker has died while it was repeating records.
         """
-        return comparison.is_faithful and (
+        is_known = bool(stored)
+        if not (stored or topic.rule.same_name or topic.is_ours):  # it stores them once a minute
+            with contextlib.suppress(LogError):
+                is_known = await self._takeover.stored_offsets(topic.rule) is not None
+        if not (is_known and comparison.is_faithful and stored <= comparison.source_offsets.stop):
+            return False
+        return (
             not comparison.lag
+            or comparison.copied_to - stored < comparison.compared // 2
             or await self._target.bounds(self._target.region, *copy.tp) != copy.bounds
         )
 
