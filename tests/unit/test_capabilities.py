@@ -2,7 +2,7 @@
 
 import pytest
 
-from connectors.kafka.access import Access, _lacking
+from connectors.kafka.access import Access, lacking
 from connectors.kafka.capabilities import Capabilities
 from connectors.kafka.topic_ids import NOT_REPORTED
 from tests.harness.faults import api_versions
@@ -29,4 +29,4 @@ def test_a_cluster_in_a_rolling_upgrade_can_do_what_its_oldest_broker_can():
 
 def test_rights_that_are_not_reported_are_not_denied():
     wanted = Access("topic", "t", ("READ",))
-    assert ([*_lacking(wanted, NOT_REPORTED)], [*_lacking(wanted, 0)]) == ([], [wanted])
+    assert ([*lacking(wanted, NOT_REPORTED)], [*lacking(wanted, 0)]) == ([], [wanted])
