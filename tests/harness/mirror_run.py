@@ -150,6 +150,19 @@ class TwoClusters:
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout.splitlines()
 
+    def shell(self, script, **variables):
+        """Run lines of a guide, and return the `CompletedProcess`."""
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        return subprocess.run(
+            ["/bin/bash", "-ex", "-o", "pipefail", "-c", script],
+            cwd=self._folder,
+            env=self._environment | {"PATH": path} | variables,
+            input="",
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
     def dwcp(self, *words, exit_code=0, prefix=()):
         """Run a command, and return its JSON. It finds the process by itself."""
         command = [*prefix, sys.executable, "-m", "dwcp", *words, "--json"]

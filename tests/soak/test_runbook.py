@@ -1,0 +1,207 @@
+"""docs/runbook.md from top to bottom, between real MirrorMaker 2 at the start and at the end.
+
+DWCP has only the rights of the table in docs/security.md. The application has rights only in A, so
+it works in B only if the runbook grants them.
+"""
+
+import contextlib
+import itertools
+import re
+import sys
+
+import pytest
+from confluent_kafka import KafkaError
+
+from connectors.kafka.access import Access
+from tests.harness.acl_table import documented_access
+from tests.harness.markdown import fenced
+from tests.harness.mirror_run import WAIT_S, TwoClusters
+from tests.harness.polling import eventually
+from tests.harness.repository import ROOT
+from tests.harness.secured_kafka import NODE, NODE_PASSWORD, PLAIN, PLAIN_PASSWORD, secured_kafka
+from tests.harness.servers import call
+from tests.harness.stock import StockKafka
+
+RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
+(FLOW,) = fenced(RUNBOOK, "properties")
+QUICK_FLUSH = "B.offset.flush.interval.ms = 1000"
+TOPICS, GROUP = ("orders", "payments"), "billing"
+PARTITIONS = [*itertools.product(TOPICS, range(2))]
+
+
+def dwcp_access(role, source_alias):
+    resources = {
+        "mirrored topics": "topic `orders` `payments`",
+        "mirror topics": "topic `orders` `payments`",
+        "synced groups": "group `billing`",
+        "MirrorMaker's offset topic": f"topic `mm2-offsets.{source_alias}.internal`",
+        "heartbeat and checkpoint topics": (
+            f"topic `heartbeats` `{source_alias}.heartbeats` `{source_alias}.checkpoints.internal`"
+        ),
+    }
+    return [*documented_access({role}, resources)]
+
+
+def login(alias, kafka):
+    return f"""
+{alias}.bootstrap.servers = {kafka.bootstrap}
+{alias}.security.protocol = SASL_SSL
+{alias}.ssl.truststore.type = PEM
+{alias}.ssl.truststore.location = {kafka.ca}
+{alias}.sasl.mechanism = SCRAM-SHA-512
+{alias}.sasl.jaas.config = org.apache.kafka.common.security.scram.ScramLoginModule required \
+username="{NODE}" password="{NODE_PASSWORD}";
+"""
+
+
+class Operator:
+    """Types the runbook's `sh` blocks in their order."""
+
+    def __init__(self, clusters, logins, services):
+        self.blocks = [
+            (section.partition("\n")[0], block)
+            for section in RUNBOOK.split("\n## ")
+            for block in fenced(section, "sh")
+        ]
+        back = FLOW.replace("A->B", "B->A") + "A->B.enabled = false\n"
+        self._files = {
+            "mm2.properties": clusters.properties(FLOW + logins),
+            "back.properties": clusters.properties(back + logins),
+        }
+        self._clusters, self._services = clusters, services
+
+    def starts(self, section):
+        name = re.fullmatch(r"\s*dwcp mirror run (\S+)\s*", self._next_block(section))[1]
+        self._services.enter_context(self._clusters.mirror_run(self._files[name]))
+
+    def types(self, section):
+        done = self._run(self._next_block(section))
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    def repeats(self, section):
+        block = self._next_block(section)
+        eventually(lambda: self._run(block).returncode == 0, block)
+
+    def _next_block(self, section):
+        heading, block = self.blocks.pop(0)
+        assert heading == section
+        return block
+
+    def _run(self, block):
+        script = block.replace("mm2.properties", str(self._files["mm2.properties"]))
+        bootstrap = self._clusters.b.config["bootstrap.servers"]
+        done = self._clusters.shell(script, KAFKA_B=f"--bootstrap-server {bootstrap}")
+        sys.stderr.write(done.stderr + done.stdout)
+        return done
+
+
+class Application:
+    """A producer and a consumer group on one cluster, under their own principal."""
+
+    def __init__(self, kafka):
+        self._kafka = StockKafka(
+            kafka.bootstrap,
+            {
+                "security.protocol": "SASL_SSL",
+                "ssl.ca.location": str(kafka.ca),
+                "sasl.mechanism": "PLAIN",
+                "sasl.username": PLAIN,
+                "sasl.password": PLAIN_PASSWORD,
+            },
+        )
+
+    def produce(self, value):
+        for topic, partition in PARTITIONS:
+            self._kafka.write(topic, [value], partition)
+
+    def consume(self):
+        """Return the values that the group had not read, which all partitions must agree on."""
+        values, ended = dict.fromkeys(PARTITIONS, ()), set()
+        with self._kafka.consumer(GROUP) as consumer:
+            consumer.subscribe([*TOPICS])
+            while len(ended) < len(PARTITIONS):
+                message = consumer.poll(WAIT_S)
+                partition = message.topic(), message.partition()
+                if error := message.error():
+                    assert error.code() == KafkaError._PARTITION_EOF, error
+                    ended.add(partition)
+                else:
+                    values[partition] += (message.value(),)
+            consumer.commit(asynchronous=False)
+        (agreed,) = set(values.values())
+        return [*agreed]
+
+
+def mirrormaker_offset_count(kafka):
+    partitions = kafka.records("mm2-offsets.A.internal").values()
+    return len({r.key for records in partitions for r in records if b"MirrorSource" in r.key})
+
+
+def until_holds(kafka, values):
+    eventually(lambda: all(values[-1] in kafka.values(*at) for at in PARTITIONS), values[-1])
+    assert [kafka.values(*at) for at in PARTITIONS] == [values] * len(PARTITIONS)
+
+
+@pytest.fixture
+def secured(tmp_path):
+    with secured_kafka(tmp_path / "a") as a, secured_kafka(tmp_path / "b") as b:
+        call(a.allow(dwcp_access("source", "A")))
+        call(b.allow(dwcp_access("target", "A")))
+        topics = [Access("topic", topic, ("READ", "WRITE")) for topic in TOPICS]
+        call(a.allow([*topics, Access("group", GROUP, ("READ",))], PLAIN))
+        yield a, b
+
+
+@pytest.mark.timeout(1200)
+def test_the_runbook_works_as_written(secured, tmp_path):
+    a, b = secured
+    clusters = TwoClusters(tmp_path, a.broker.bootstrap, b.broker.bootstrap)
+    in_a, in_b = Application(a), Application(b)
+    for topic in TOPICS:
+        clusters.a.create(topic, 2)
+    services = contextlib.ExitStack()
+    operator = Operator(clusters, login("A", a) + login("B", b), services)
+    in_a.produce(b"old")
+    with clusters.mirror_maker(clusters.properties(FLOW + QUICK_FLUSH), "--clusters", "B"):
+        eventually(lambda: mirrormaker_offset_count(clusters.b) == len(PARTITIONS), "MirrorMaker")
+        operator.types("Go live")
+
+    with services:
+        in_a.produce(b"read")
+        assert in_a.consume() == [b"old", b"read"]
+        in_a.produce(b"unread")
+        operator.starts("Go live")
+        operator.repeats("Go live")
+        until_holds(clusters.b, [b"old", b"read", b"unread"])
+        operator.types("Drill")
+
+        a.broker.kill()
+        call(a.broker.stop())
+        operator.types("Lose a region")
+        in_b.produce(b"away")
+        assert in_b.consume() == [b"unread", b"away"]
+
+        call(a.broker.start())
+        in_a.produce(b"stranded")  # as if it had been written just before the loss
+        call(a.add(dwcp_access("target", "B")))
+        call(b.add(dwcp_access("source", "B")))
+        operator.starts("Come back")
+        assert "never reached" in operator.types("Come back")
+        until_holds(clusters.a, [b"old", b"read", b"unread", b"stranded", b"away"])
+        for topic, partition in PARTITIONS:  # the reset that skips the stranded record
+            clusters.a.commit(GROUP, topic, 4, partition)
+        operator.types("Come back")
+        operator.repeats("Come back")
+        operator.types("Come back")
+        in_a.produce(b"home")
+        assert in_a.consume() == [b"home"]
+        until_holds(clusters.b, [b"old", b"read", b"unread", b"away", b"home"])
+        operator.repeats("Come back")
+
+        operator.types("Return to MirrorMaker")
+    in_a.produce(b"last")
+    operator.types("Return to MirrorMaker")
+    with clusters.mirror_maker(clusters.properties(FLOW), "--clusters", "B"):
+        until_holds(clusters.b, [b"old", b"read", b"unread", b"away", b"home", b"last"])
+    assert operator.blocks == []
