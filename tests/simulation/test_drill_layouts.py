@@ -132,3 +132,10 @@ async def test_a_rule_that_matches_no_group_is_named(regions):
     async with syncing(regions, is_direct=False, groups="bill*"):
         report = await drill(regions)
         assert "no consumer group in east matches" in report["warnings"][0]
+
+
+async def test_without_a_position_the_loss_is_unknown(regions):
+    left_by_mirrormaker(regions, "a b c d", "a b c", 3)
+    await regions.target.rule_store.save([Rule("east", "t")])
+    await pause_s(2)
+    assert (await drill(regions))["lost"] is None

@@ -9,7 +9,7 @@ import pytest
 
 from connectors.log import NewRecord
 from dwcp.cli import mirror_verify
-from schemas.errors import InvalidChangeError
+from schemas.errors import InvalidChangeError, LogUnavailableError
 from streams.mirror.inspection.verification import equal_ranges
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.slot_contents import SlotContents
@@ -139,3 +139,12 @@ async def test_a_position_of_an_older_release_is_compared_to_its_end_on_a_busy_n
 
     end = copying.west.offsets("east.orders")[0][1]
     assert ranges[-1][1::2] == (3, end)
+
+
+async def test_records_before_their_commit_marker_are_no_difference(pair):
+    await pair.mirror("a b")
+    pair.west.open_transactions["east.t", 0] = 1
+    with pytest.raises(LogUnavailableError, match="open transaction"):
+        await verified(pair)
+    asyncio.get_running_loop().call_later(3, pair.west.open_transactions.clear)
+    assert (await verified(pair))["records"] == 2

@@ -160,8 +160,10 @@ class Rehearsal:
 
     async def _count_lost(self, end: Json) -> None:
         tp, stable = (end["topic"], end["partition"]), end["last_stable_offset"]
-        position = self._positions.get(tp) or Position(0, end["topic_id"], "")
-        if (
+        if (position := self._positions.get(tp)) is None:  # another replicator may have copied some
+            if end["start_offset"] == end["high_watermark"]:
+                self._lost[tp] = 0
+        elif (
             may_be_same(position.topic_id, end["topic_id"])
             and position.offset <= end["high_watermark"]
         ):

@@ -106,7 +106,8 @@ async def equal_ranges(
         if store.contents[slot].positions[tp].target_end is not None:
             return await equal_ranges(log_, store, tp, target)
     if store.claimed(slot) and (lacks_end or store.transactions[slot] is transaction):
-        ranges[-1] = (from_offset, position.offset, target_from, end)
+        # The last stable offset lags behind a commit until its marker is written.
+        ranges[-1] = (from_offset, position.offset, target_from, max(end, ranges[-1][3]))
     return ranges
 
 
