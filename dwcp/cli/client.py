@@ -80,7 +80,9 @@ def default_urls() -> list[str]:
 
 def first_url(urls: str | None) -> str | None:
     """Return the first URL of DWCP_URL, which may list several for the status commands."""
-    return next(iter((urls or "").replace(",", " ").split()), urls)
+    if not urls or "," in urls:  # `kv` and `lock` try each node of such a list
+        return urls
+    return next(iter(urls.split()), urls)
 
 
 def node_options(add_url: Decorator, region_flag: str = "--region") -> Decorator:

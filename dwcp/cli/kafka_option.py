@@ -84,7 +84,7 @@ def _in_use(region: str | None, credentials: dict[str, Any]) -> str | None:
     if region and (bootstrap := _local(region)):
         return bootstrap
     contexts = Contexts()
-    url = first_url(os.environ.get("DWCP_URL"))
+    url = first_url(os.environ.get("DWCP_URL", "").replace(",", " "))
     if region in contexts.saved:
         url = contexts.saved[region].url
     if not (url or contexts.current):
