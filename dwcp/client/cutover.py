@@ -152,6 +152,7 @@ class Cutover:
         self.result |= {"topics": plan["topics"], "groups": plan["groups"]}
         if is_wider:  # an abort must know of them before they are changed
             await self._enter(Step.FENCE)
+            return await self._refresh()  # that step returns the groups that had moved
         return plan
 
     async def _fence(self, query: str = "", *, lift: bool = False) -> list[Json]:

@@ -349,3 +349,13 @@ async def test_a_reversal_needs_the_right_to_read_the_promoted_positions(linked)
         await reverse()
         await pause_s(15)
     assert linked.east.values("u", 1) == "a b"
+
+
+async def test_a_group_that_appears_after_others_moved_leaves_none_behind(linked):
+    def add_group_once(path):
+        if path == "/mirror/failover" and "late" not in linked.east.group_offsets:
+            linked.east.group_offsets["late"] = {SOURCE: 1}
+            asyncio.get_running_loop().call_later(1, linked.write, "c")  # holds up the promotion
+
+    assert (await cut_over(linked, 60, dies=add_group_once))["ok"]
+    assert [*map(linked.target.homes.region_of, ("billing", "late"))] == ["west", "west"]
