@@ -20,11 +20,10 @@ from streams.mirror.cutover.rehearsal import (
     Rehearsal,
     group_obstacles,
     stray_text,
-    total,
 )
 from streams.mirror.cutover.standby_rights import standby_groups, standby_topics
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.copy_status import Row, total
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.offset_sync.reports import unmatched_rules
 from streams.mirror.protocol.queries import Json

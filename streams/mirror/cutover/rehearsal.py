@@ -6,7 +6,7 @@ consumers commit for `READING_S`. Where nothing moves, they are exact.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -17,7 +17,7 @@ from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.alignment import Window, compare
 from streams.mirror.inspection.inspector import LogRange
-from streams.mirror.model.copy_status import CATCHING_UP_S, Row
+from streams.mirror.model.copy_status import CATCHING_UP_S, Row, total
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
 from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.move_check import RECORDS_AHEAD
@@ -35,12 +35,6 @@ class Outcome(NamedTuple):
     skipped: int | None = None
     repeated: int | None = None
     not_compared: int = 0
-
-
-def total(counts: Iterable[int | None]) -> int | None:
-    """Return a sum, which is unknown if any part is."""
-    parts = [*counts]
-    return None if None in parts else sum(filter(None, parts))
 
 
 def group_obstacles(row: Row, region: str) -> Iterator[str]:

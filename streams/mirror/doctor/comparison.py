@@ -6,11 +6,12 @@ the last pair are lag, unless the replicator has stored an offset beyond them.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from connectors.log import PartitionOffsets
 from streams.mirror.inspection.alignment import Digest, compare
+from streams.mirror.model.copy_status import total
 
 VARIED: Final = 0.99  # with this share of distinct records, a single one shows a place
 ANCHOR_RECORDS: Final = 64  # otherwise so many in a row have to
@@ -60,12 +61,6 @@ class Counts(NamedTuple):
 
     missing: int | None = None
     repeated: int | None = None
-
-
-def total(counts: Iterable[int | None]) -> int | None:
-    """Return the sum, which is unknown if a part is."""
-    parts = [*counts]
-    return None if None in parts else sum(filter(None, parts))
 
 
 class IncomparableError(Exception):

@@ -15,7 +15,7 @@ from typing import Final
 from connectors.log import PartitionOffsets, TopicPartition
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError, LogUnavailableError
-from streams.mirror.doctor.comparison import CopyComparison, Counts, IncomparableError, total
+from streams.mirror.doctor.comparison import CopyComparison, Counts, IncomparableError
 from streams.mirror.doctor.excerpts import PartitionPair, Side
 from streams.mirror.doctor.groups import read_groups
 from streams.mirror.doctor.preview import Flow, Preview
@@ -30,6 +30,7 @@ from streams.mirror.doctor.report import (
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.mirrormaker.takeover import Takeover
+from streams.mirror.model.copy_status import total
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import policies
 from streams.mirror.model.seams import Seam

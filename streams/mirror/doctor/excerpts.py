@@ -13,10 +13,10 @@ from streams.mirror.doctor.comparison import (
     Excerpt,
     Hashed,
     IncomparableError,
-    total,
 )
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.inspection.inspector import BYTES_PER_RECORD, Inspector, LogRange
+from streams.mirror.model.copy_status import total
 
 REACH: Final = 100_000  # offsets searched on each side of a window
 MARGIN: Final = 1_000  # source offsets read after the last match, which may have equal successors

@@ -4,7 +4,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from streams.mirror.doctor.comparison import Counts, total
+from streams.mirror.doctor.comparison import Counts
+from streams.mirror.model.copy_status import total
 from streams.mirror.model.problems import Problem
 from streams.mirror.topics.plan import Change
 

@@ -87,6 +87,12 @@ class CopyStatus:
         } | ({} if self.stored_age_s is None else {"stored_age_s": _rounded(self.stored_age_s)})
 
 
+def total(counts: Iterable[int | None]) -> int | None:
+    """Return a sum, which is unknown if any part is."""
+    parts = [*counts]
+    return None if None in parts else sum(filter(None, parts))
+
+
 def copying_state(lag_s: float) -> str:
     """Return the state of a partition that nothing holds up."""
     return CATCHING_UP if lag_s > CATCHING_UP_S else UP
