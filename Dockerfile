@@ -4,7 +4,7 @@
 ARG BASE=python:3.11-slim-bookworm
 
 FROM ${BASE} AS build
-# For the batch kernel, gssapi, and whatever has no wheel for this processor.
+# For the kernels, gssapi, and whatever has no wheel for this processor.
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends gcc libc6-dev libkrb5-dev
 COPY . /source
@@ -23,8 +23,8 @@ COPY --from=build /dwcp /dwcp
 USER 1001
 WORKDIR /data
 ENV PATH="/dwcp/bin:${PATH}" PYTHONUNBUFFERED=1
-# pip succeeds even if the kernel does not compile.
-RUN DWCP_KERNEL=compiled python -c 'import aws_msk_iam_sasl_signer, gssapi, connectors.kernel.selection'
+# pip succeeds even if a kernel does not compile.
+RUN DWCP_KERNEL=compiled python -c 'import aws_msk_iam_sasl_signer, gssapi, schemas.kernels as k; k.kernel_name()'
 # 6066: HTTP; 7400: links from other regions.
 EXPOSE 6066 7400
 VOLUME ["/data"]

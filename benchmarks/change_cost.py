@@ -25,6 +25,7 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.hde.bench import keyed
 from connectors.log import LogRecord, RecordRange
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import StateProducer
@@ -33,12 +34,16 @@ from dwcp.demo.generator import Kind, generate
 from dwcp.demo.run import DemoPlan, run_demo
 from dwcp.inputs.documents import EntityDocument
 from dwcp.machine import machine
-from streams.replication import decode_batch, encode_batch, read_origin, replica_records
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
-from streams.state.snapshot import encode_bucket, take_dirty
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.records.replication import (
+    decode_batch,
+    encode_batch,
+    read_origin,
+    replica_records,
+)
+from streams.state.snapshots.format import encode_bucket, take_dirty
 from streams.topics import SHIPPED_BYTES_MAX, STATE, TopicSettings, topic_specs
-from transport.hde.flow import FlowDecoder, FlowEncoder
 
 REGIONS = ("eu-west", "us-east", "ap-south")
 KINDS: tuple[Kind, ...] = ("documents", "patches")
@@ -104,9 +109,9 @@ def _one_pass(kind: Kind, change_count: int) -> dict[str, float]:
     ranges = [RecordRange(0, r.offset, r.offset + 1, [r]) for r in records]
     timed("fold own log", lambda: _fold_all(own, "eu-west", records))
     raw = timed("pack units", lambda: [encode_batch([r], SHIPPED_BYTES_MAX) for r in ranges])
-    encoder, decoder = FlowEncoder(), FlowDecoder(1 << 24)
-    units = timed("encode unit", lambda: [encoder.encode(one) for one in raw])
-    back = timed("decode unit, hash", lambda: [decoder.decode(one) for one in units])
+    encode, decode = keyed()
+    units = timed("encode unit", lambda: [encode(one) for one in raw])
+    back = timed("decode unit, hash", lambda: [decode(one) for one in units])
     unpacked = timed("unpack units", lambda: [decode_batch(one)[0] for one in back])
     cursors = {0: 0}
 

@@ -38,10 +38,11 @@ from dwcp.topology import TOPOLOGIES, linked_pairs
 from schemas.changes import dump_text
 from schemas.partitioning import partition_of
 from streams import topics
-from streams.replication import decode_batch
+from streams.state.records.replication import decode_batch
 from tests.harness.events import event, put
 from tests.harness.simulated.topology import Federation, simulate
-from transport.frame import Frame, FrameType, encode_frame
+from transport.frame import Frame, FrameType
+from transport.session.control import ControlConnection
 
 PARTITIONS = 4
 WARM_UP_S = 6
@@ -89,11 +90,14 @@ def counting() -> Iterator[Counter[str]]:
     """Count the bytes of control frames, also by type, and of all changes that arrive anywhere."""
     totals = Counter[str]()
 
-    def encode(frame: Frame) -> bytes:
-        encoded = encode_frame(frame)
-        totals["control"] += len(encoded)
-        totals[frame.type.name] += len(encoded)
-        return encoded
+    queue_frame = ControlConnection.queue_frame
+
+    def queue(session: ControlConnection, frame: Frame) -> int:
+        size_bytes = queue_frame(session, frame)
+        if frame.type is not FrameType.UNIT:
+            totals["control"] += size_bytes
+            totals[frame.type.name] += size_bytes
+        return size_bytes
 
     def decode(raw: bytes) -> list[RecordRange]:
         ranges = decode_batch(raw)
@@ -101,8 +105,8 @@ def counting() -> Iterator[Counter[str]]:
         return ranges
 
     with (
-        patch("transport.session.control.encode_frame", encode),
-        patch("streams.gossip.io.replica_writer.decode_batch", decode),
+        patch.object(ControlConnection, "queue_frame", queue),
+        patch("streams.state.gossip.receiving.replica_writer.decode_batch", decode),
     ):
         yield totals
 
@@ -168,7 +172,7 @@ async def converge(federation: Federation) -> float:
         return all(
             state.vector.get(origin, 0) >= ends[origin][partition][1]
             for region in federation.regions.values()
-            for partition, state in region.node.replica.store.partitions.items()
+            for partition, state in region.node.manager.view.store.partitions.items()
             for origin in ends
         )
 

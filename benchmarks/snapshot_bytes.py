@@ -22,9 +22,9 @@ from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.config.region import StateConfig
 from streams import topics
-from streams.state.io.replica import Replica
-from streams.state.snapshot_pacing import max_snapshot_delay_s
+from streams.state.snapshots.pacing import max_snapshot_delay_s
 from tests.harness.events import APPENDED_MS, event, put
+from tests.harness.partitions import DrivenManager
 from tests.harness.virtual_time import VirtualTimeLoop
 
 DEFAULTS: Final = StateConfig()
@@ -42,7 +42,7 @@ class Workload:
         self._cluster = MemoryCluster(_wall_ms)
         for spec in topics.topic_specs(topics.TopicSettings(partition_count=1)):
             self._cluster.create(spec)
-        self.replica = Replica("ams", 1, MemoryLog(self._cluster))
+        self.manager = DrivenManager("ams", 1, MemoryLog(self._cluster))
         self.random = random.Random(1)
 
     async def put(self, entity: int) -> None:
@@ -50,7 +50,7 @@ class Workload:
         document = json.dumps({"data": self.random.randbytes(DOCUMENT_BYTES // 2).hex()})
         value = event(put(f"vm-{entity}", document))
         offset = self._cluster.append(topics.STATE, 0, NewRecord(None, value))
-        await self.replica.fold_state(0, LogRecord(offset, _wall_ms(), None, value, ()))
+        await self.manager.apply(topics.STATE, 0, [LogRecord(offset, _wall_ms(), None, value, ())])
 
     def end(self, topic: str) -> int:
         """Return the end offset."""
@@ -65,11 +65,11 @@ async def measure(entity_count: int, rate: float, hours: float) -> dict[str, flo
     """Return the gigabytes a day that the log and the snapshots grow by."""
     workload, share = Workload(), DEFAULTS.partition_count
     interval_s = DEFAULTS.snapshot_interval_s
-    await workload.replica.take(0)
+    await workload.manager.recover(0)
     for entity in range(entity_count // share):
         await workload.put(entity)
-    assert len(workload.replica.store.partitions[0].entities) == entity_count // share
-    await workload.replica.snapshot_partition(0)
+    assert len(workload.manager.view.store.partitions[0].entities) == entity_count // share
+    await workload.manager.get(0).snapshot()
     measured = {"log": topics.STATE, "snapshots": topics.SNAPSHOTS}
     offsets = {topic: workload.end(topic) for topic in measured.values()}
     max_delay_s = max_snapshot_delay_s(DEFAULTS.retention_hours * 3_600)
@@ -78,7 +78,7 @@ async def measure(entity_count: int, rate: float, hours: float) -> dict[str, flo
         await asyncio.sleep(interval_s)
         for _ in range(round(rate * interval_s / share)):
             await workload.put(workload.random.randrange(entity_count // share))
-        await workload.replica.snapshot_partition(0, max_delay_s)
+        await workload.manager.get(0).snapshot(max_delay_s)
     return {
         f"{name}_gb_per_day": round(
             sum(record.size_bytes for record in workload.records(topic, offsets[topic]))

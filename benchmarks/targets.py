@@ -23,21 +23,23 @@ import zstandard
 from rich.console import Console
 
 from benchmarks.forecast import narrow_link
+from benchmarks.state_rates.steady import FLEET, steady_fleet
 from benchmarks.wan.emulator import EmulatedWan, LinkShape, why_missing
-from benchmarks.wan.regions import WanRegion, wan_regions
+from benchmarks.wan.regions import wan_regions
 from benchmarks.wan.transfers import Rates, fill_topic, mirror_topic, plain_tcp
 from connectors.kafka.log import KafkaLog
 from connectors.records import records_until
 from dwcp.client.http import get_json, get_text, post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
-from dwcp.demo.steady import steady_load
 from dwcp.machine import machine
 from schemas.errors import NodeError
 from streams import topics
-from streams.histogram import Histogram
+from streams.monitoring.histogram import Histogram
 
 REGIONS: Final = ("east", "west", "south")
 CHANGES_PER_S: Final = 200.0
+OVERHEAD_MAX: Final = 15
+CONSENSUS_OVERHEAD_MAX: Final = 5
 WARM_UP_S: Final = 15
 CUT_S: Final = 10
 RECOVERY_S_MAX: Final = 120
@@ -57,6 +59,7 @@ class Target(NamedTuple):
     Attributes:
         least: What the value has to reach; `most` what it must not exceed.
         rival: The simple alternative; `rival_value` is its figure by the same definition.
+        by_rate: An overhead by changes a second; `holds_from_per_s` is the first that meets it.
     """
 
     name: str
@@ -68,6 +71,13 @@ class Target(NamedTuple):
     note: str = ""
     rival: str = ""
     rival_value: float | None = None
+    by_rate: dict[int, float] | None = None
+    holds_from_per_s: int | None = None
+
+    def at_rates(self, by_rate: dict[int, float]) -> "Target":
+        """Return it with its values at rising rates."""
+        met = (r for r, value in by_rate.items() if self._replace(value=value).verdict == "met")
+        return self._replace(by_rate=by_rate, holds_from_per_s=next(met, None))
 
     def beside(self, rival: str, value: float | None) -> "Target":
         """Return it with a rival's figure."""
@@ -78,6 +88,11 @@ class Target(NamedTuple):
         wanted = " and ".join(f"{sign} {bound:g}" for sign, bound in bounds if bound is not None)
         measured = self.note if self.value is None else f"{self.value:.4g} {self.unit}"
         text = f"{self.verdict:13}{self.name}: {measured}, wanted {wanted} {self.unit}"
+        if self.by_rate:
+            values = ", ".join(f"{value:.3g} at {rate:,}" for rate, value in self.by_rate.items())
+            rate = self.holds_from_per_s
+            holds = f"from {rate:,} changes a second" if rate else "at no rate that was kept up"
+            text += f"; holds {holds} ({values})"
         if self.rival_value is None:
             return text
         verdict = self._replace(value=self.rival_value).verdict
@@ -167,17 +182,17 @@ def streams(seconds: int) -> Iterator[Target]:
             with source.writing(CHANGES_PER_S):
                 time.sleep(WARM_UP_S)
                 latencies = Histogram()
-                latencies.add(-seen for seen in _latency_counts(target))
+                latencies.add(-seen for seen in _latency_counts(target.get("/status")))
                 mirror_topic(wan, target, topic, count)
-                latencies.add(_latency_counts(target))
+                latencies.add(_latency_counts(target.get("/status")))
             medians_ms.append(latencies.quantile_ms(0.5))
     ours, single = medians_ms
     text = f"{text}: {ours:g} ms, one stream {single:g} ms"
     yield gain._replace(definition=text, value=100 * (1 - ours / single))
 
 
-def _latency_counts(region: WanRegion) -> list[int]:
-    buckets = region.get("/status")["visible_ms"]["buckets"]
+def _latency_counts(status: Json) -> list[int]:
+    buckets = status["visible_ms"]["buckets"]
     return [buckets.get(str(number), 0) for number in range(len(Histogram().counts))]
 
 
@@ -197,49 +212,72 @@ def cpu(seconds: int) -> Iterator[Target]:
 
 
 async def regions(seconds: int) -> list[Target]:
-    """Run three regions under a steady load, and cut one of them off."""
+    """Run three regions under a steady load, raise it, and then cut one of them off."""
+
+    async def overhead() -> float | None:
+        before = await _look(cluster)
+        await asyncio.sleep(seconds / 2)
+        return _overhead(before, await _look(cluster))
+
     with tempfile.TemporaryDirectory(prefix="dwcp-targets-") as folder:
         cluster = DemoCluster(ClusterSettings(REGIONS, Path(folder)))
         try:
             await cluster.start()
-            async with steady_load(cluster.bootstraps, CHANGES_PER_S):
-                await asyncio.sleep(WARM_UP_S)
-                before = await _look(cluster)
-                await asyncio.sleep(seconds)
-                after = await _look(cluster)
-            zstd_ratio = await _zstd_ratio(cluster.bootstraps[REGIONS[0]])
-            return [*under_load(before, after, zstd_ratio), *await cut_off(cluster)]
+            log = KafkaLog({"bootstrap_servers": cluster.bootstraps[REGIONS[0]]})
+            async with log, steady_fleet(cluster) as fleet:
+                async with fleet.writing(CHANGES_PER_S):
+                    await asyncio.sleep(WARM_UP_S)
+                    start_offsets = await log.end_offsets(topics.STATE)
+                    before = await _look(cluster)
+                    await asyncio.sleep(seconds)
+                    after = await _look(cluster)
+                targets = [*under_load(before, after, await _zstd_ratio(log, start_offsets))]
+                for index, target in enumerate(targets):
+                    if target.name == "communication overhead" and target.value is not None:
+                        first = (CHANGES_PER_S, target.value)
+                        by_rate = await fleet.raise_rate(*first, OVERHEAD_MAX, overhead)
+                        targets[index] = target.at_rates(by_rate)
+                await fleet.catch_up()
+            # Last, because a new session sends each entity whole, which lowers the overhead.
+            return [*targets, *await cut_off(cluster)]
         finally:
             await cluster.stop()
 
 
-async def _zstd_ratio(bootstrap: str) -> float:
-    """Return what zstd makes of each batch of changes alone, as a Kafka producer would."""
-    async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
-        span = await log.start_offsets(topics.STATE), await log.end_offsets(topics.STATE)
-        values = [
-            record.value or b"" async for _, record in records_until(log, topics.STATE, *span)
-        ]
+async def _zstd_ratio(log: KafkaLog, start_offsets: dict[int, int]) -> float:
+    """Return what zstd makes of each record alone: at this rate, a producer's batch has one."""
+    span = start_offsets, await log.end_offsets(topics.STATE)
+    values = [record.value or b"" async for _, record in records_until(log, topics.STATE, *span)]
     return sum(map(len, values)) / sum(len(zstandard.compress(value)) for value in values)
+
+
+def _overhead(before: Json, after: Json) -> float | None:
+    encoded, wire = (after[name] - before[name] for name in ("encoded_bytes", "wire_bytes"))
+    return 100 * (1 - encoded / wire) if wire >= encoded else None
 
 
 def under_load(before: Json, after: Json, zstd_ratio: float) -> Iterator[Target]:
     """Compare the counters of two moments."""
-    grown = {name: after[name] - before[name] for name in after}
-    raw, encoded, wire = grown["raw_bytes"], grown["encoded_bytes"], grown["wire_bytes"]
-    load = f"{CHANGES_PER_S:g} changes a second in 3 regions"
+    raw, encoded, wire = (
+        after[n] - before[n] for n in ("raw_bytes", "encoded_bytes", "wire_bytes")
+    )
+    load = f"{CHANGES_PER_S:g} changes a second of {FLEET:,} VMs in 3 regions"
     text = f"bytes before ÷ after encoding; {load}"
     yield Target("compression", text, raw / encoded, "x", 10).beside("zstd per batch", zstd_ratio)
     text = "fewer TCP bytes, with TLS, heartbeats and acknowledgements, than zstd per batch alone"
     yield Target("savings", text, 100 * (1 - wire * zstd_ratio / raw), least=40)
     text = "of those TCP bytes, what is not encoded state"
-    overhead = 100 * (1 - encoded / wire) if wire >= encoded else None
     note = "units still waited to be sent: use a quieter machine"
-    yield Target("communication overhead", text, overhead, most=15, note=note)
-    text = "resident memory of a whole node, by its links"
+    yield Target(
+        "communication overhead", text, _overhead(before, after), most=OVERHEAD_MAX, note=note
+    )
+    text = "resident memory of a whole node with those VMs, by its links"
     yield Target("memory a connection", text, after["memory_bytes"] / 2**20 / 2, "MiB", most=100)
     text = "from write to visible elsewhere, p99; twice a staleness of 5 s"
-    yield Target("convergence", text, after["visible_ms"] / 1_000, "s", most=10)
+    latencies = Histogram()
+    latencies.add(new - old for new, old in zip(after["visible"], before["visible"], strict=True))
+    p99_s = latencies.quantile_ms(0.99) / 1_000 if latencies.count else None
+    yield Target("convergence", text, p99_s, "s", most=10, note="no change arrived")
 
 
 async def cut_off(cluster: DemoCluster) -> list[Target]:
@@ -269,12 +307,15 @@ async def cut_off(cluster: DemoCluster) -> list[Target]:
 
 def keys() -> Iterator[Target]:
     """Copy the log of linearizable keys beside a steady load."""
-    found = _run("benchmarks.control_bytes", "--seconds", "15")
+    until = f"--until-percent={CONSENSUS_OVERHEAD_MAX}"
+    found = _run("benchmarks.control_bytes", "--seconds", "15", until)
     sent = found.get("sent_bytes")
     value = found["overhead_percent"] if sent else None
     text = "of a link's TCP bytes: the log of keys, heartbeats, acknowledgements and framing; "
-    text += "20 writes and 200 changes a second"
-    yield Target("consensus overhead", text, value, most=5, note=found.get("note", ""))
+    text += f"20 writes a second, and 200 changes of {FLEET:,} VMs in 2 regions"
+    target = Target("consensus overhead", text, value, most=CONSENSUS_OVERHEAD_MAX)
+    by_rate = {int(rate): percent for rate, percent in found.get("by_rate", {}).items()}
+    yield target._replace(note=found.get("note", "")).at_rates(by_rate)
 
 
 def models(data: Path) -> Iterator[Target]:
@@ -330,7 +371,7 @@ async def _look(cluster: DemoCluster) -> Json:
             for link in cluster.links[REGIONS[0], peer]
         ),
         "memory_bytes": float(memory.split()[1]),
-        "visible_ms": status["visible_ms"]["p99"],
+        "visible": _latency_counts(status),
     }
 
 

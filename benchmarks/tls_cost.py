@@ -33,7 +33,7 @@ from dwcp.demo.run import DemoPlan, run_demo
 from dwcp.demo.writers import Writers
 from dwcp.inputs.documents import spread
 from dwcp.machine import machine
-from streams.histogram import Histogram
+from streams.monitoring.histogram import Histogram
 
 REGIONS = ("eu-west", "us-east")
 PARTITIONS = 4

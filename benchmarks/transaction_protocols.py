@@ -21,17 +21,17 @@ from typing import Any, Final
 import click
 from aiokafka.protocol.types import Boolean, CompactBytes, Int16, Int32, Int64, Schema
 
-from connectors.kafka.capabilities import Api
+from connectors.batches.record_batch import build_batch
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import Address, Lane
 from connectors.kafka.log import KafkaLog
-from connectors.kafka.producer_errors import ProduceRow
-from connectors.kafka.protocol import by_topic
-from connectors.kafka.transactions import Transactions
-from connectors.kafka.versioned import Version, VersionedRequest, schema
-from connectors.kafka.writer import KafkaWriter, SizeLimit
+from connectors.kafka.producer.producer_errors import ProduceRow
+from connectors.kafka.producer.transactions import Transactions
+from connectors.kafka.producer.writer import KafkaWriter, SizeLimit
+from connectors.kafka.protocol.capabilities import Api
+from connectors.kafka.protocol.requests import by_topic
+from connectors.kafka.protocol.versioned import Version, VersionedRequest, schema
 from connectors.log import Append, NewRecord, TopicPartition, TopicSpec
-from connectors.record_batch import build_batch
 from tests.harness.three_brokers import REPLICATED, ThreeBrokers
 
 BACKOFF: Final = "add.partitions.to.txn.retry.backoff.ms"

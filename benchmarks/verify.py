@@ -20,7 +20,7 @@ from rich.table import Table
 
 from dwcp.machine import machine
 from schemas.partitioning import partition_of
-from streams.state.outcomes import Position
+from streams.state.crdt.outcomes import Position
 from tests.harness.events import APPENDED_MS, event, put
 from tests.harness.links import Region, shipping
 from tests.harness.memory_region import PARTITION_COUNT
@@ -59,13 +59,13 @@ async def measure(entities: int, rate_per_s: int) -> list[tuple[Any, ...]]:
     ams, iad = Region("ams"), Region("iad")
     usual = LinkSettings()
     async with ams.listening(usual), shipping(iad, "ams", ams.address, settings=usual) as link:
-        await iad.replica.restore()
+        await iad.manager.recover_all()
         for number in range(entities):
             for region in (ams, iad):
                 write(region, number, 0)
         await until(lambda: link.status.state == "up", 10, "the link")
         rows = [await compared("hold the same", ams)]
-        entity = iad.replica.store.get(f"vm-{entities // 2}")
+        entity = iad.manager.view.store.get(f"vm-{entities // 2}")
         assert entity is not None
         entity.document = (entity.document or "").replace("machine", "nachine", 1)
         rows.append(await compared("differ in one value", ams))
@@ -73,7 +73,9 @@ async def measure(entities: int, rate_per_s: int) -> list[tuple[Any, ...]]:
         await asyncio.sleep(1)
         rows.append(await compared(f"hold the same, {rate_per_s:,} changes/s", ams))
         writing.cancel()
-    documents = sum(len(e.document or "") + len(e.entity_id) for e in ams.replica.store.entities())
+    documents = sum(
+        len(e.document or "") + len(e.entity_id) for e in ams.manager.view.store.entities()
+    )
     rows.append(("all hashes", "", "", 2 * 16 * entities, "", ""))
     rows.append(("all documents", "", "", 2 * documents, "", ""))
     return rows
@@ -90,7 +92,7 @@ async def compared(name: str, region: Region) -> tuple[Any, ...]:
 def write(region: Region, number: int, version: int) -> None:
     """Apply one document as it comes from the log of `ams`."""
     name = f"vm-{number}"
-    state = region.replica.store.partitions[partition_of(name, PARTITION_COUNT)]
+    state = region.manager.view.store.partitions[partition_of(name, PARTITION_COUNT)]
     change = put(name, json.dumps({"n": number, "text": TEXT, "version": version}))
     place = Position("ams", state.vector.get("ams", 0), APPENDED_MS + version)
     state.apply(event(change), place)

@@ -46,7 +46,7 @@ from benchmarks.wide_traffic import PER_TOPIC, PREFIX, RATE, Traffic
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.embedded.process import GuardedProcess
 from connectors.kafka.cluster import Cluster
-from connectors.kafka.offsets import list_offsets
+from connectors.kafka.consumer.offsets import list_offsets
 from dwcp.demo.node import NodeProcess
 from dwcp.machine import machine
 from schemas.errors import LogError

@@ -5,6 +5,10 @@ too. Its keys stand in the compacted topic `dwcp.keys`, each encrypted by the ne
 mirror copies that topic between regions. `DESTROYED` in place of a key, in any region's topic,
 destroys it in all. Ids, paths of fields and times stay readable.
 
+A record that a topic has lost is no erasure, and undoes none. Lost erasures are written again at
+once. Lost keys still decrypt, but only `rewrap` stores them again: their erasure may have been lost
+before it was read here.
+
 Example:
     async with Encryption(log, master_keys, ["orders"]) as encryption:
         value = await encryption.encrypt("orders/17", b"...")  # for a topic of your own
@@ -13,25 +17,27 @@ Example:
 
 import asyncio
 import base64
-import contextlib
 import hashlib
 import json
 import os
 import time
-from collections import defaultdict
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self
 
 import structlog
 
-from connectors.encrypted_parts import DOCUMENT, open_document, token_of
-from connectors.jwe import START, Key, key_id
+from connectors.ciphertext.encrypted_parts import DOCUMENT, open_document, token_of
+from connectors.ciphertext.jwe import START, Key, key_id
+from connectors.ciphertext.key_topics import KeyTopics
+from connectors.follower import Follower, Update
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
+from schemas.access_errors import KafkaAccessError
 from schemas.changes import dump_text
-from schemas.errors import DecryptionError, InvalidChangeError, LogError
+from schemas.errors import DecryptionError, InvalidChangeError, LogError, LogUnavailableError
 from schemas.patching import plain_value
 
 log = structlog.get_logger(__name__)
@@ -40,7 +46,10 @@ KEYS_TOPIC: Final = "dwcp.keys"
 # No tombstone: Kafka drops those in time, and the copy of a silent region would still have the key.
 DESTROYED: Final = b"destroyed"
 LOOK_S: Final = 5.0  # between looks for other regions' keys
-RETRY_S: Final = 1.0
+# Followed by the encrypted subject, in place of a key's id. It reaches keys that the topics have
+# lost, whose ids the eraser may not know. Older releases take it for the erasure of an unknown key.
+_ERASED_SUBJECT: Final = "subject/"
+_LOSS_NOTICED_S: Final = 30.0  # such a record may be read before the loss is noticed
 _ENCRYPTED: Final = f'{{"{DOCUMENT}":"{START}'
 
 
@@ -90,20 +99,19 @@ class Encryption:
         self._by_subject: dict[str, list[_SubjectKey]] = {}  # the newest last
         self._unread: dict[str, str] = {}  # records that need a master key which is not here
         self._destroyed: dict[str, str] = {}  # subjects by key, where we knew them
-        self._standing: defaultdict[str, set[str]] = defaultdict(set)  # keys by topic
+        self._stored = KeyTopics()
+        self._erased_if_lost: dict[str, float] = {}  # until when, by key
         self._unstored: list[_SubjectKey] = []
         self._storing = asyncio.Lock()
-        self._positions: dict[str, int] = {}
+        self._followers: dict[str, Follower] = {}
         self._following: asyncio.Task[None] | None = None
 
     async def __aenter__(self) -> Self:
         """Learn all keys that there are, and follow new ones."""
-        for topic in await self._topics():
-            start, end = await self._log.start_offsets(topic), await self._log.end_offsets(topic)
-            async for _, record in records_until(self._log, topic, start, end):
-                self._take(topic, record)
-            self._positions[topic] = end[0]
-        self._following = asyncio.create_task(self._follow_all())
+        for topic in (topics := await self._topics()):
+            await self._read_once(topic)
+        self._erased_if_lost.clear()  # those erasures may be older than the keys
+        self._following = asyncio.create_task(self._follow_all({*topics}))
         self._following.add_done_callback(_say_why)
         return self
 
@@ -191,11 +199,12 @@ class Encryption:
                 return
             try:
                 master = self._master_keys()[0]
-                await self._log.append(KEYS_TOPIC, 0, [one.record(master) for one in keys])
+                await self._append(KEYS_TOPIC, [one.record(master) for one in keys])
             except BaseException:
                 self._unstored += keys
                 raise
-            self._standing[KEYS_TOPIC] |= {one.key.kid for one in keys}
+            for stored in keys:
+                self._stored.note_key(KEYS_TOPIC, stored.key.kid)
 
     async def destroy(self, subject: str) -> tuple[int, int]:
         """Destroy all keys of a subject, in all regions.
@@ -206,25 +215,46 @@ class Encryption:
         Raises:
             LogError: They may still be there.
         """
-        self.read_again()
-        await self.store()  # one that is written later would replace its `DESTROYED`
-        name = _hashed(subject)
-        kids = [one.key.kid for one in self._by_subject.get(name, [])]
-        # Those of before once more: a region may have missed it.
-        before = [kid for kid, of in self._destroyed.items() if of == name]
-        await self._bury(KEYS_TOPIC, kids + before)
-        for kid in kids:
-            self._forget(kid)
-        return len(kids), (await self._log.end_offsets(KEYS_TOPIC))[0]
+        try:
+            await self._catch_up()
+        finally:  # a topic that cannot be read must not save the keys that are known
+            count = await self._destroy_known(_hashed(subject))
+        return count, (await self._log.end_offsets(KEYS_TOPIC))[0]
 
     async def rewrap(self) -> int:
-        """Encrypt all keys by the newest master key, other regions' too; returns how many."""
+        """Store all keys under the newest master key, also lost ones and other regions'.
+
+        Returns:
+            How many there are.
+        """
+        await self._catch_up()
         self.read_again()
         master = self._master_keys()[0]
-        kept = [self._keys[kid] for kid in sorted(self._keys)]
-        if kept:
-            await self._log.append(KEYS_TOPIC, 0, [one.record(master) for one in kept])
-        return len(kept)
+        records = {kid: self._keys[kid].record(master) for kid in sorted(self._keys)}
+        count = len(records)
+        for kid in self._stored.lost_keys & self._unread.keys():
+            records[kid] = NewRecord(kid.encode(), self._unread[kid].encode())
+        await self._append(KEYS_TOPIC, [*records.values()])
+        for kid in records:
+            self._stored.note_key(KEYS_TOPIC, kid)
+        await self._bury(KEYS_TOPIC, [*self._stored.lost_erasures])
+        return count
+
+    def troubles(self) -> list[str]:
+        """Say why keys or erasures may be missed here, or would not outlast a restart."""
+        texts = [
+            f"{topic} cannot be read, so erasures may be missed: {follower.trouble}"
+            for topic, follower in self._followers.items()
+            if follower.trouble
+        ]
+        keys, erasures = len(self._stored.lost_keys), len(self._stored.lost_erasures)
+        if keys or erasures:
+            texts.append(
+                f"{KEYS_TOPIC} or a mirror of it has lost records that are now only in memory "
+                f"(keys: {keys:,}, erasures: {erasures:,}): run `dwcp keys rewrap` with this "
+                "node's --url before it restarts"
+            )
+        return texts
 
     def read_again(self) -> int:
         """Return how many keys need a master key that is not here: nobody knows whose they are."""
@@ -232,14 +262,44 @@ class Encryption:
             self._learn(kid, text)
         return len(self._unread)
 
+    async def _catch_up(self) -> None:
+        for topic in await self._topics():
+            if follower := self._followers.get(topic):
+                await follower.catch_up()
+            else:
+                await self._read_once(topic)
+
+    async def _read_once(self, topic: str) -> None:
+        start, end = await self._log.start_offsets(topic), await self._log.end_offsets(topic)
+        async for _, record in records_until(self._log, topic, start, end):
+            self._take(topic, record)
+        self._end_reading(topic)
+
+    def _end_reading(self, topic: str) -> None:
+        self._stored.end_reading(topic)
+        for kid in self._erased_if_lost.keys() & self._stored.lost_keys:
+            self._forget(kid)
+            self._stored.erase(kid)
+
+    async def _destroy_known(self, name: str) -> int:
+        self.read_again()
+        await self.store()  # one that is written later would replace its `DESTROYED`
+        kids = [one.key.kid for one in self._by_subject.get(name, [])]
+        # Those of before once more: a region may have missed it.
+        before = [kid for kid, of in self._destroyed.items() if of == name]
+        whole_subject = _ERASED_SUBJECT + self._master_keys()[0].encrypt(name.encode())
+        await self._bury(KEYS_TOPIC, [*kids, *before, whole_subject])
+        return len(kids)
+
     def _encrypt(self, subject: str, data: bytes) -> str:
         name, now_s = _hashed(subject), time.time()
-        known = self._by_subject.get(name)
-        if not known or now_s - known[-1].created_s > self._rotate_s:
-            made = _SubjectKey(Key(os.urandom(8).hex(), os.urandom(32)), name, now_s)
-            self._add(made)
-            self._unstored.append(made)
-        return self._by_subject[name][-1].key.encrypt(data)
+        known = self._by_subject.get(name, [])
+        newest = next((k for k in reversed(known) if k.key.kid not in self._stored.lost_keys), None)
+        if newest is None or now_s - newest.created_s > self._rotate_s:
+            newest = _SubjectKey(Key(os.urandom(8).hex(), os.urandom(32)), name, now_s)
+            self._add(newest)
+            self._unstored.append(newest)
+        return newest.key.encrypt(data)
 
     def _encrypt_delta(self, subject: str, delta: dict[str, Any]) -> dict[str, Any]:
         if delta["operation"] == "remove" or token_of(delta["value"]):
@@ -267,12 +327,22 @@ class Encryption:
         """Learn what stands in a topic of keys."""
         kid = (record.key or b"").decode(errors="replace")
         if record.value is None or record.value == DESTROYED:
+            if kid.startswith(_ERASED_SUBJECT) and kid not in self._destroyed:
+                kids = self._keys_of(kid.removeprefix(_ERASED_SUBJECT))
+                self._erased_if_lost |= dict.fromkeys(kids, time.monotonic() + _LOSS_NOTICED_S)
             self._forget(kid)
-            self._standing[topic].discard(kid)
+            self._stored.note_erasure(topic, kid)
             return
-        self._standing[topic].add(kid)
+        self._stored.note_key(topic, kid)
         if kid not in self._keys and kid not in self._destroyed:
             self._learn(kid, record.value.decode(errors="replace"))
+
+    def _keys_of(self, encrypted_subject: str) -> set[str]:
+        try:
+            name = self._master_key(key_id(encrypted_subject)).decrypt(encrypted_subject)
+        except DecryptionError:  # its master key was retired
+            return set()
+        return {one.key.kid for one in self._by_subject.get(name.decode(), [])}
 
     def _learn(self, kid: str, text: str) -> None:
         try:
@@ -292,50 +362,68 @@ class Encryption:
                 return one
         raise DecryptionError(f"it needs the master key {kid!r}")
 
+    async def _append(self, topic: str, records: Sequence[NewRecord]) -> None:
+        """A truncated partition refuses the producer's next sequence; duplicates do no harm."""
+        try:
+            await self._log.append(topic, 0, records)
+        except (LogUnavailableError, KafkaAccessError):
+            raise
+        except LogError:
+            await self._log.append(topic, 0, records)  # the log has replaced its producer
+
     async def _bury(self, topic: str, kids: Collection[str]) -> None:
         if kids:
             records = [NewRecord(kid.encode(), DESTROYED) for kid in sorted(kids)]
-            await self._log.append(topic, 0, records)
-            self._standing[topic].difference_update(kids)
+            await self._append(topic, records)
+            for kid in kids:
+                self._forget(kid)
+                self._stored.note_erasure(topic, kid)
 
-    async def _clear(self, topic: str) -> None:
-        """Replace the keys of a topic that were destroyed in another one."""
-        await self._bury(topic, self._destroyed.keys() & self._standing[topic])
+    async def _store_erasures(self) -> None:
+        """Write those that were lost, and replace keys that were destroyed in another topic."""
+        stored = self._stored
+        try:
+            await self._bury(KEYS_TOPIC, stored.lost_erasures | stored.erased_keys_in(KEYS_TOPIC))
+            for topic in (f"{region}.{KEYS_TOPIC}" for region in self.evicted()):
+                await self._bury(topic, stored.erased_keys_in(topic))
+        except LogError as error:  # a service may only read; the next look tries again
+            log.warning("keys.erasures_not_stored", error=str(error))
 
     async def _topics(self) -> list[str]:
         """Return our region's topic of keys, and the copies of others'."""
         return [one for one in await self._log.list_topics() if one.endswith(KEYS_TOPIC)]
 
-    async def _follow_all(self) -> None:
-        async with asyncio.TaskGroup() as tasks:
-            followed = set[str]()
+    async def _follow_all(self, topics: set[str]) -> None:
+        async with asyncio.TaskGroup() as group:
+            tasks: dict[str, asyncio.Task[None]] = {}
             while True:
+                for topic in sorted(topics - tasks.keys()):
+                    follower = self._followers[topic] = Follower(self._log, topic)
+                    tasks[topic] = group.create_task(follower.run(partial(self._on_update, topic)))
+                await asyncio.sleep(LOOK_S)
                 try:
-                    for topic in set(await self._topics()) - followed:
-                        followed.add(topic)
-                        tasks.create_task(self._follow(topic))
-                    for region in self.evicted():
-                        await self._clear(f"{region}.{KEYS_TOPIC}")
+                    topics = {*await self._topics()}
                 except LogError as error:
                     log.warning("keys.unknown", error=str(error))
-                await asyncio.sleep(LOOK_S)
+                    continue
+                for deleted in tasks.keys() - topics:
+                    self._stored.begin_reading(deleted)
+                    self._end_reading(deleted)
+                    tasks.pop(deleted).cancel()
+                    del self._followers[deleted]
+                now_s = time.monotonic()
+                self._erased_if_lost = {k: s for k, s in self._erased_if_lost.items() if s > now_s}
+                if KEYS_TOPIC in topics:
+                    await self._store_erasures()
 
-    async def _follow(self, topic: str) -> None:
-        while True:
-            try:
-                if topic not in self._positions:
-                    self._positions[topic] = (await self._log.start_offsets(topic))[0]
-                tail = self._log.tail(topic, {0: self._positions[topic]})
-                async with contextlib.aclosing(tail):
-                    async for ranges in tail:
-                        for record in (record for part in ranges for record in part.records):
-                            self._take(topic, record)
-                        # What another region destroyed must not stay in our topic.
-                        await self._clear(KEYS_TOPIC)
-                        self._positions[topic] = ranges[-1].to_offset
-            except LogError as error:
-                log.warning("keys.unknown", topic=topic, error=str(error))
-                await asyncio.sleep(RETRY_S)
+    async def _on_update(self, topic: str, update: Update) -> None:
+        if update.is_first:
+            self._stored.begin_reading(topic)
+        for record in update.records:
+            self._take(topic, record)
+        if update.is_caught_up:
+            self._end_reading(topic)
+            await self._store_erasures()
 
 
 def _say_why(following: "asyncio.Task[None]") -> None:

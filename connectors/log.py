@@ -50,6 +50,18 @@ class LogRecord(NamedTuple):
         return _size_bytes(self.key, self.value, self.headers)
 
 
+class Appended(list[int]):
+    """The offset of each appended record.
+
+    Attributes:
+        time_ms: When the last one was appended; with `LogAppendTime` by the broker's clock.
+    """
+
+    def __init__(self, offsets: Iterable[int] = (), time_ms: int = -1) -> None:
+        super().__init__(offsets)
+        self.time_ms = time_ms
+
+
 def claim_record(key: bytes, generation: bytes) -> NewRecord:
     """Return what `AtomicWriter.claim` writes."""
     # With a value: compaction would remove a tombstone before an idle writer has seen it.
@@ -58,12 +70,19 @@ def claim_record(key: bytes, generation: bytes) -> NewRecord:
 
 def plain_headers(headers: Iterable[tuple[str, bytes | None]] | None) -> Headers:
     """Return headers as a client gave them; null values, which others may write, read as empty."""
-    return tuple((name, value or b"") for name, value in headers or ())
+    return tuple([(name, value or b"") for name, value in headers]) if headers else ()
+
+
+def record_sizes(records: Iterable[NewRecord | LogRecord]) -> list[int]:
+    """Return each record's `size_bytes`, in half the time."""
+    return [_size_bytes(record.key, record.value, record.headers) for record in records]
 
 
 def _size_bytes(key: bytes | None, value: bytes | None, headers: Headers) -> int:
     size = len(key or b"") + len(value or b"")
-    return size + sum(len(name) + len(content) for name, content in headers)
+    for name, content in headers:
+        size += len(name) + len(content)
+    return size
 
 
 class RecordRange(NamedTuple):
@@ -84,7 +103,7 @@ class FetchedBatches(NamedTuple):
 
     Attributes:
         end_offset: The last stable offset when they were read.
-        batches: As `connectors.record_batch` reads them; ready to be appended elsewhere.
+        batches: As `connectors.batches.record_batch` reads them; ready to be appended elsewhere.
         error: Why the partition is not followed any more, if so.
         high_watermark: Beyond `end_offset` while a transaction is open.
         leader_epoch: Of the entry before `to_offset`; `BatchReader.follow` takes the two together.
@@ -159,7 +178,7 @@ class Append(NamedTuple):
     @property
     def size_bytes(self) -> int:
         """Size without Kafka's framing."""
-        return sum(map(len, self.batches)) + sum(record.size_bytes for record in self.records)
+        return sum(map(len, self.batches)) + sum(record_sizes(self.records))
 
 
 class Written(NamedTuple):
@@ -593,17 +612,18 @@ class Log(Protocol):
         """
         ...
 
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> Appended:
         """Append in order and wait until all are durable (acks=all).
-
-        Returns:
-            The offset of each record.
 
         Raises:
             RecordTooLargeError: One is over the topic's limit; none of *this call* is promised.
             OutcomeUnknownError: The answer never came; records may stand in the log, all or some.
             LogUnavailableError: Nothing was sent.
         """
+        ...
+
+    async def check_size(self, topic: str, record: NewRecord) -> None:
+        """Raise `RecordTooLargeError` if `append` would."""
         ...
 
     async def open_writer(self, name: str, *spare_names: str) -> AtomicWriter:
@@ -615,6 +635,15 @@ class Log(Protocol):
         Raises:
             LogUnavailableError: No broker answered.
             NoTransactionsError: The cluster has none.
+        """
+        ...
+
+    async def open_writer_of(
+        self, name: str, partitions: Collection[TopicPartition]
+    ) -> AtomicWriter:
+        """As `open_writer`, for a name that writes to these partitions only.
+
+        A marker that the broker loses there is written again, also one of the name's last owner.
         """
         ...
 

@@ -1,8 +1,8 @@
 """The way in for services: an async producer of state changes.
 
 Changes are batched per partition: one append is under way per partition at a time, and what comes
-meanwhile travels in the next. Each change gets a hybrid timestamp when it is handed over, so the
-order of calls is the order that last-writer-wins sees.
+meanwhile travels in the next. The order of calls is the order that last-writer-wins sees. Stamps
+come from the broker's clock, never from this host's: `connectors.producing.batch_sender`.
 
 Example:
     async with StateProducer(log, name="scheduler") as states:
@@ -12,43 +12,46 @@ Example:
 
 import asyncio
 import contextlib
+import functools
 import os
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Final, Self
 
-from connectors import tracing
-from connectors.batch_accumulator import BatchAccumulator, Waiting
-from connectors.differ import Differ, Known
+from connectors.broker_clock import STATE_TOPIC as STATE_TOPIC  # noqa: PLC0414 - exported
+from connectors.broker_clock import BrokerClock
 from connectors.encryption import Encryption
-from connectors.log import Log, NewRecord
-from connectors.regions import check_owner, region_of
-from connectors.resend_requests import answer_wanted
+from connectors.log import Log
+from connectors.producing.batch_accumulator import BatchAccumulator, Waiting, size_bytes
+from connectors.producing.batch_sender import (
+    WAIT_MS_MAX,
+    BatchSender,
+    batch_record,
+    clock_too_far,
+)
+from connectors.producing.differ import Differ, Known
+from connectors.producing.resend_requests import answer_wanted
+from connectors.regions import check_owner, region_of, state_partition_count
+from connectors.tracing import traceparent
 from schemas.changes import (
-    DRIFT_MS_MAX,
+    LATE,
     Operation,
     StateChange,
     check_entity_id,
     check_text,
     dump_document,
+    overwrites,
 )
-from schemas.clocks import HybridClock, stamp_wall_ms
-from schemas.errors import ClockTooFarError, ConfigError, DwcpError, RecordTooLargeError
+from schemas.clocks import STAMP_MAX, stamp_wall_ms
+from schemas.errors import ClockTooFarError, ConfigError, DwcpError
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.ids import Dot
 from schemas.partitioning import partition_of
-from schemas.registry import encode_event
 from schemas.tokens import read_token
 
-STATE_TOPIC: Final = "dwcp.state"
-OBSERVED_MS_MAX: Final = DRIFT_MS_MAX - 100  # our clock may itself be a little ahead of Kafka's
-
-
-def wall_clock_ms() -> int:
-    """Return the wall clock, Unix milliseconds."""
-    return time.time_ns() // 1_000_000
+_LAST_STAMPS_MAX: Final = 50_000  # entities whose own last write a change is checked against
+_OBSERVED: Final = "what was observed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,14 +82,15 @@ class StateProducer:
         region: Where we believe to produce; empty: wherever that is.
         settings: Limits.
         encryption: Encrypts the entities of some key-spaces; None: nothing is encrypted.
-        wall_ms: Wall clock, Unix milliseconds.
+        clock_of: Returns the clock of a partition, where others append to it often, too.
+        wall_ms: Ignored: stamps come from the broker's clock.
         partition_count: Deprecated and ignored: the count is read from Kafka.
 
     Attributes:
-        last_change: The newest change handed over, with its hybrid timestamp and id.
+        last_change: The newest change handed over, with its id; once durable, with its stamp.
     """
 
-    def __init__(  # noqa: PLR0913 - one is deprecated
+    def __init__(  # noqa: PLR0913 - two are ignored
         self,
         log: Log,
         *,
@@ -94,21 +98,23 @@ class StateProducer:
         region: str = "",
         settings: ProducerSettings | None = None,
         encryption: Encryption | None = None,
-        wall_ms: Callable[[], int] = wall_clock_ms,
+        clock_of: Callable[[int], BrokerClock] | None = None,
+        wall_ms: Callable[[], int] | None = None,
         partition_count: int | None = None,
     ) -> None:
-        del partition_count
+        del wall_ms, partition_count
         self._log = log
         self._region = region
         self._name = name
         self._settings = settings or ProducerSettings()
         self._encryption = encryption
-        self._wall_ms = wall_ms
-        self._clock = HybridClock()
+        self._clock_of = clock_of or functools.partial(BrokerClock, log)
+        self._observed = 0  # the stamp that the broker's clock has to pass before a write
+        self._in_order = asyncio.Lock()  # calls that wait for that
         self._sequence = 0
         self.last_change: StateChange | None = None
         self._pending: list[BatchAccumulator] = []
-        self._differs: list[Differ] = []
+        self._senders: list[BatchSender] = []
         self._room = asyncio.Semaphore(self._settings.pending_changes_max)
         self._unsettled: set[asyncio.Future[Dot]] = set()
         self._is_closing = False
@@ -121,7 +127,7 @@ class StateProducer:
             asyncio.ensure_future(self._run_flusher(partition))
             for partition in range(len(self._pending))
         ]
-        if self._differs:
+        if self._settings.diff_bytes:
             self._answering = asyncio.ensure_future(
                 answer_wanted(self._log, self._name, self._known_of, self._send_again)
             )
@@ -153,14 +159,24 @@ class StateProducer:
         self._region = self._region or owner
         if owner:
             check_owner(self._region, owner)
-        limits, count = self._settings, len(await self._log.end_offsets(STATE_TOPIC))
+        limits, count = self._settings, await state_partition_count(self._log)
         self._pending = [
             BatchAccumulator(limits.batch_changes_max, limits.batch_bytes_max) for _ in range(count)
         ]
         if limits.diff_bytes:
             # Patches build on what the same producer wrote: no other process may have its name.
             self._name = f"{self._name}#{os.urandom(4).hex()}"
-            self._differs = [Differ(limits.diff_bytes // count) for _ in range(count)]
+        self._senders = [
+            BatchSender(
+                self._name,
+                self._clock_of(partition),
+                Differ(limits.diff_bytes // count) if limits.diff_bytes else None,
+                self._encryption,
+                functools.partial(Dot, self._region, partition),
+                _LAST_STAMPS_MAX // count,
+            )
+            for partition in range(count)
+        ]
 
     def _close(self) -> None:
         """Take nothing new, and send what is there at once."""
@@ -177,15 +193,13 @@ class StateProducer:
         """Learn the hybrid timestamp of what was read: whoever overwrites it from now on wins.
 
         Raises:
-            ClockTooFarError: It is so far ahead of our clock that no write of ours would win now.
+            ClockTooFarError: It is so far ahead of the broker's clock that no write would win now.
+                If that clock is not known yet, the next write raises it instead.
         """
-        ahead_ms = stamp_wall_ms(stamp) - self._wall_ms()
-        if ahead_ms > OBSERVED_MS_MAX:
-            raise ClockTooFarError(
-                f"the current value is stamped {ahead_ms:,} ms ahead of this clock and would hide "
-                "this change: synchronise the clocks and retry"
-            )
-        self._clock.observe(stamp)
+        known_ms = [one.clock.now().latest_ms for one in self._senders if one.clock.is_fresh]
+        if known_ms and (ahead_ms := stamp_wall_ms(stamp) - max(known_ms)) > WAIT_MS_MAX:
+            raise clock_too_far(_OBSERVED, ahead_ms)
+        self._observed = max(stamp, self._observed)
 
     async def put(
         self, entity_id: str, document: Mapping[str, Any], *, entity_type: str = ""
@@ -193,12 +207,14 @@ class StateProducer:
         """Write a whole document; waits only when too much is pending.
 
         Returns:
-            A future of the change's place, done when it is durable, or its `LogError`.
+            A future of the change's place, done when it is durable, or its `LogError`. It has
+            `ClockTooFarError` if the broker's clock was set back behind what the change overwrites.
 
         Raises:
             InvalidChangeError: The change cannot be.
         """
-        return await self._send("put", entity_id, entity_type, document=dump_document(document))
+        text = dump_document(document)
+        return await self.send(self._draft("put", entity_id, entity_type, document=text))
 
     async def patch(
         self,
@@ -247,26 +263,132 @@ class StateProducer:
             token: What was read before: `discard` and `concurrent` change only what it covers, and
                 what was written in this region.
         """
-        deltas = field_deltas(written)
-        vector: Mapping[str, int] = {}
-        if needs_seen(deltas):
-            vector = read_token(token).get(partition_of(entity_id, len(self._pending)), {})
-        seen = [{"region": region, "offset": offset} for region, offset in vector.items()]
-        return await self._send("patch", entity_id, entity_type, deltas=deltas, seen=seen)
+        return await self.send(self._draft_fields(entity_id, entity_type, written, token))
 
     async def delete(self, entity_id: str, *, entity_type: str = "") -> asyncio.Future[Dot]:
         """Delete an entity; see `put`."""
-        return await self._send("delete", entity_id, entity_type)
+        return await self.send(self._draft("delete", entity_id, entity_type))
 
-    async def _send(
+    def draft(self, written: Mapping[str, Any]) -> StateChange:
+        """Return a change as `POST /state` takes it in the form for `send`; nothing is written.
+
+        Raises:
+            InvalidChangeError: The change cannot be.
+        """
+        entity_id, entity_type = written["entity"], written.get("type", "")
+        if "document" not in written:
+            return self._draft_fields(entity_id, entity_type, written, written.get("token", ""))
+        if written["document"] is None:
+            return self._draft("delete", entity_id, entity_type)
+        text = dump_document(written["document"])
+        return self._draft("put", entity_id, entity_type, document=text)
+
+    async def check_size(self, change: StateChange) -> None:
+        """Raise `RecordTooLargeError` if the topic would not take a drafted change."""
+        largest: Any = {
+            **change,
+            "change_id": f"{self._name}/{STAMP_MAX}",
+            **dict.fromkeys(("hybrid_timestamp", "base_version"), STAMP_MAX),
+        }
+        record = batch_record(self._name, [largest], [traceparent.get()])
+        await self._log.check_size(STATE_TOPIC, record)
+
+    async def wait_past(self, change: StateChange, stamp: int, what: str = "") -> None:
+        """Wait until a drafted change would win over a stamp, if that takes only a moment.
+
+        Raises:
+            ClockTooFarError: It takes longer, and the stamp, which is of `what`, would hide it.
+            LogError: Kafka did not tell its time.
+        """
+        clock = self._senders[self._partition_of(change["entity_id"])].clock
+        time_ms = stamp_wall_ms(stamp)
+        if not stamp or time_ms < clock.now().earliest_ms - 1:
+            return
+        if not clock.is_fresh or time_ms - clock.now().earliest_ms > WAIT_MS_MAX:
+            await clock.mark()
+        if (ahead_ms := time_ms - clock.now().earliest_ms) <= WAIT_MS_MAX:
+            await clock.wait_past(time_ms)
+        elif overwrites(change):
+            raise clock_too_far(what or f"entity {change['entity_id']!r}", ahead_ms)
+
+    async def send(self, change: StateChange, *, after: int | None = None) -> asyncio.Future[Dot]:
+        """Write a drafted change; see `put`.
+
+        Args:
+            change: It is not to be sent twice.
+            after: The stamp that it has to win over, or else fail; 0 for none. By default that of
+                this producer's last change of the entity.
+        """
+        self._check_open()
+        if self._observed:
+            async with self._in_order:
+                await self._pass_observed(change)
+        return await self._queue(change, after)
+
+    async def _pass_observed(self, change: StateChange) -> None:
+        try:
+            await self.wait_past(change, self._observed, _OBSERVED)
+        except ClockTooFarError:
+            self._observed = 0  # else it would stop the writes of all entities until then
+            raise
+
+    def _draft_fields(
+        self, entity_id: str, entity_type: str, written: Mapping[str, Any], token: str
+    ) -> StateChange:
+        deltas = field_deltas(written)
+        vector: Mapping[str, int] = {}
+        if needs_seen(deltas):
+            self._check_open()
+            vector = read_token(token).get(self._partition_of(entity_id), {})
+        seen = [{"region": region, "offset": offset} for region, offset in vector.items()]
+        return self._draft("patch", entity_id, entity_type, deltas=deltas, seen=seen)
+
+    def _draft(
         self, operation: Operation, entity_id: str, entity_type: str, **content: Any
-    ) -> asyncio.Future[Dot]:
-        """Queue a change; `content` is what it has beside the usual, by its fields' names."""
+    ) -> StateChange:
+        """Make a change; `content` is what it has beside the usual, by its fields' names."""
         check_entity_id(entity_id)
         check_text("type", entity_type)
         if self._encryption is not None:
             content = self._encryption.encrypt_content(entity_id, content)
-        self._check_open()
+        change: Any = {
+            "change_id": "",
+            "entity_id": entity_id,
+            "entity_type": entity_type,
+            "operation": operation,
+            "document": None,
+            "deltas": [],
+            "hybrid_timestamp": None,
+            "origin_region": self._region,
+            **content,
+        }
+        drafted: StateChange = change
+        return drafted
+
+    def _partition_of(self, entity_id: str) -> int:
+        return partition_of(entity_id, len(self._pending))
+
+    def _differ_of(self, entity_id: str) -> Differ:
+        differ = self._senders[self._partition_of(entity_id)].differ
+        assert differ is not None, "only chained patches are asked about"
+        return differ
+
+    def _known_of(self, entity_id: str) -> Known | None:
+        return self._differ_of(entity_id).known(entity_id)
+
+    async def _send_again(self, entity_id: str, entity_type: str, known: Known) -> None:
+        """Send a whole document with its own stamp: it wins over what it would have won over."""
+        self._differ_of(entity_id).forget(entity_id)
+        change = self._draft("put", entity_id, entity_type, document=known.text)
+        await self._queue(change, 0, known.stamp)
+
+    def _check_open(self) -> None:
+        if not self._flushers or self._is_closing:
+            raise DwcpError("the producer is not open: use it as an async context manager")
+
+    async def _queue(
+        self, change: StateChange, after: int | None, old_stamp: int = 0
+    ) -> asyncio.Future[Dot]:
         await self._room.acquire()
         try:
             self._check_open()  # it may have closed while we waited
@@ -274,40 +396,13 @@ class StateProducer:
             self._room.release()
             raise
         self._sequence += 1
-        change: Any = {
-            "change_id": f"{self._name}/{self._sequence}",
-            "entity_id": entity_id,
-            "entity_type": entity_type,
-            "operation": operation,
-            "document": None,
-            "deltas": [],
-            "origin_region": self._region,
-            **content,
-        }
-        if "hybrid_timestamp" not in content:
-            change["hybrid_timestamp"] = self._clock.tick(self._wall_ms())
+        change["change_id"] = f"{self._name}/{self._sequence}{LATE if old_stamp else ''}"
         self.last_change = change
-        return self._queue(change)
-
-    def _known_of(self, entity_id: str) -> Known | None:
-        return self._differs[partition_of(entity_id, len(self._pending))].known(entity_id)
-
-    async def _send_again(self, entity_id: str, entity_type: str, known: Known) -> None:
-        """Send a whole document with its own stamp: it wins over what it would have won over."""
-        self._differs[partition_of(entity_id, len(self._pending))].forget(entity_id)
-        await self._send(
-            "put", entity_id, entity_type, document=known.text, hybrid_timestamp=known.stamp
-        )
-
-    def _check_open(self) -> None:
-        if not self._flushers or self._is_closing:
-            raise DwcpError("the producer is not open: use it as an async context manager")
-
-    def _queue(self, change: StateChange) -> asyncio.Future[Dot]:
         stored: asyncio.Future[Dot] = asyncio.get_running_loop().create_future()
         stored.add_done_callback(self._settle)
         self._unsettled.add(stored)
-        self._pending[partition_of(change["entity_id"], len(self._pending))].add(change, stored)
+        waiting = Waiting(change, size_bytes(change), stored, traceparent.get(), after, old_stamp)
+        self._pending[self._partition_of(change["entity_id"])].add(waiting)
         return stored
 
     def _settle(self, stored: asyncio.Future[Dot]) -> None:
@@ -337,40 +432,4 @@ class StateProducer:
                 continue
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(pending.is_full.wait(), self._settings.linger_ms / 1_000)
-            await self._flush_batch(partition, pending.take())
-
-    async def _flush_batch(self, partition: int, taken: Sequence[Waiting]) -> None:
-        differ = self._differs[partition] if self._differs else None
-        changes = [waiting.change for waiting in taken]
-        if differ is not None:
-            changes = differ.convert(changes)
-        batch = {"producer": self._name, "changes": changes}
-        try:
-            if self._encryption is not None:
-                await self._encryption.store()
-            traces = dict.fromkeys(waiting.trace for waiting in taken if waiting.trace)
-            headers = tuple((tracing.HEADER, trace.encode()) for trace in traces)
-            record = NewRecord(None, encode_event("StateBatch", batch), headers)
-            (offset,) = await self._log.append(STATE_TOPIC, partition, [record])
-        except DwcpError as error:
-            if differ is not None:
-                differ.failed()
-            if not isinstance(error, RecordTooLargeError) or len(taken) == 1:
-                _fail(taken, error)
-                return
-            # One of them is, or all together: its neighbours must not suffer.
-            middle = len(taken) // 2
-            await self._flush_batch(partition, taken[:middle])
-            await self._flush_batch(partition, taken[middle:])
-            return
-        if differ is not None:
-            differ.stored()
-        for index, (_, _, stored, _) in enumerate(taken):
-            if not stored.done():
-                stored.set_result(Dot(self._region, partition, offset, index))
-
-
-def _fail(taken: Sequence[Waiting], error: DwcpError) -> None:
-    for _, _, stored, _ in taken:
-        if not stored.done():
-            stored.set_exception(error)
+            await self._senders[partition].send(pending.take())

@@ -1,42 +1,39 @@
 """What a log's `tail` yields: ranges in groups of a bounded size, and records up to an end."""
 
+from bisect import bisect_right
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
+from contextlib import aclosing
+from itertools import accumulate
 
-from connectors.log import Log, LogRecord, RecordRange
+from connectors.log import Log, LogRecord, RecordRange, record_sizes
 
 
 async def records_until(
     log_: Log, topic: str, positions: Mapping[int, int], ends: Mapping[int, int]
 ) -> AsyncGenerator[tuple[int, LogRecord], None]:
     """Yield (partition, record) of each partition up to `ends`, then stop."""
+    async with aclosing(batches_until(log_, topic, positions, ends)) as batches:
+        async for partition, records in batches:
+            for record in records:
+                yield partition, record
+
+
+async def batches_until(
+    log_: Log, topic: str, positions: Mapping[int, int], ends: Mapping[int, int]
+) -> AsyncGenerator[tuple[int, list[LogRecord]], None]:
+    """Yield (partition, records) as they are fetched, up to `ends`, then stop."""
     left = {p: at for p, at in positions.items() if at < ends[p]}
     if not left:
         return
-    tail = log_.tail(topic, left)
-    try:
+    async with aclosing(log_.tail(topic, left)) as tail:
         async for ranges in tail:
             for part in ranges:
-                for record in part.records:
-                    if record.offset < ends[part.partition]:
-                        yield part.partition, record
-                if part.to_offset >= ends[part.partition]:
+                end = ends[part.partition]
+                yield part.partition, [record for record in part.records if record.offset < end]
+                if part.to_offset >= end:
                     left.pop(part.partition, None)
             if not left:
                 return
-    finally:
-        await tail.aclose()
-
-
-def _cut_range(full: RecordRange, bytes_max: int) -> RecordRange:
-    """Return the first part of a range: about `bytes_max` bytes, at least one record."""
-    size_bytes = 0
-    for index, record in enumerate(full.records):
-        size_bytes += record.size_bytes
-        if size_bytes > bytes_max and index > 0:
-            return RecordRange(
-                full.partition, full.from_offset, record.offset, full.records[:index]
-            )
-    return full
 
 
 def group_ranges(ranges: Iterable[RecordRange], bytes_max: int) -> Iterator[list[RecordRange]]:
@@ -46,14 +43,16 @@ def group_ranges(ranges: Iterable[RecordRange], bytes_max: int) -> Iterator[list
     """
     group: list[RecordRange] = []
     room = bytes_max
-    for rest in ranges:
-        while rest.from_offset < rest.to_offset:
-            part = _cut_range(rest, room)
-            group.append(part)
-            room -= sum(record.size_bytes for record in part.records)
-            left = rest.records[len(part.records) :]
-            rest = RecordRange(rest.partition, part.to_offset, rest.to_offset, left)  # noqa: PLW2901 - what is left of it
-            if room <= 0 or left:
+    for partition, from_offset, to_offset, records in ranges:
+        before = [0, *accumulate(record_sizes(records))]  # the bytes before each record
+        start, start_offset = 0, from_offset
+        while start_offset < to_offset:
+            stop = min(len(records), max(start + 1, bisect_right(before, before[start] + room) - 1))
+            stop_offset = records[stop].offset if stop < len(records) else to_offset
+            group.append(RecordRange(partition, start_offset, stop_offset, records[start:stop]))
+            room -= before[stop] - before[start]
+            start, start_offset = stop, stop_offset
+            if room <= 0 or stop < len(records):
                 yield group
                 group, room = [], bytes_max
     if group:

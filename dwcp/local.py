@@ -33,6 +33,7 @@ WEB_PORT: Final = 6066
 START_ATTEMPTS: Final = 3
 POLL_S: Final = 0.2
 _LAST_LINES: Final = 15
+_RULES_FILE: Final = "merge-rules.txt"  # data of release 0.3.0 has none
 
 
 def local_folder() -> Path:
@@ -84,8 +85,20 @@ async def down_regions(regions: Sequence[dict[str, Any]]) -> list[str]:
     return [one["region"] for one in regions if not await answers(one)]
 
 
-def start_local(folder: Path, regions: Sequence[str], topology: str = MESH) -> dict[str, Any]:
+def local_rules(folder: Path) -> int:
+    """Return `state.merge_rules` for a folder: as last chosen, else 2 unless it has data."""
+    try:
+        return 2 if (folder / _RULES_FILE).read_text().strip() == "2" else 1
+    except FileNotFoundError:
+        return 1 if any(folder.glob("*/kafka")) else 2
+
+
+def start_local(
+    folder: Path, regions: Sequence[str], topology: str = MESH, merge_rules: int | None = None
+) -> dict[str, Any]:
     """Start regions in the background and wait until they are ready; see `find_local`.
+
+    `merge_rules` is kept for later starts; None: see `local_rules`.
 
     Raises:
         NodeError: They ended, or took too long, or others are being started; with the way out.
@@ -94,6 +107,7 @@ def start_local(folder: Path, regions: Sequence[str], topology: str = MESH) -> d
     if _running(folder) is not None:
         raise NodeError("regions are being started here already: wait, or `dwcp down` first")
     (folder / "regions.json").unlink(missing_ok=True)
+    (folder / _RULES_FILE).write_text(f"{merge_rules or local_rules(folder)}\n")
     log_path = folder / "up.log"
     with log_path.open("wb") as log:
         process = subprocess.Popen(  # noqa: S603 - our own module
@@ -178,6 +192,14 @@ async def start_cluster(settings: "ClusterSettings") -> "DemoCluster":
         settings = replace(settings, kafka_port=None, web_port=None)
 
 
+async def _wait_for_rules(cluster: "DemoCluster") -> None:
+    try:
+        await cluster.wait_for_rules()
+    except NodeError as error:
+        remedy = "name all regions in --regions, or start without the switch: --merge-rules 1"
+        raise NodeError(f"{error}. To go on, {remedy}") from error
+
+
 async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
     from dwcp.demo.cluster import ClusterSettings  # noqa: PLC0415 - not to look only
 
@@ -197,12 +219,13 @@ async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
         web_port=WEB_PORT,
         topology=topology,
         gossip=True,
-        node_config={"state": {"merged_topic": True}},
+        node_config={"state": {"merged_topic": True, "merge_rules": local_rules(folder)}},
     )
     with contextlib.suppress(asyncio.CancelledError):  # by `stop`, also while they start
         cluster = await start_cluster(settings)
         try:
             await cluster.wait_for_routes()
+            await _wait_for_rules(cluster)
             ready = [
                 {
                     "region": name,

@@ -18,6 +18,7 @@ from schemas.errors import (
     MalformedEventError,
     StampTooOldError,
 )
+from schemas.kernel.selection import kernel
 
 ENTITY_ID_BYTES_MAX: Final = 1_024
 DRIFT_MS_MAX: Final = 500  # one bad clock must not win last-writer-wins for ever
@@ -26,6 +27,8 @@ AGE_MS_MAX: Final = 7 * 86_400_000
 DEPTH_MAX: Final = 100  # of objects and arrays in each other; Python's JSON gives up below 1,000
 WITHHELD: Final = "withheld"
 """Key-space of a change that its region kept to itself: it has no content, only a place."""
+LATE: Final = "+late"
+"""Ends the id of a change that is sent again with its old stamp, and must replace nothing newer."""
 AMOUNT_MAX: Final = 1 << 53  # JSON readers hold whole numbers up to it, and no sum overflows
 _LONG_MAX: Final = (1 << 63) - 1
 _REGISTER: Final = frozenset({"set", "remove"})
@@ -73,6 +76,7 @@ class StateChange(TypedDict):
     origin_region: str
     trace_id: NotRequired[str | None]
     seen: NotRequired[list[OriginPosition]]
+    steps: NotRequired[list[Any]]  # only of `schemas.amendments.as_change`
 
 
 def dump_document(document: Mapping[str, Any]) -> str:
@@ -179,12 +183,24 @@ def is_withheld(change: StateChange) -> bool:
     return not change["entity_id"] and change.get("key_space") == WITHHELD
 
 
-def check_change(change: StateChange, record_time_ms: int) -> int:
+def overwrites(change: StateChange) -> bool:
+    """Tell whether a change has a part that a later stamp hides: all but counters and sets do."""
+    deltas = change["deltas"]
+    return not deltas or any(delta["operation"] in _REGISTER for delta in deltas)
+
+
+def only_overwrites(change: StateChange) -> bool:
+    """Tell whether a change has only such parts, so that applying it twice does no harm."""
+    return all(delta["operation"] in _REGISTER for delta in change["deltas"])
+
+
+def check_change(change: StateChange, record_time_ms: int, *, clamps: bool = False) -> int:
     """Check a change read from a log and return its hybrid timestamp.
 
     Args:
         change: As decoded by the registry.
         record_time_ms: When its origin's Kafka appended it, Unix milliseconds.
+        clamps: A stamp in the future becomes that time, as under merge rules 2.
 
     Raises:
         MalformedEventError: It breaks a rule of its schema's documentation.
@@ -201,6 +217,8 @@ def check_change(change: StateChange, record_time_ms: int) -> int:
         raise MalformedEventError(f"hybrid_timestamp = {stamp}: give milliseconds << 16 | count")
     ahead_ms = stamp_wall_ms(stamp) - record_time_ms
     if ahead_ms > DRIFT_MS_MAX:
+        if clamps:
+            return record_time_ms << 16
         raise ClockAheadError(
             f"hybrid_timestamp is {ahead_ms:,} ms ahead of the append time, {DRIFT_MS_MAX} ms are "
             "allowed: correct the producer's clock and send the change again"
@@ -256,7 +274,11 @@ def _check_delta(delta: FieldDelta) -> None:
 
 def _is_json(text: str, kind: type) -> bool:
     try:
+        if kernel.is_plain_object(text.encode()):
+            return True
         value = orjson.loads(text)
+    except UnicodeEncodeError:
+        return False
     except orjson.JSONDecodeError as error:
         if "memory" in error.msg:  # the text may be good, and other regions will apply it
             raise MemoryError(error.msg) from error

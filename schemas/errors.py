@@ -22,11 +22,13 @@
     ├── PartitionNotHeldError        another node holds it, or it is on its way: retryable
     ├── NotYetError                  a read asked for more than is applied here: retryable
     ├── NewerSchemaError             a partition waits for an upgrade of this node
+    ├── OutdatedPeerError            a state transfer waits for an upgrade of the peer
     ├── ConversionPendingError       a partition waits until it can convert a record
     ├── EventError                   bytes that are no event of ours; ends as a dead letter
     │   ├── MalformedEventError, UnknownSchemaError, WrongEventTypeError
     │   ├── WrongPartitionError, WrongRegionError, ClockAheadError, StampTooOldError
     │   ├── MissingOriginError
+    │   ├── ConflictError, EntityDeletedError   a change that does not fit its entity
     │   └── UnknownBaseError         a chained patch whose base is not held
     ├── DecryptionError              encrypted text that was changed, or is somebody else's
     ├── ResidencyError               a peer asked for what must not leave this region
@@ -186,8 +188,19 @@ class NewerSchemaError(DwcpError):
     def __init__(self, region: str, partition: int, offset: int) -> None:
         super().__init__(
             f"partition {partition} waits: {region}'s log has a newer schema at offset {offset}. "
-            "Upgrade this node; or drop the record in all regions by running this against "
-            f"{region}'s Kafka: dwcp state skip --partition {partition} --offset {offset}"
+            "Upgrade this node. Or, unless an upgraded region has applied the record already, drop "
+            f"it in all regions by running this against {region}'s Kafka: "
+            f"dwcp state skip --partition {partition} --offset {offset}"
+        )
+
+
+class OutdatedPeerError(DwcpError):
+    """A peer needs a state transfer that its release cannot read."""
+
+    def __init__(self, partition: int) -> None:
+        super().__init__(
+            f"the peer needs the state of partition {partition}, which follows merge rules 2, but "
+            "runs an earlier release: upgrade it"
         )
 
 
@@ -213,6 +226,14 @@ class ClockAheadError(EventError):
 
 class StampTooOldError(EventError):
     """The hybrid timestamp is older than deletions are remembered: it could revive an entity."""
+
+
+class ConflictError(EventError):
+    """A change cannot be applied to what its entity holds, such as an add to a string."""
+
+
+class EntityDeletedError(ConflictError):
+    """A patch of an entity that was deleted less than a week ago."""
 
 
 class UnknownBaseError(EventError):

@@ -29,6 +29,8 @@ EVENTS: Final = (
     "Baseline",
     "DocumentWanted",
     "RecordSkipped",
+    "RulesSwitch",
+    "Amendment",
     "SnapshotBucket",
     "SnapshotManifest",
     "LinkSample",

@@ -41,6 +41,26 @@ class LogRewrittenError(LogTroubleError):
         return "LogTruncated"
 
 
+class LogForkedError(LogTroubleError):
+    """An origin's log has two histories: a region holds a record that another copy lacks."""
+
+    def __init__(
+        self, topic: str, partition: int, offset: int, origin: str, reader: str, via: str = ""
+    ) -> None:
+        text = (
+            f"{reader} has a record of {origin} at offset {offset} that {via or origin} does not: "
+            f"the Kafka of {origin} was restored from a backup, or lost records. Stop the writers "
+            f"of {origin}, run `dwcp federation evict {origin}` in its peers, and save its new "
+            "writes with `dwcp topics salvage`"
+        )
+        super().__init__(topic, partition, text)
+
+    @property
+    def reason(self) -> str:
+        """The same as for any log that has lost its end, so that the same alerts fire."""
+        return "LogTruncated"
+
+
 class CorruptLogError(LogTroubleError):
     """A record batch of the log is damaged."""
 
@@ -78,13 +98,12 @@ class LogStoppedError(LogTroubleError):
 
 
 class PartitionCountChangedError(LogTroubleError):
-    """A topic has other partitions than DWCP is configured for: this one is nobody's."""
+    """Somebody added partitions to a topic, and changes that were spread over them wait."""
 
     def __init__(self, topic: str, partition: int, configured: int, found: int) -> None:
         text = (
-            f"{found} partitions, state.partition_count is {configured}: this partition is not "
-            "consumed"
+            f"{found} partitions, state.partition_count is {configured}: some changes are in wrong "
+            f"partitions. Let producers partition by {configured}, and run `dwcp deadletter replay "
+            "--reason WrongPartition`"
         )
-        super().__init__(
-            topic, partition, f"{text}; recreate the topics and produce the data again"
-        )
+        super().__init__(topic, partition, text)

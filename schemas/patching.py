@@ -5,8 +5,10 @@ it stands for a whole document that travels as deltas. Readers see what a put wo
 A patch without such a base sets fields, each a register of its own.
 """
 
+import enum
 import functools
 import json
+import re
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -22,6 +24,14 @@ from schemas.changes import (
 from schemas.errors import MalformedEventError
 
 DOCUMENT_BYTES_MAX: Final = 8 << 20  # what a link carries at most
+_INDEX: Final = re.compile(r"/(?:[0-9]+|-)(?:/|\Z)")
+
+
+class Missing(enum.Enum):
+    """Why a document has no value at a path."""
+
+    ABSENT = enum.auto()
+    BLOCKED = enum.auto()  # an array or scalar is where the path needs an object
 
 
 @functools.lru_cache(maxsize=4_096)
@@ -33,6 +43,23 @@ def segments(path: str) -> tuple[str, ...]:
 def pointer(parts: Sequence[str]) -> str:
     """Join members to a JSON Pointer."""
     return "".join("/" + part.replace("~", "~0").replace("/", "~1") for part in parts)
+
+
+def has_index(path: str) -> bool:
+    """Tell whether a segment of a JSON Pointer could name an element of an array."""
+    return _INDEX.search(path) is not None
+
+
+def value_at(document: dict[str, Any], path: str, *, through_null: bool = True) -> Any:
+    """Return the member that a JSON Pointer names through objects alone, or `Missing`."""
+    value: Any = document
+    for segment in segments(path):
+        if not isinstance(value, dict):
+            return Missing.ABSENT if value is None and through_null else Missing.BLOCKED
+        if segment not in value:
+            return Missing.ABSENT
+        value = value[segment]
+    return value
 
 
 def plain_value(value: Scalar | JsonValue) -> Any:

@@ -12,7 +12,8 @@ offset  bytes  meaning
 
 The files `avro/dwcp.<Name>.avsc` are the truth. `avro/history/<Name>.<version>.avsc` keeps every
 version that was ever written to a topic; all of them can be read. Changes that only set and remove
-fields are still written by the first version, so that nodes of every age read them.
+fields are still written by the first version, so that nodes of every age read them. Likewise, a
+snapshot has its newest version only once it needs merge rules 2: older nodes must not read it then.
 """
 
 import functools
@@ -28,12 +29,18 @@ from fastavro.schema import fingerprint, load_schema, parse_schema, to_parsing_c
 
 from schemas.capabilities import capabilities_in, restrict
 from schemas.errors import MalformedEventError, UnknownSchemaError
+from schemas.kernel import reference
+from schemas.kernel.layout import Layout, layout_of
+from schemas.kernel.selection import kernel
 
 Record = dict[str, Any]
 
 MAGIC: Final = b"\xc3\x01"
 HEADER_BYTES: Final = 10
 FOLDER: Final = Path(str(resources.files("schemas"))) / "avro"
+
+_LAYOUTS_MAX: Final = 2_048
+_layouts: Final[dict[int, Layout]] = {}  # by the id of a schema, which its layout keeps alive
 
 # What fastavro raises on bytes that are not what they claim to be. Not `MemoryError`: it
 # allocates only for bytes that are there, and a good record must not be refused in one region.
@@ -66,27 +73,34 @@ def event_header(name: str) -> bytes:
     return MAGIC + fingerprint_of(schema(name))
 
 
-# Later versions only add `seen`, which may be missing: resolving would double the time to decode.
+# Readers allow for a missing `seen`, `switches` or `plain`: resolving doubles the time to decode.
 _READ_AS_WRITTEN: Final = frozenset({"StateChange", "StateBatch"})
+_BUCKET_WITHOUT_SWITCHES: Final = 3
 _REGISTER_OPERATIONS: Final = frozenset({"set", "remove"})
 
 
 @functools.cache
-def _first_version(name: str) -> tuple[bytes, Any]:
-    """Return header and schema of an event's first version."""
-    parsed = parse_schema(json.loads((FOLDER / "history" / f"{name}.1.avsc").read_text()))
+def _kept_version(name: str, number: int) -> tuple[bytes, Any]:
+    """Return header and schema of an earlier version of an event."""
+    parsed = parse_schema(json.loads((FOLDER / "history" / f"{name}.{number}.avsc").read_text()))
     return MAGIC + fingerprint_of(parsed), parsed
 
 
-def _has_registers_only(name: str, record: Record) -> bool:
-    if name not in _READ_AS_WRITTEN:
-        return False
-    changes = record["changes"] if name == "StateBatch" else (record,)
-    return all(
-        delta["operation"] in _REGISTER_OPERATIONS
-        for change in changes
-        for delta in change["deltas"]
-    )
+def kept_header(name: str, number: int) -> bytes:
+    """Return the 10 bytes that begin every event of a numbered version."""
+    return _kept_version(name, number)[0]
+
+
+def _version_for(name: str, record: Record) -> tuple[bytes, Any]:
+    """Return header and schema of the version that the most releases can read."""
+    if name in _READ_AS_WRITTEN:
+        changes = record["changes"] if name == "StateBatch" else (record,)
+        deltas = (delta for change in changes for delta in change["deltas"])
+        if all(delta["operation"] in _REGISTER_OPERATIONS for delta in deltas):
+            return _kept_version(name, 1)
+    elif name == "SnapshotBucket" and not record.get("switches"):
+        return _kept_version(name, _BUCKET_WITHOUT_SWITCHES)
+    return event_header(name), schema(name)
 
 
 @functools.cache
@@ -100,6 +114,7 @@ def written() -> dict[bytes, tuple[str, Any, Any]]:
         writer = parse_schema(json.loads(path.read_text()))
         header = MAGIC + fingerprint_of(writer)
         is_current = header == event_header(name) or name in _READ_AS_WRITTEN
+        is_current |= (name, int(match[2])) == ("SnapshotBucket", _BUCKET_WITHOUT_SWITCHES)
         known[header] = (name, writer, None if is_current else schema(name))
     return known
 
@@ -129,7 +144,7 @@ def wire_schema(name: str, capabilities: frozenset[str]) -> Any:
 
 def encode_bare(name: str, record: Record, capabilities: frozenset[str] = frozenset()) -> bytes:
     """Encode a record without header, leaving out the fields of other capabilities."""
-    return encode_with(wire_schema(name, capabilities), record)
+    return _encode(wire_schema(name, capabilities), b"", record)
 
 
 def decode_bare(name: str, data: bytes, capabilities: frozenset[str] = frozenset()) -> Record:
@@ -144,14 +159,8 @@ def decode_bare(name: str, data: bytes, capabilities: frozenset[str] = frozenset
 
 def encode_event(name: str, record: Record) -> bytes:
     """Encode an event with its single-object header."""
-    if _has_registers_only(name, record):
-        header, parsed = _first_version(name)
-    else:
-        header, parsed = event_header(name), schema(name)
-    out = io.BytesIO()
-    out.write(header)
-    fastavro.schemaless_writer(out, parsed, record)
-    return out.getvalue()
+    header, parsed = _version_for(name, record)
+    return _encode(parsed, header, record)
 
 
 def decode_event(data: bytes) -> tuple[str, Record]:
@@ -181,16 +190,38 @@ def decode_event(data: bytes) -> tuple[str, Record]:
     return name, _decode(name, data, HEADER_BYTES, writer, reader)
 
 
-def _decode(name: str, data: bytes, start: int, writer: Any, reader: Any) -> Record:
+def _layout(parsed: Any) -> Layout:
+    layout = _layouts.get(id(parsed))
+    if layout is None:
+        if len(_layouts) >= _LAYOUTS_MAX:
+            _layouts.clear()
+        layout = _layouts[id(parsed)] = layout_of(parsed)
+    return layout
+
+
+def _encode(parsed: Any, header: bytes, record: Record) -> bytes:
+    layout = _layout(parsed)
+    return kernel.write(layout, header, record) or reference.write(layout, header, record)
+
+
+def _resolve(data: bytes, start: int, writer: Any, reader: Any) -> tuple[Any, int]:
     source = io.BytesIO(data)
     source.seek(start)
+    return fastavro.schemaless_reader(source, writer, reader), source.tell()
+
+
+def _decode(name: str, data: bytes, start: int, writer: Any, reader: Any) -> Record:
     try:
-        record = fastavro.schemaless_reader(source, writer, reader)
+        if reader is None:
+            layout = _layout(writer)
+            record, end = kernel.read(layout, data, start) or reference.read(layout, data, start)
+        else:
+            record, end = _resolve(data, start, writer, reader)
     except DECODE_ERRORS as error:
         raise MalformedEventError(
             f"{len(data):,} bytes do not decode as {name}: {type(error).__name__} {error}"
         ) from error
-    rest = len(data) - source.tell()
+    rest = len(data) - end
     if rest:
         raise MalformedEventError(f"{rest:,} bytes follow the {name} record")
     if not isinstance(record, dict):

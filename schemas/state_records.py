@@ -1,12 +1,16 @@
 """Reads the changes in a record of the state topic, whichever format its producer chose."""
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
+from schemas.amendments import MERGE_RULES, as_change
 from schemas.changes import StateChange
-from schemas.errors import WrongEventTypeError
-from schemas.registry import decode_event
+from schemas.errors import UnknownSchemaError, WrongEventTypeError
+from schemas.registry import decode_event, encode_event
 from schemas.written_changes import read_written
+
+MARK: Final = encode_event("StateBatch", {"producer": "", "changes": []})
+"""A record without changes. It only has an offset and a time."""
 
 
 def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateChange]]:
@@ -24,6 +28,10 @@ def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateCha
     if name == "StateChange":
         change: Any = record  # the schema is the type
         return record["change_id"].rpartition("/")[0], [change]
-    if name == "RecordSkipped":
-        return "", []  # whoever waits for it looks ahead: `streams.state.pauses`
+    if name == "Amendment":
+        return "", [as_change(record, region)]
+    if name == "RulesSwitch" and record["merge_rules"] > MERGE_RULES:
+        raise UnknownSchemaError(f"merge rules {record['merge_rules']}: upgrade this node")
+    if name in ("RecordSkipped", "RulesSwitch"):
+        return "", []  # they concern the partition, not an entity
     raise WrongEventTypeError(f"{name} in the state topic: produce StateChange or StateBatch")

@@ -1,12 +1,15 @@
 """A change as services write it: JSON, in `POST /state` and in `dwcp.state` alike."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
+
+import orjson
 
 from schemas.changes import FieldDelta, StateChange, check_entity_id, check_text, dump_document
 from schemas.errors import InvalidChangeError, MalformedEventError
 from schemas.field_writes import field_deltas, needs_seen
+from schemas.kernel.selection import kernel
 
 _FIELDS: Final[Mapping[str, type]] = {
     "patch": dict,
@@ -23,9 +26,12 @@ _EXPECTED: Final[Mapping[str, tuple[type, ...]]] = {
     **{name: (kind,) for name, kind in _FIELDS.items()},
     "token": (str,),
 }
+CHANGE_FIELDS: Final = frozenset(_EXPECTED)
+
+_Dump = Callable[[Mapping[str, Any]], str]
 
 
-def check_written(change: Any) -> str | None:
+def check_written(change: Any, dump: _Dump = dump_document) -> str | None:
     """Check a change as services write it, as `POST /state` takes it.
 
     Returns:
@@ -50,7 +56,7 @@ def check_written(change: Any) -> str | None:
     if "document" not in change:
         field_deltas(change)
         return None
-    return None if change["document"] is None else dump_document(change["document"])
+    return None if change["document"] is None else dump(change["document"])
 
 
 def read_written(value: bytes, region: str) -> StateChange:
@@ -62,8 +68,8 @@ def read_written(value: bytes, region: str) -> StateChange:
         MalformedEventError: It is no change, or one that only a node can write.
     """
     try:
-        written = json.loads(value)
-        document = check_written(written)
+        written, dump = _parse(value)
+        document = check_written(written, dump)
         has_document = "document" in written
         deltas = [] if has_document else _blind_deltas(written)
     except (ValueError, RecursionError, InvalidChangeError) as error:
@@ -78,6 +84,20 @@ def read_written(value: bytes, region: str) -> StateChange:
         "hybrid_timestamp": None,
         "origin_region": region,
     }
+
+
+def _parse(value: bytes) -> tuple[Any, _Dump]:
+    """Return a JSON value, and the quickest way to write its document as `dump_document` does."""
+    if kernel.is_plain_object(value):
+        try:
+            return orjson.loads(value), _dump_plain
+        except orjson.JSONDecodeError:  # it is no UTF-8; `json` words the error
+            pass
+    return json.loads(value), dump_document
+
+
+def _dump_plain(document: Mapping[str, Any]) -> str:
+    return orjson.dumps(document).decode()
 
 
 def _blind_deltas(written: Mapping[str, Any]) -> list[FieldDelta]:

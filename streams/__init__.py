@@ -1,1 +1,1 @@
-"""Decisions: what happens to events and to replicated state."""
+"""DWCP's features: shared state, the mirror, forecasts, consensus, placement and the HTTP API."""

@@ -5,12 +5,13 @@ It is compacted. A key is `<part>/<name>`, for example `peer/us-east`, a value J
 
 import asyncio
 import json
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from typing import Any, Final, NoReturn
 
 import structlog
 
+from connectors.follower import Follower, Update
 from connectors.log import Log, LogRecord, NewRecord, RecordRange
 from connectors.records import records_until
 from schemas.errors import LogError, LogUnavailableError
@@ -115,17 +116,23 @@ class SettingsView:
 
     async def follow(self) -> NoReturn:
         """Read for ever. After an error it begins at the start: records may have been lost."""
+        untold: list[RecordRange] = []  # of a reading that has not reached the end yet
+
+        async def on_update(update: Update) -> None:
+            part = RecordRange(0, 0, update.next_offset, update.records)
+            if update.is_first:
+                untold.clear()
+            elif not untold:
+                self._apply([part])
+                return
+            untold.append(part)
+            if update.is_caught_up:
+                await self._read_again(untold)
+                untold.clear()
+
         self._is_followed = True
         try:
-            while True:
-                try:
-                    await self._read_again()
-                    async with aclosing(self._tail(self._next_offset)) as tail:
-                        async for ranges in tail:
-                            self._apply(ranges)
-                except LogError as error:
-                    log.warning("settings.unknown", error=str(error))
-                await asyncio.sleep(RETRY_S)
+            await Follower(self._log, topics.SETTINGS).run(on_update)
         finally:
             self._is_followed = False
 
@@ -162,9 +169,11 @@ class SettingsView:
                 if not self.is_loaded or self._next_offset < end:
                     self._apply(await self._fetch(self._next_offset, end))
 
-    async def _read_again(self) -> None:
+    async def _read_again(self, first: Sequence[RecordRange] = ()) -> None:
+        """Tell all settings anew. `catch_up` may have told later ones than those in `first`."""
         async with self._reading:
-            ranges = await self._fetch(0, (await self._log.end_offsets(topics.SETTINGS))[0])
+            end = (await self._log.end_offsets(topics.SETTINGS))[0]
+            ranges = [*first, *await self._fetch(first[-1].to_offset if first else 0, end)]
             for _, _, on_reset in self._subscribers:
                 on_reset()
             self._next_offset = 0
@@ -173,13 +182,10 @@ class SettingsView:
     async def _fetch(self, offset: int, end: int) -> list[RecordRange]:
         start = max(offset, (await self._log.start_offsets(topics.SETTINGS))[0])
         ranges = [RecordRange(0, offset, start, [])]
-        async with aclosing(self._tail(start)) as tail:
+        async with aclosing(self._log.tail(topics.SETTINGS, {0: start})) as tail:
             while ranges[-1].to_offset < end:
                 ranges += await anext(tail)
         return ranges
-
-    def _tail(self, offset: int) -> AsyncGenerator[list[RecordRange], None]:
-        return self._log.tail(topics.SETTINGS, {0: offset})
 
     def _apply(self, ranges: Sequence[RecordRange]) -> None:
         """The follower and `catch_up` may both have fetched a record: it is told once."""

@@ -24,12 +24,12 @@ AUDIT: Final = "dwcp.audit"  # what administrators did
 KEYS: Final = KEYS_TOPIC  # by which subjects' data is encrypted
 TASKS: Final = "dwcp.tasks"  # task graphs, by name
 PLACEMENTS: Final = "dwcp.placements"  # where their tasks run, by the graph's name
-WANTED: Final = "dwcp.wanted"  # whole documents that a fold asks producers for
+WANTED: Final = "dwcp.wanted"  # whole documents that a node asks producers for
 LOG: Final = "dwcp.log"  # entries of consensus groups, one group a partition
 LOG_SNAPSHOTS: Final = "dwcp.log.snapshots"
 SERVICE_LOGS: Final = "dwcp.wal."  # prefix of the consensus logs of services
 
-FOLDED: Final = (STATE, REPLICA)  # what entities are made of
+APPLIED: Final = (STATE, REPLICA)  # what entities are made of
 UNREADABLE: Final = (("dwcp.unreadable", b""),)
 """The headers of what a consumer of those delivers in place of a damaged record: replay it."""
 

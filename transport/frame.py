@@ -8,7 +8,7 @@ offset  bytes  meaning
 0       2      magic, 44 57 ("DW")
 2       1      protocol version of the frame layout, 1
 3       1      type, see `FrameType`
-4       2      flags, see `FLAG_LAST` and `FLAG_DEFLATED`
+4       2      flags, see `FLAG_LAST`, `FLAG_DEFLATED` and `FLAG_DIFFERENCE`
 6       2      header check: low 16 bits of xxh3-64 over the header with this field 0
 8       4      flow id
 12      4      payload length, at most 262,144; of a unit 4,194,304
@@ -18,10 +18,12 @@ offset  bytes  meaning
 
 A unit larger than one payload travels in several frames that follow each other; the last one has
 `FLAG_LAST`. Frames of one flow may take different connections and overtake each other.
+Small frames have a shorter header where both ends know it: see `transport.compact`.
 """
 
 import enum
 import struct
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 import xxhash
@@ -36,6 +38,8 @@ PAYLOAD_BYTES_MAX: Final = 262_144
 UNIT_FRAME_BYTES_MAX: Final = 4_194_304
 FLAG_LAST: Final = 1
 FLAG_DEFLATED: Final = 2  # of a heartbeat: the payload is compressed (RFC 1951)
+FLAG_DIFFERENCE: Final = 4  # of a message: see `transport.session.differences`
+COMPACT_MARK: Final = 0x80  # set in the first byte of a compact frame, and not in that of `MAGIC`
 
 
 class FrameType(enum.IntEnum):
@@ -60,6 +64,9 @@ class FrameType(enum.IntEnum):
     GOSSIP = 17
 
 
+FRAME_TYPES: Final = {int(kind): kind for kind in FrameType}
+
+
 class Frame(NamedTuple):
     """One frame; a sequence means something only for units."""
 
@@ -68,6 +75,10 @@ class Frame(NamedTuple):
     flow: int = 0
     sequence: int = 0
     flags: int = FLAG_LAST
+
+    def header(self, digest: int = 0) -> "Header":
+        """Return what stands before its payload."""
+        return Header(self.type, self.flags, self.flow, len(self.payload), self.sequence, digest)
 
 
 class Header(NamedTuple):
@@ -102,7 +113,7 @@ def decode_header(data: bytes) -> Header:
             f"{LAYOUT_VERSION}?"
         )
     bare = b"".join((data[:_CHECK_AT], _NO_CHECK, data[_CHECK_END:]))
-    found = _TYPES.get(kind)
+    found = FRAME_TYPES.get(kind)
     if found is None or data[_CHECK_AT:_CHECK_END] != _check_of(bare):
         raise BadFrameError(f"frame header [{data.hex(' ')}] is damaged")
     most = UNIT_FRAME_BYTES_MAX if found is FrameType.UNIT else PAYLOAD_BYTES_MAX
@@ -120,9 +131,7 @@ def encode_frame(frame: Frame) -> bytes:
     """Return header and payload."""
     payload = frame.payload
     assert len(payload) <= PAYLOAD_BYTES_MAX, f"{len(payload)} bytes do not fit a frame"
-    digest = xxhash.xxh3_64_intdigest(payload)
-    header = Header(frame.type, frame.flags, frame.flow, len(payload), frame.sequence, digest)
-    return encode_header(header) + payload
+    return encode_header(frame.header(xxhash.xxh3_64_intdigest(payload))) + payload
 
 
 class FrameDecoder:
@@ -130,9 +139,15 @@ class FrameDecoder:
 
     Args:
         payload_bytes_max: Larger frames are refused as soon as their header is there.
+        read_compact: `CompactFrames.read`, where such frames may come.
     """
 
-    def __init__(self, payload_bytes_max: int = PAYLOAD_BYTES_MAX) -> None:
+    def __init__(
+        self,
+        payload_bytes_max: int = PAYLOAD_BYTES_MAX,
+        read_compact: Callable[[bytearray, int], tuple[Frame, int] | None] | None = None,
+    ) -> None:
+        self._read_compact = read_compact
         self._payload_bytes_max = payload_bytes_max
         self._buffer = bytearray()
 
@@ -152,16 +167,17 @@ class FrameDecoder:
         self._buffer += data
         frames: list[Frame] = []
         start = 0
-        while len(self._buffer) - start >= HEADER_BYTES:
-            frame = self._parse(start)
-            if frame is None:
-                break
+        while start < len(self._buffer) and (parsed := self._parse(start)):
+            frame, start = parsed
             frames.append(frame)
-            start += HEADER_BYTES + len(frame.payload)
         del self._buffer[:start]
         return frames
 
-    def _parse(self, start: int) -> Frame | None:
+    def _parse(self, start: int) -> tuple[Frame, int] | None:
+        if self._read_compact is not None and self._buffer[start] & COMPACT_MARK:
+            return self._read_compact(self._buffer, start)
+        if len(self._buffer) - start < HEADER_BYTES:
+            return None
         header = decode_header(bytes(self._buffer[start : start + HEADER_BYTES]))
         if header.length > self._payload_bytes_max:
             raise FrameTooLargeError(
@@ -172,7 +188,7 @@ class FrameDecoder:
             return None
         payload = bytes(self._buffer[start + HEADER_BYTES : end])
         check_payload(header, payload)
-        return Frame(header.type, payload, header.flow, header.sequence, header.flags)
+        return Frame(header.type, payload, header.flow, header.sequence, header.flags), end
 
 
 def check_payload(header: Header, payload: bytes | bytearray | memoryview) -> None:
@@ -188,4 +204,3 @@ def check_payload(header: Header, payload: bytes | bytearray | memoryview) -> No
 _CHECK_AT: Final = 6
 _CHECK_END: Final = 8
 _NO_CHECK: Final = b"\0\0"
-_TYPES: Final = {int(kind): kind for kind in FrameType}

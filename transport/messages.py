@@ -14,12 +14,19 @@ PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
 # Capabilities that add no field to a message; the others are named in the schemas.
 MIRROR_WINDOW_RESTART: Final = "mirror-window-restart"
 GOSSIP: Final = "gossip"
+COMPACT_FRAMES: Final = "compact-frames"  # short headers, differences, reports that wait
 DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
+RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
 BEHAVIOURS: Final[tuple[str, ...]] = (
+    COMPACT_FRAMES,
     DEFLATED_HEARTBEATS,
     GOSSIP,
     MIRROR_WINDOW_RESTART,
+    RULES_SWITCH,
 )
+
+KEYED_DELTAS: Final = "keyed-deltas"  # named in `Ack`
+LAST_RECORDS: Final = "last-records"  # named in `GossipMessage`
 
 _RAW_DEFLATE: Final = -zlib.MAX_WBITS  # no header or checksum: the frame has both
 _NEGOTIATING: Final = frozenset({"capabilities"})
@@ -60,12 +67,7 @@ def message_frame(
     """Wrap a control message for a session with these capabilities."""
     if kind is FrameType.WELCOME:  # it is read before the capabilities are known
         capabilities = frozenset() if record["protocol"] == 1 else _NEGOTIATING
-    payload = encode_bare(_SCHEMA_OF[kind], record, capabilities)
-    if _may_deflate(kind, capabilities):  # a digest repeats all region names in each partition
-        deflated = zlib.compress(payload, wbits=_RAW_DEFLATE)
-        if len(deflated) < len(payload) <= PAYLOAD_BYTES_MAX:
-            return Frame(kind, deflated, flags=FLAG_LAST | FLAG_DEFLATED)
-    return Frame(kind, payload)
+    return Frame(kind, encode_bare(_SCHEMA_OF[kind], record, capabilities))
 
 
 def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Record:
@@ -76,11 +78,32 @@ def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Re
     """
     if frame.type is FrameType.WELCOME:
         capabilities = frozenset() if frame.payload.startswith(_PROTOCOL_1) else _NEGOTIATING
-    is_deflated = frame.flags & FLAG_DEFLATED and _may_deflate(frame.type, capabilities)
     try:
-        payload = _inflate(frame.payload) if is_deflated else frame.payload
-        return decode_bare(_SCHEMA_OF[frame.type], payload, capabilities)
-    except (EventError, zlib.error) as error:
+        return decode_bare(_SCHEMA_OF[frame.type], frame.payload, capabilities)
+    except EventError as error:
+        raise MalformedMessageError(f"{frame.type.name}: {error}") from error
+
+
+def deflated(frame: Frame, capabilities: frozenset[str]) -> Frame:
+    """Return a heartbeat compressed, if that is shorter; any other frame as it is."""
+    if _may_deflate(frame.type, capabilities):  # a digest repeats all regions in each partition
+        payload = zlib.compress(frame.payload, wbits=_RAW_DEFLATE)
+        if len(payload) < len(frame.payload) <= PAYLOAD_BYTES_MAX:
+            return Frame(frame.type, payload, flags=FLAG_LAST | FLAG_DEFLATED)
+    return frame
+
+
+def inflated(frame: Frame, capabilities: frozenset[str]) -> Frame:
+    """Undo `deflated`.
+
+    Raises:
+        MalformedMessageError: The payload does not decompress.
+    """
+    if not (frame.flags & FLAG_DEFLATED and _may_deflate(frame.type, capabilities)):
+        return frame
+    try:
+        return Frame(frame.type, _inflate(frame.payload))
+    except zlib.error as error:
         raise MalformedMessageError(f"{frame.type.name}: {error}") from error
 
 

@@ -1,4 +1,4 @@
-"""Steady state changes through two real nodes, over a link that is too narrow for `window`.
+"""Steady state changes through two real nodes, over a link that is too narrow for plain zstd.
 
     python -m benchmarks.forecast.narrow_link [--seconds 300] [--kbit 424] [--preset NAME] [--json]
 

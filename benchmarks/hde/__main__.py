@@ -11,12 +11,14 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from benchmarks.hde.bench import BY_SIZE, Batch, Event, changes_of, run_bench
+from benchmarks.hde.bench import BY_SIZE, CODECS, Batch, Event, changes_of, run_bench
 from benchmarks.hde.blob_bench import run_blob_bench
 from benchmarks.hde.blobs import files_pair, made_pairs
+from benchmarks.hde.fleet import fleet_events
 from benchmarks.hde.patches import FIELDS_MAX, patches
 from benchmarks.hde.records import container_events, is_container, topic_events
 from benchmarks.hde.streams import DATA, ENTITY_COUNT, EVENT_COUNT, STREAM_NAMES, Plan, open_stream
+from benchmarks.state_rates.fleet import Shape
 from dwcp.cli.output import console, emit_json, json_option
 from dwcp.inputs.documents import EntityDocument, read_jsonl
 from schemas.changes import dump_document
@@ -34,6 +36,7 @@ def _batch(text: str) -> Batch:
 Examples:
   make bench-hde ARGS="--input documents.jsonl --json"
   make bench-hde ARGS="--stream synthetic-pod --events 20000 --batch 1 --batch 100"
+  make bench-hde ARGS="--fleet put --entities 200000 --codec keyed --codec zstd-1"
   make bench-hde ARGS="--blobs --repeats 5"
   make bench-hde ARGS="--stream vm --out vm.jsonl"
 """
@@ -50,6 +53,13 @@ Examples:
     "--out", type=click.Path(path_type=Path), help="Only write the input there, as JSONL."
 )
 @click.option("--patches", "fields", type=click.IntRange(1, FIELDS_MAX), help="Of so many fields.")
+@click.option(
+    "--fleet",
+    type=click.Choice([shape.value for shape in Shape]),
+    help="VMs of 890 bytes: each once, then --events changes at random.",
+)
+@click.option("--in-turn", is_flag=True, help="The VMs of --fleet report one after the other.")
+@click.option("--codec", "codecs", multiple=True, type=click.Choice(CODECS), help="Only these.")
 @click.option("--blobs", is_flag=True, help="Whole objects against an old copy, made from --seed.")
 @click.option("--old", help="A file: the old copy of --new.")
 @click.option("--new", help="A file: an object to encode against --old.")
@@ -64,7 +74,9 @@ Examples:
 )
 @click.option("--repeats", type=click.IntRange(1), default=1, help="Speeds are the median.")
 @click.option("--events", type=click.IntRange(1), help="At most.")
-@click.option("--entities", type=click.IntRange(1), default=ENTITY_COUNT, help="Of a stream.")
+@click.option(
+    "--entities", type=click.IntRange(1), default=ENTITY_COUNT, help="Of a stream or fleet."
+)
 @click.option("--seed", default=1, show_default=True)
 @click.option(
     "--data", type=click.Path(path_type=Path), envvar="DWCP_DATA", default=DATA, help="Test data."
@@ -73,11 +85,12 @@ Examples:
 def main(repeats: int, *, as_json: bool, **chosen: Any) -> None:
     """Encode an input with our encodings and their rivals, decode it, compare every byte."""
     old, new = chosen["old"], chosen["new"]
-    names = ("path", "stream", "topic", "fields", "old")
+    names = ("path", "stream", "topic", "fields", "fleet", "old")
     kinds = [chosen["blobs"] or None, *map(chosen.get, names)]
     if len([one for one in kinds if one is not None]) != 1 or (old is None) != (new is None):
         raise click.UsageError(
-            "give one of --input, --stream, --topic, --patches, --blobs, and --old with --new"
+            "give one of --input, --stream, --topic, --patches, --fleet, --blobs, "
+            "and --old with --new"
         )
     if chosen["key"] and not is_container(chosen["path"]):
         raise click.UsageError("--key needs an Avro container as --input")
@@ -89,8 +102,8 @@ def main(repeats: int, *, as_json: bool, **chosen: Any) -> None:
     elif chosen["out"] is not None:
         report = {"events": _write(chosen["out"], _documents(chosen))[0]}
     else:
-        report = run_bench(lambda: _changes(chosen), chosen["batches"], repeats)
-        report["input"] = chosen["path"] or chosen["stream"] or chosen["topic"]
+        report = run_bench(lambda: _changes(chosen), chosen["batches"], repeats, chosen["codecs"])
+        report["input"] = chosen["path"] or chosen["stream"] or chosen["topic"] or chosen["fleet"]
     if "rows" in report:
         wide = Console(stderr=True, highlight=False, width=max(console.width, _TABLE_WIDTH))
         wide.print(_table(report["rows"]))
@@ -122,6 +135,8 @@ def _changes(chosen: dict[str, Any]) -> Iterator[Event]:
         return itertools.islice(container_events(chosen["path"], chosen["key"]), chosen["events"])
     if chosen["fields"] is not None:
         return patches(chosen["fields"], _plan(chosen))
+    if chosen["fleet"] is not None:
+        return fleet_events(Shape(chosen["fleet"]), _plan(chosen), in_turn=chosen["in_turn"])
     return changes_of(_documents(chosen))
 
 

@@ -1,7 +1,7 @@
 """Runs one input through all codecs, compares every byte, and counts.
 
 A unit is the Avro `LinkBatch` that a sender would make of one record: a `StateBatch` of so many
-changes. Every codec gets the same bytes; only its own work is timed.
+changes. Every codec gets the same bytes; only its own CPU is counted.
 """
 
 import statistics
@@ -13,13 +13,14 @@ from typing import Any, Final
 import zstandard
 
 from connectors.log import LogRecord, RecordRange
+from dwcp.config.region import HdeConfig
 from dwcp.inputs.documents import EntityDocument
 from dwcp.machine import machine
 from schemas.changes import StateChange, dump_document
 from schemas.errors import BadUnitError, ConfigError
 from schemas.registry import encode_event
-from streams.replication import encode_batch
-from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
+from streams.state.records.replication import encode_batch
+from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings, NodeMemory
 
 LIBRARIES: Final = ("zstandard", "numpy", "fastavro", "xxhash")  # their versions matter
 _UNIT_BYTES_MAX: Final = 1 << 30
@@ -37,6 +38,18 @@ def flow(bandwidth_threshold: float) -> tuple[Turn, Turn]:
     return FlowEncoder(settings).encode, FlowDecoder(_UNIT_BYTES_MAX, settings).decode
 
 
+def keyed() -> tuple[Turn, Turn]:
+    """Return both ends of a flow between two nodes with default settings."""
+    sender, receiver = (FlowSettings(memory=NodeMemory(HdeConfig().memory_mib << 20)) for _ in "ab")
+    encoder, decoder = FlowEncoder(sender), FlowDecoder(_UNIT_BYTES_MAX, receiver)
+
+    def encode(raw: bytes) -> bytes:
+        encoder.granted_bytes = decoder.grant()
+        return encoder.encode(raw)
+
+    return encode, decoder.decode
+
+
 def kafka(level: int) -> tuple[Turn, Turn]:
     """Return zstd of each batch alone, as Kafka's producers compress them."""
     packer = zstandard.ZstdCompressor(level=level)
@@ -45,6 +58,7 @@ def kafka(level: int) -> tuple[Turn, Turn]:
 
 CODECS: Final[dict[str, Callable[[], tuple[Turn, Turn]]]] = {
     "window": lambda: flow(1.0),
+    "keyed": keyed,
     "delta": lambda: flow(0.0),
     "zstd-1": lambda: kafka(1),
     "zstd-3": lambda: kafka(3),
@@ -72,11 +86,11 @@ class Tally:
         Raises:
             BadUnitError: It did not come back as it was.
         """
-        began = time.perf_counter()
+        began = time.thread_time()
         unit = self.encode(raw)
-        encoded = time.perf_counter()
+        encoded = time.thread_time()
         back = self.decode(unit)
-        ended = time.perf_counter()
+        ended = time.thread_time()
         if back != raw:
             raise BadUnitError("a codec gave other bytes back than it was given")
         self.events += events
@@ -90,7 +104,10 @@ class Tally:
 
 
 def run_bench(
-    read: Callable[[], Iterable[Event]], batches: Sequence[Batch], repeats: int = 1
+    read: Callable[[], Iterable[Event]],
+    batches: Sequence[Batch],
+    repeats: int = 1,
+    codecs: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Measure one input.
 
@@ -98,11 +115,12 @@ def run_bench(
         read: Returns its changes; called `repeats` times.
         batches: Changes of a unit.
         repeats: Passes; sizes are equal in all, speeds are their median.
+        codecs: Names in `CODECS`; all if there is none.
 
     Raises:
         ConfigError: There is not a single event.
     """
-    passes = [_pass(read(), batches) for _ in range(repeats)]
+    passes = [_pass(read(), batches, codecs or [*CODECS]) for _ in range(repeats)]
     if not next(iter(passes[0].values())).events:
         raise ConfigError("input", "", "it holds no event: give at least one")
     rows = [_row(level, batch, [one[level, batch] for one in passes]) for level, batch in passes[0]]
@@ -143,9 +161,11 @@ class _Batcher:
         self.events, self.size_bytes, self.firsts = [], 0, 0
 
 
-def _pass(events: Iterable[Event], batches: Sequence[Batch]) -> dict[tuple[str, Batch], Tally]:
+def _pass(
+    events: Iterable[Event], batches: Sequence[Batch], codecs: Sequence[str]
+) -> dict[tuple[str, Batch], Tally]:
     batchers = [
-        _Batcher(batch, {level: Tally(*make()) for level, make in CODECS.items()})
+        _Batcher(batch, {level: Tally(*CODECS[level]()) for level in codecs})
         for batch in dict.fromkeys(batches)
     ]
     seen: set[str | bytes | None] = set()

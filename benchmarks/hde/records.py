@@ -31,7 +31,7 @@ def container_events(path: str, key_field: str | None) -> Iterator[Event]:
     """
     for content, value in _read_container(path):
         key = None if key_field is None else _key_of(content, key_field)
-        yield from _events_of(LogRecord(0, 0, key, value, ()))
+        yield from events_of(LogRecord(0, 0, key, value, ()))
 
 
 async def topic_events(bootstrap: str, topic: str, count_max: int) -> list[Event]:
@@ -42,7 +42,7 @@ async def topic_events(bootstrap: str, topic: str, count_max: int) -> list[Event
         records: Any = records_until(log, topic, starts, ends)
         async with contextlib.aclosing(records):
             async for _, record in records:
-                events += _events_of(record)
+                events += events_of(record)
                 if len(events) >= count_max:
                     break
     return events[:count_max]
@@ -68,7 +68,8 @@ def _key_of(content: Any, field: str) -> bytes | None:
     return content if content is None or isinstance(content, bytes) else str(content).encode()
 
 
-def _events_of(record: LogRecord) -> list[Any]:
+def events_of(record: LogRecord) -> list[Any]:
+    """Return the changes in a record of ours; any other record as it is."""
     try:
         name, content = decode_event(record.value or b"")
     except EventError:

@@ -36,6 +36,14 @@ type Change struct {
 	Concurrent map[string]any   `json:"concurrent,omitempty"`
 }
 
+// checkID refuses what a URL would turn into the id of another entity.
+func checkID(id string) error {
+	if !utf8.ValidString(id) {
+		return fmt.Errorf("dwcp: id = %.200q: give UTF-8", id)
+	}
+	return nil
+}
+
 func (c Change) check() error {
 	if c.Entity == "" || len(c.Entity) > maxEntityBytes || !utf8.ValidString(c.Entity) {
 		return fmt.Errorf("dwcp: Entity = %.200q: give 1 to %d bytes of UTF-8", c.Entity, maxEntityBytes)

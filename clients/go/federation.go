@@ -67,6 +67,9 @@ func (c *Client) Connect(ctx context.Context, region string, addresses ...string
 // Sync waits until the regions, or all if none is named, have the newest write of an entity.
 // After wait, at most 50 seconds, it fails with NotYet.
 func (c *Client) Sync(ctx context.Context, id string, wait time.Duration, regions ...string) error {
+	if err := checkID(id); err != nil {
+		return err
+	}
 	query := url.Values{"regions": {strings.Join(regions, ",")}, "wait_s": {fmt.Sprint(wait.Seconds())}}
 	_, err := call[object](ctx, c, "/federation/sync/"+url.PathEscape(id)+"?"+query.Encode(), nil)
 	return err

@@ -7,16 +7,24 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 const (
 	keysTopic = "dwcp.keys"
 	destroyed = "destroyed"
+
+	checkInterval = 5 * time.Second
+	// Before Kafka 2.8 nothing shows that a topic was recreated.
+	rereadWithoutIDs = time.Minute
 )
 
 // ErrNoKey means that the subject was erased, or that its key has not been read yet.
@@ -36,12 +44,17 @@ type activeKey struct {
 
 // keyring follows the key topics of all regions. It encrypts only with keys that it made itself:
 // the destruction of an older key might be further on in a topic than it has read.
+//
+// When a topic is truncated or recreated, a new client reads all again. Known keys and erasures stay.
 type keyring struct {
-	kafka      *kgo.Client
+	connect    func() (*kgo.Client, error)
 	masterFile string
 	rotate     time.Duration
 
 	mutex   sync.Mutex
+	kafka   *kgo.Client
+	closed  bool
+	stored  map[string]bool      // ids of the keys that this client has read
 	active  map[string]activeKey // by subject hash
 	wrapped map[string]string    // by key id; may be `destroyed`
 	changed chan struct{}        // closed and replaced after each fetch
@@ -54,23 +67,108 @@ func subjectHash(entity string) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// follow runs until the Kafka client is closed.
+// follow runs until close is called.
 func (r *keyring) follow() {
-	for closed := false; !closed; {
-		fetches := r.kafka.PollFetches(context.Background())
-		r.mutex.Lock()
-		fetches.EachRecord(func(record *kgo.Record) {
-			if id := string(record.Key); record.Value == nil {
-				r.wrapped[id] = destroyed
-			} else if r.wrapped[id] != destroyed {
-				r.wrapped[id] = string(record.Value)
-			}
+	ids := map[string][16]byte{keysTopic: {}}
+	for client := r.kafka; client != nil; client = r.replace(client) {
+		ctx, cancel := context.WithCancel(context.Background())
+		var watcher sync.WaitGroup
+		updateIDs(ctx, client, ids)
+		watcher.Go(func() {
+			awaitRecreation(ctx, client, ids)
+			cancel()
 		})
-		closed, r.failure = fetches.IsClientClosed(), fetches.Err()
-		close(r.changed)
-		r.changed = make(chan struct{})
-		r.mutex.Unlock()
+		for ctx.Err() == nil && r.take(client.PollFetches(ctx)) {
+		}
+		cancel()
+		watcher.Wait()
 	}
+}
+
+// take learns what was fetched, and reports whether the client can continue.
+func (r *keyring) take(fetches kgo.Fetches) bool {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	fetches.EachRecord(func(record *kgo.Record) {
+		if id := string(record.Key); record.Value == nil {
+			r.wrapped[id] = destroyed
+		} else if r.wrapped[id] != destroyed {
+			r.wrapped[id], r.stored[id] = string(record.Value), true
+		}
+	})
+	r.failure = fetches.Err()
+	close(r.changed)
+	r.changed = make(chan struct{})
+	return !r.closed && !slices.ContainsFunc(fetches.Errors(), func(e kgo.FetchError) bool {
+		var loss *kgo.ErrDataLoss
+		return errors.As(e.Err, &loss) || errors.Is(e.Err, kerr.OffsetOutOfRange) || errors.Is(e.Err, kerr.UnknownTopicID)
+	})
+}
+
+// awaitRecreation returns when a topic may no longer be the one that the client began to read.
+func awaitRecreation(ctx context.Context, client *kgo.Client, ids map[string][16]byte) {
+	for began := time.Now(); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(checkInterval):
+		}
+		if updateIDs(ctx, client, ids) || ids[keysTopic] == [16]byte{} && time.Since(began) > rereadWithoutIDs {
+			return
+		}
+	}
+}
+
+// updateIDs looks up all topics that were ever read, and reports whether one has a new id.
+func updateIDs(ctx context.Context, client *kgo.Client, ids map[string][16]byte) (changed bool) {
+	names := slices.AppendSeq(client.GetConsumeTopics(), maps.Keys(ids))
+	slices.Sort(names)
+	request := kmsg.NewPtrMetadataRequest()
+	for _, name := range slices.Compact(names) {
+		request.Topics = append(request.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+	}
+	response, err := request.RequestWith(ctx, client)
+	if err != nil {
+		return false
+	}
+	for _, topic := range response.Topics {
+		if topic.Topic != nil && (topic.ErrorCode == 0 || topic.ErrorCode == kerr.UnknownTopicOrPartition.Code) {
+			before, known := ids[*topic.Topic]
+			changed = changed || known && before != topic.TopicID
+			ids[*topic.Topic] = topic.TopicID
+		}
+	}
+	return changed
+}
+
+// replace returns a client that reads from the start, or nil if the keyring is closed.
+func (r *keyring) replace(old *kgo.Client) *kgo.Client {
+	defer old.Close()
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	clear(r.stored)
+	if !r.closed {
+		if client, err := r.connect(); err == nil { // it fails only for options, which have worked
+			r.kafka = client
+			return client
+		}
+	}
+	r.closed, r.failure = true, kgo.ErrClientClosed
+	close(r.changed)
+	return nil
+}
+
+func (r *keyring) client() *kgo.Client {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return r.kafka
+}
+
+func (r *keyring) close() {
+	r.mutex.Lock()
+	r.closed = true
+	r.mutex.Unlock()
+	r.client().Close()
 }
 
 // keyFor returns a durable key of an entity's subject.
@@ -78,7 +176,7 @@ func (r *keyring) keyFor(ctx context.Context, entity string) (key, error) {
 	subject := subjectHash(entity)
 	r.mutex.Lock()
 	current, ok := r.active[subject]
-	ok = ok && r.wrapped[current.id] != destroyed && time.Since(current.created) < r.rotate
+	ok = ok && r.stored[current.id] && r.wrapped[current.id] != destroyed && time.Since(current.created) < r.rotate
 	r.mutex.Unlock()
 	if ok {
 		return current.key, nil
@@ -101,7 +199,11 @@ func (r *keyring) create(ctx context.Context, subject string) (key, error) {
 	id, secret := hex.EncodeToString(randomBytes(8)), randomBytes(keyBytes)
 	content, _ := json.Marshal(storedKey{subject, secret, float64(time.Now().UnixMilli()) / 1000})
 	record := &kgo.Record{Topic: keysTopic, Key: []byte(id), Value: []byte(masters[0].encrypt(content))}
-	if err := r.kafka.ProduceSync(ctx, record).FirstErr(); err != nil {
+	client := r.client()
+	if err := client.ProduceSync(ctx, record).FirstErr(); err != nil {
+		if client != r.client() {
+			return r.create(ctx, subject)
+		}
 		return key{}, err
 	}
 	// Reading it back proves that we would also hear of its destruction.

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 var (
@@ -43,6 +45,18 @@ func sorted(document json.RawMessage) string {
 	var value any
 	json.Unmarshal(document, &value)
 	return string(must(marshal(value)))
+}
+
+func TestIdsArriveUnchanged(t *testing.T) {
+	ctx := t.Context()
+	for _, id := range []string{".", "..", "a/../b", "a//b", "/a", "a\n", "a%2Fb", "a?b#c", "\x00"} {
+		token := must(east.Write(ctx, Change{Entity: id, Document: object{"n": 1}}, ""))
+		equal(t, must(west.Get(ctx, id, ReadOptions{Token: token})).ID, id)
+		must(east.Write(ctx, Change{Entity: id, Delete: true}, token))
+	}
+	if _, err := east.Get(ctx, "\xff", ReadOptions{}); err == nil || Reason(err) != "" {
+		t.Errorf("an id that is no UTF-8 was sent: %v", err)
+	}
 }
 
 func TestWritesAreWatchedAndReadInAnotherRegion(t *testing.T) {
@@ -110,6 +124,35 @@ func TestEncryptionFollowsAnErasure(t *testing.T) {
 	})
 	must(p.Send(ctx, Change{Entity: id, Document: object{"name": "Bo"}}))
 	eventually(t, "a write under a new key", shows(`{"name":"Bo"}`))
+}
+
+func TestAnErasureArrivesAfterTheKeysTopicWasRecreated(t *testing.T) {
+	ctx, here, there := t.Context(), newProducer(t, "EAST_KAFKA"), newProducer(t, "WEST_KAFKA")
+	erased := must(here.Encrypt(ctx, "patients/erased", []byte("a")))
+	kept := must(here.Encrypt(ctx, "patients/kept", []byte("b")))
+	must(there.Decrypt(ctx, "patients/kept", kept))
+
+	deletion := kmsg.NewPtrDeleteTopicsRequest()
+	deletion.TopicNames = []string{keysTopic}
+	deletion.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: new(keysTopic)}}
+	equal(t, must(deletion.RequestWith(ctx, here.kafka)).Topics[0].ErrorCode, 0)
+	advisesRewrap := func() bool {
+		return strings.Contains(fmt.Sprint(must(call[object](ctx, east, "/status", nil))["modules"]), "dwcp keys rewrap")
+	}
+	eventually(t, "degraded health", advisesRewrap)
+	must(call[object](ctx, east, "/keys/rewrap", object{}))
+	equal(t, advisesRewrap(), false)
+	must(call[object](ctx, east, "/keys/destroy", object{"subject": "patients/erased"}))
+
+	for _, p := range []*Producer{here, there, newProducer(t, "EAST_KAFKA")} {
+		eventually(t, "the erasure", func() bool {
+			_, err := p.Decrypt(ctx, "patients/erased", erased)
+			return errors.Is(err, ErrNoKey)
+		})
+		equal(t, string(must(p.Decrypt(ctx, "patients/kept", kept))), "b")
+	}
+	later := must(here.Encrypt(ctx, "patients/later", []byte("c")))
+	equal(t, string(must(there.Decrypt(ctx, "patients/later", later))), "c")
 }
 
 // A new method of Client fails this test until a live test calls it, under the two tokens.

@@ -3,6 +3,7 @@ package dwcp
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -18,6 +19,7 @@ import (
 const (
 	stateTopic   = "dwcp.state"
 	regionTopic  = "dwcp.region"
+	countKey     = "dwcp:partitions"
 	startTimeout = 30 * time.Second
 )
 
@@ -48,24 +50,30 @@ func NewProducer(ctx context.Context, config ProducerConfig) (*Producer, error) 
 	if err := config.check(); err != nil {
 		return nil, err
 	}
-	region, err := config.readRegion(ctx)
+	region, count, err := config.readRegion(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("dwcp: reading %s at %v; has a node run there? %w", regionTopic, config.Brokers, err)
 	}
 	p := &Producer{config: config, region: region}
-	if p.kafka, err = config.connect(); err != nil {
+	if p.kafka, err = config.connect(kgo.RecordPartitioner(statePartitioner(count))); err != nil {
 		return nil, err
 	}
 	if config.MasterKeyFile == "" {
 		return p, nil
 	}
-	keysClient, err := config.connect(kgo.ConsumeRegex(), kgo.ConsumeTopics(`^([a-z0-9-]+\.)?dwcp\.keys$`), kgo.ProducerLinger(0))
+	connect := func() (*kgo.Client, error) {
+		return config.connect(kgo.ConsumeRegex(), kgo.ConsumeTopics(`^([a-z0-9-]+\.)?dwcp\.keys$`), kgo.ProducerLinger(0),
+			kgo.ConsumeStartOffset(kgo.NewOffset().AtStart()), kgo.ConsumeResetOffset(kgo.NoResetOffset()))
+	}
+	keysClient, err := connect()
 	if err != nil {
 		p.Close()
 		return nil, err
 	}
 	p.keys = &keyring{
 		kafka:      keysClient,
+		connect:    connect,
+		stored:     map[string]bool{},
 		masterFile: config.MasterKeyFile,
 		rotate:     cmp.Or(config.RotateAfter, 24*time.Hour),
 		active:     map[string]activeKey{},
@@ -105,26 +113,45 @@ func (c ProducerConfig) connect(more ...kgo.Opt) (*kgo.Client, error) {
 	return kgo.NewClient(slices.Concat(defaults, c.Kafka, required, more)...)
 }
 
-func (c ProducerConfig) readRegion(ctx context.Context) (string, error) {
+// statePartitioner hashes over the nodes' state.partition_count, because somebody may have added
+// partitions to the topic. With a count of 0 it uses them all.
+func statePartitioner(count int) kgo.Partitioner {
+	return kgo.BasicConsistentPartitioner(func(topic string) func(*kgo.Record, int) int {
+		murmur2 := kgo.StickyKeyPartitioner(nil).ForTopic(topic)
+		return func(record *kgo.Record, n int) int { return murmur2.Partition(record, min(n, cmp.Or(count, n))) }
+	})
+}
+
+// readRegion returns the region and its state.partition_count, which is 0 if its release records none.
+func (c ProducerConfig) readRegion(ctx context.Context) (string, int, error) {
 	client, err := c.connect(kgo.ConsumeTopics(regionTopic), kgo.FetchMaxWait(100*time.Millisecond))
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	if err := client.Ping(ctx); err != nil {
-		return "", err
+		return "", 0, err
 	}
-	for {
-		fetches := client.PollRecords(ctx, 1)
-		if records := fetches.Records(); len(records) > 0 {
-			return string(records[0].Key), nil
+	var region string
+	var partitions struct{ Count int }
+	for isRead := false; !isRead; {
+		fetches := client.PollFetches(ctx)
+		if err = fetches.Err(); err != nil {
+			return "", 0, err
 		}
-		if err := fetches.Err(); err != nil {
-			return "", err
-		}
+		fetches.EachPartition(func(p kgo.FetchTopicPartition) {
+			for _, record := range p.Records {
+				region = cmp.Or(region, string(record.Key))
+				if string(record.Key) == countKey && record.Value != nil {
+					err = json.Unmarshal(record.Value, &partitions)
+				}
+				isRead = record.Offset+1 >= p.HighWatermark
+			}
+		})
 	}
+	return region, partitions.Count, err
 }
 
 // Region returns the region that the Kafka cluster belongs to.
@@ -200,7 +227,7 @@ func (p *Producer) Decrypt(ctx context.Context, subject, text string) ([]byte, e
 func (p *Producer) Close() {
 	p.kafka.Close()
 	if p.keys != nil {
-		p.keys.kafka.Close()
+		p.keys.close()
 	}
 }
 

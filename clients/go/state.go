@@ -44,6 +44,9 @@ type ReadOptions struct {
 
 // Get reads an entity. If there is none, the error's [Reason] is NotFound.
 func (c *Client) Get(ctx context.Context, id string, options ReadOptions) (Entity, error) {
+	if err := checkID(id); err != nil {
+		return Entity{}, err
+	}
 	query := url.Values{}
 	if options.Token != "" {
 		query.Set("token", string(options.Token))

@@ -98,3 +98,11 @@ func TestInvalidChangesAreRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestAddedPartitionsAreNotUsed(t *testing.T) {
+	for _, c := range readVectors(t).Changes {
+		record := &kgo.Record{Key: []byte(c.Change.Entity)}
+		equal(t, statePartitioner(12).ForTopic(stateTopic).Partition(record, 17), c.Partition)
+		equal(t, statePartitioner(0).ForTopic(stateTopic).Partition(record, 12), c.Partition)
+	}
+}

@@ -31,14 +31,14 @@ from aiokafka.protocol.produce import ProduceRequest
 from aiokafka.protocol.transaction import InitProducerIdRequest
 from aiokafka.util import wait_for
 
-from connectors.kafka.capabilities import Capabilities, Versions, lack_text
-from connectors.kafka.credentials import RotatingContext, RotatingPassword
-from connectors.kafka.error_codes import error_class
-from connectors.kafka.frames import FrameReceiver
-from connectors.kafka.kerberos import KerberosExchange, KerberosLogin
-from connectors.kafka.protocol import Produce
-from connectors.kafka.tokens import OAuthExchange, Tokens
-from connectors.kafka.versioned import Prepared
+from connectors.kafka.auth.credentials import RotatingContext, RotatingPassword
+from connectors.kafka.auth.kerberos import KerberosExchange, KerberosLogin
+from connectors.kafka.auth.tokens import OAuthExchange, Tokens
+from connectors.kafka.protocol.capabilities import Capabilities, Versions, lack_text
+from connectors.kafka.protocol.error_codes import error_class
+from connectors.kafka.protocol.frames import FrameReceiver
+from connectors.kafka.protocol.requests import Produce
+from connectors.kafka.protocol.versioned import Prepared
 
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it

@@ -10,13 +10,13 @@ from aiokafka import errors
 from aiokafka.conn import collect_hosts
 
 from connectors.errors import for_partition
-from connectors.kafka.capabilities import Capabilities, Versions
 from connectors.kafka.coalescer import Coalescer
 from connectors.kafka.connections import FAILURES, Address, Connections, Lane, shared_task
-from connectors.kafka.error_codes import broker_error, raise_for
 from connectors.kafka.errors import is_transient, log_error
-from connectors.kafka.group_requests import FindCoordinator
-from connectors.kafka.topic_ids import TopicQuestion
+from connectors.kafka.protocol.capabilities import Capabilities, Versions
+from connectors.kafka.protocol.error_codes import broker_error, raise_for
+from connectors.kafka.protocol.group_requests import FindCoordinator
+from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import TopicPartition
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, NoLeaderError, UnknownPartitionError

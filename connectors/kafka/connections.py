@@ -15,8 +15,8 @@ import aiokafka
 from aiokafka import errors
 from aiokafka.conn import CloseReason
 
-from connectors.kafka.capabilities import Capabilities
 from connectors.kafka.clients import Connection, open_connection, unsupported
+from connectors.kafka.protocol.capabilities import Capabilities
 
 IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
 FAILURES: Final = (errors.KafkaError, OSError)  # all that sending raises

@@ -9,7 +9,7 @@ from typing import Final
 from aiokafka import errors
 
 from connectors.errors import for_partition
-from connectors.kafka.error_codes import error_name, explain
+from connectors.kafka.protocol.error_codes import error_name, explain
 from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import (
     DwcpError,

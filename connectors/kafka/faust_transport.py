@@ -8,60 +8,60 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from aiokafka import errors
+from aiokafka.consumer.fetcher import PartitionRecords
+from aiokafka.record.control_record import ABORT_MARKER, ControlRecord
 from faust.transport.drivers import aiokafka as driver
 
 from connectors.kafka import clients
 from connectors.kafka.clients import using
-from connectors.kafka.error_codes import CORRECTED
+from connectors.kafka.faust_consumer import Consumer
+from connectors.kafka.log import REQUEST_TIMEOUT_MS
+from connectors.kafka.protocol.error_codes import CORRECTED
 
-_CLIENTS: Final = SimpleNamespace(
-    AIOKafkaConsumer=clients.Consumer, AIOKafkaProducer=clients.Producer
-)
-_Thread: Final = driver.AIOKafkaConsumerThread
-
-
-class ConsumerThread(_Thread):  # type: ignore[misc,valid-type] # faust is untyped
-    """Runs our consumer."""
-
-    _create_worker_consumer = using(_Thread._create_worker_consumer, aiokafka=_CLIENTS)  # noqa: SLF001
-    _create_client_consumer = using(_Thread._create_client_consumer, aiokafka=_CLIENTS)  # noqa: SLF001
-
-    def _create_consumer(self, loop: Any) -> Any:
-        consumer = super()._create_consumer(loop)
-        consumer._isolation_level = "read_committed"  # noqa: SLF001 - Faust has no setting
-        return consumer
+_CLIENTS: Final = SimpleNamespace(AIOKafkaProducer=clients.Producer)
 
 
-class Consumer(driver.Consumer):  # type: ignore[misc] # faust is untyped
-    """Faust's consumer, with a thread of the class `Thread`."""
-
-    Thread = ConsumerThread
-
-    def _new_consumer_thread(self) -> Any:
-        return self.Thread(self, loop=self.loop, beacon=self.beacon)
+def _is_abort_marker(_records: PartitionRecords, batch: Any) -> bool:
+    """Compaction can leave a control batch without its record, on which aiokafka raises."""
+    marker = next(batch, None)
+    return marker is not None and bool(ControlRecord.parse(marker.key) == ABORT_MARKER)
 
 
 class _ThreadedProducer(driver.ThreadedProducer):  # type: ignore[misc] # faust is untyped
     _new_producer = using(driver.ThreadedProducer._new_producer, aiokafka=_CLIENTS)  # noqa: SLF001
 
 
-class _Producer(driver.Producer):  # type: ignore[misc] # faust is untyped
+class Producer(driver.Producer):  # type: ignore[misc] # faust is untyped
+    """Faust's producer on our client."""
+
     _producer_type = clients.Producer
 
     def create_threaded_producer(self) -> Any:
+        """Return the producer of `producer_threaded`."""
         return _ThreadedProducer(default_producer=self, app=self.app)
 
 
 class Transport(driver.Transport):  # type: ignore[misc] # faust is untyped
-    """Building one adds today's error codes to aiokafka's table, for the whole process.
+    """Building one teaches aiokafka today's error codes and empty markers, in the whole process.
 
     aiokafka's consumer looks codes up in too many places for a subclass, and takes one that it
     does not know for a fatal error.
     """
 
     Consumer = Consumer
-    Producer = _Producer
+    Producer = Producer
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         errors.kafka_errors.update(CORRECTED)
+        PartitionRecords._contains_abort_marker = _is_abort_marker  # noqa: SLF001 - no hook
+
+
+def client_settings(conf: Any, brokers: Any = None) -> dict[str, Any]:
+    """Return aiokafka's settings for the brokers and the login of an app."""
+    return {
+        "bootstrap_servers": driver.server_list(brokers or conf.broker, Transport.default_port),
+        "client_id": conf.broker_client_id,
+        "request_timeout_ms": REQUEST_TIMEOUT_MS,
+        **driver.credentials_to_aiokafka_auth(conf.broker_credentials, conf.ssl_context),
+    }

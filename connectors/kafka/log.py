@@ -10,6 +10,7 @@ unknown and its producer is given up, so that nothing of it is sent later.
 import asyncio
 import contextlib
 import math
+import time
 import weakref
 from collections.abc import (
     AsyncGenerator,
@@ -18,7 +19,6 @@ from collections.abc import (
     Callable,
     Collection,
     Iterable,
-    Iterator,
     Mapping,
     Sequence,
 )
@@ -28,35 +28,48 @@ from aiokafka import TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
 
 from connectors.acls import Acl, Authorizer
-from connectors.decompression import OPEN_BYTES
-from connectors.kafka import offsets as leaders
-from connectors.kafka import topics as admin
-from connectors.kafka.access import Access, missing_access, named
-from connectors.kafka.acls import change_acls, change_topic_acls, describe_authorizer, topic_acls
-from connectors.kafka.batch_reader import KafkaBatchReader, ReaderOptions
-from connectors.kafka.batches import BATCH_BYTES, batch_bytes, check_size, make_batches, offsets_of
-from connectors.kafka.clients import FETCH_WAIT_MS, Producer, require_versions
-from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
-from connectors.kafka.errors import is_refusal, mapped, our_error
-from connectors.kafka.groups import KafkaGroups
-from connectors.kafka.idempotence import IdempotentProducer
-from connectors.kafka.lost_markers import producer_at, restore_commit
-from connectors.kafka.partitions import UNTOLD_BYTES
-from connectors.kafka.producers import codec_id_of, start_producer, stop_producer
-from connectors.kafka.quotas import quotas, set_quota
-from connectors.kafka.receipts import written_keys
-from connectors.kafka.topic_ids import TopicQuestion
-from connectors.kafka.topic_settings import (
+from connectors.batches.opening import opened
+from connectors.kafka.admin import topics as admin
+from connectors.kafka.admin.access import Access, missing_access, named
+from connectors.kafka.admin.acls import (
+    change_acls,
+    change_topic_acls,
+    describe_authorizer,
+    topic_acls,
+)
+from connectors.kafka.admin.groups import KafkaGroups
+from connectors.kafka.admin.quotas import quotas, set_quota
+from connectors.kafka.admin.topic_settings import (
     alter_settings,
     describe_settings,
     replace_settings,
     topic_error,
 )
-from connectors.kafka.transactions import Transactions
-from connectors.kafka.writer import KafkaWriter, SizeLimit
+from connectors.kafka.clients import FETCH_WAIT_MS, Producer, require_versions
+from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
+from connectors.kafka.consumer import offsets as leaders
+from connectors.kafka.consumer.batch_reader import KafkaBatchReader, ReaderOptions
+from connectors.kafka.errors import is_refusal, mapped, our_error
+from connectors.kafka.producer.batches import (
+    BATCH_BYTES,
+    BuiltBatch,
+    batch_bytes,
+    batch_sizes,
+    build_batches,
+    check_size,
+    offsets_of,
+)
+from connectors.kafka.producer.idempotence import IdempotentProducer
+from connectors.kafka.producer.lost_markers import producer_at, repeat_last_markers, restore_commit
+from connectors.kafka.producer.partitions import UNTOLD_BYTES
+from connectors.kafka.producer.producers import codec_id_of, start_producer, stop_producer
+from connectors.kafka.producer.receipts import written_keys
+from connectors.kafka.producer.transactions import Transactions
+from connectors.kafka.producer.writer import KafkaWriter, SizeLimit
+from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import (
+    Appended,
     EpochOffset,
-    FetchedBatches,
     LogRecord,
     NewRecord,
     PartitionOffsets,
@@ -67,9 +80,7 @@ from connectors.log import (
     TopicInfo,
     TopicSpec,
     TransactionalProducer,
-    plain_headers,
 )
-from connectors.record_batch import read_header, read_records
 from connectors.records import group_ranges
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
@@ -78,7 +89,6 @@ REQUEST_TIMEOUT_MS: Final = 10_000  # aiokafka's 40 s would make every fault las
 APPEND_TIMEOUT_S: Final = 60.0
 # A killed owner's open transaction holds readers back for this long if nobody takes its place.
 TRANSACTION_TIMEOUT_MS: Final = 10_000
-_RECORD_OVERHEAD_BYTES: Final = 150  # what even an empty record takes in memory
 
 
 class KafkaLog:
@@ -134,6 +144,11 @@ class KafkaLog:
         """Say which of the mirror's guarantees are weaker on this cluster, as far as is known."""
         return self._cluster.limits(is_target=is_target)
 
+    async def may_read(self, topic: str) -> bool:
+        """Tell whether our login has the permission to read a topic; raises LogError."""
+        with mapped("ask what we may do"):
+            return not await missing_access(self._cluster, [Access("topic", topic, ("READ",))])
+
     async def require_access(self, wanted: Sequence[Access]) -> None:
         """Check that the cluster lets us in and do what is wanted; topics may be missing yet.
 
@@ -149,28 +164,61 @@ class KafkaLog:
                     f"Kafka does not allow us {named(missing)}: `dwcp kafka acls` lists all we need"
                 )
 
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> Appended:
         """See `Log`."""
         place = TopicPartition(topic, partition)
         if not records:
-            return []
+            return Appended()
         await self._say_so()
         producer = await self._started_producer()
-        limit = await self._check_size(topic, max(map(batch_bytes, records)))
+        sizes = batch_sizes(records)
+        limit = await self._check_size(topic, max(sizes))
         with mapped(f"append to {topic}/{partition}"):
             _check_places([place], await producer.partitions_for(topic))
-        return await self._send(
-            producer, place, make_batches(producer, records, min(BATCH_BYTES, limit))
-        )
+        batches = build_batches(records, sizes, min(BATCH_BYTES, limit), codec_id_of(self._client))
+        return await self._send(producer, place, [*map(BuiltBatch, batches)])
+
+    async def check_size(self, topic: str, record: NewRecord) -> None:
+        """See `Log`."""
+        await self._check_size(topic, batch_bytes(record))
 
     async def open_writer(self, name: str, *spare_names: str) -> KafkaWriter:
         """See `Log`; names are transactional ids."""
+        return await self._open_writer([name, *spare_names])
+
+    async def open_writer_of(
+        self, name: str, partitions: Collection[tuple[str, int]]
+    ) -> KafkaWriter:
+        """See `Log`."""
+        await self.restore_markers(name, partitions)
+        writer = await self._open_writer([name], partitions)
+        writer.watch_markers(partitions)
+        return writer
+
+    async def restore_markers(
+        self, name: str, partitions: Collection[tuple[str, int]], group: str = ""
+    ) -> None:
+        """Call `repeat_last_markers` for a group, and for the partitions that are held back."""
+        producer = Transactions(Cluster(self._client), self._transaction_timeout_ms)
+        with mapped(f"restore the markers of {name}"):
+            try:
+                async with asyncio.timeout(2 * self._cluster.timeout_s):
+                    if (held := await leaders.held_back(self._cluster, partitions)) or group:
+                        await repeat_last_markers(producer, name, held, group)
+            finally:
+                await producer.close()
+
+    async def _open_writer(
+        self, names: Sequence[str], together: Collection[tuple[str, int]] = ()
+    ) -> KafkaWriter:
+        name = names[0]
         await self._say_so()
         producer = Transactions(Cluster(self._client), self._transaction_timeout_ms)
+        producer.together = together
         with mapped(f"take {name}"):
             try:
                 async with asyncio.timeout(2 * self._client["request_timeout_ms"] / 1_000):
-                    await producer.start([name, *spare_names])
+                    await producer.start(names)
             except TimeoutError as error:
                 await producer.close()
                 remedy = "has it as many brokers as transaction.state.log.replication.factor says?"
@@ -241,7 +289,7 @@ class KafkaLog:
                 reader.follow(topic, partition, offset)
             while True:
                 results = await reader.read()
-                for ranges in _opened(results):
+                for ranges in opened(results):
                     for group in group_ranges(ranges, bytes_max):
                         yield group
                 for result in results:
@@ -349,7 +397,7 @@ class KafkaLog:
     async def set_quota(
         self, kind: str, name: str | None, rates: Mapping[str, float | None]
     ) -> None:
-        """Set what a client may write and read; see `connectors.kafka.quotas`."""
+        """Set what a client may write and read; see `connectors.kafka.admin.quotas`."""
         await self._say_so()
         with mapped("set a quota"):
             await set_quota(self._cluster, kind, name, rates)
@@ -419,7 +467,7 @@ class KafkaLog:
 
     async def _send(
         self, producer: Producer, place: TopicPartition, batches: Sequence[BatchBuilder]
-    ) -> list[int]:
+    ) -> Appended:
         written: list[Any] = []
         sent: asyncio.Future[Any] | None = None
         try:
@@ -435,16 +483,20 @@ class KafkaLog:
             is_definite = not written and (sent is None or is_refusal(error))
             doing = f"append to {place.topic}/{place.partition}"
             raise our_error(doing, error, is_definite=is_definite) from error
-        return offsets_of(place, batches, [each.offset for each in written])
+        offsets = offsets_of(place, batches, [each.offset for each in written])
+        time_ms = written[-1].timestamp or -1  # told only with LogAppendTime
+        return Appended(offsets, time_ms if time_ms > 0 else time.time_ns() // 1_000_000)
 
     async def _offsets(
         self, topic: str, time_ms: int, partitions: Collection[int] | None
     ) -> dict[int, int]:
         with mapped(f"ask {topic} for offsets"):
-            known = await self._partitions(topic, partitions or ())
-            return await leaders.list_offsets(
-                self._cluster, topic, dict.fromkeys(partitions or known, time_ms)
-            )
+            cluster = self._cluster
+            _, leaderless = cluster.by_leader((topic, p) for p in partitions or ())
+            if leaderless or not partitions or not cluster.is_fresh(topic):
+                known = await self._partitions(topic, partitions or ())
+                partitions = partitions or known
+            return await leaders.list_offsets(cluster, topic, dict.fromkeys(partitions, time_ms))
 
     async def _partitions(self, topic: str, required: Iterable[int]) -> Collection[int]:
         """Return a topic's partitions; a broker gets a while to hear of a new topic."""
@@ -496,26 +548,3 @@ def _check_places(places: Iterable[TopicPartition], partitions: Iterable[int]) -
     for place in places:
         if place.partition not in known:
             raise LogUnavailableError(f"there is no {place.topic}/{place.partition}")
-
-
-def _opened(results: Iterable[FetchedBatches]) -> Iterator[list[RecordRange]]:
-    """Decompress a fetch in portions of `OPEN_BYTES` and one more batch."""
-    ranges: list[RecordRange] = []
-    size = 0
-    for fetched in results:
-        start = end = fetched.from_offset
-        records: list[LogRecord] = []
-        for batch in fetched.batches:
-            if size >= OPEN_BYTES:
-                yield [*ranges, RecordRange(fetched.partition, start, end, records)]
-                ranges, records, start, size = [], [], end, 0
-            opened = [
-                LogRecord(offset, time_ms, key, value, plain_headers(headers))
-                for offset, time_ms, key, value, headers in read_records(batch)
-                if offset >= start
-            ]
-            records += opened
-            size += sum(_RECORD_OVERHEAD_BYTES + record.size_bytes for record in opened)
-            end = read_header(batch).next_offset
-        ranges.append(RecordRange(fetched.partition, start, fetched.to_offset, records))
-    yield ranges

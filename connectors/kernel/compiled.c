@@ -259,6 +259,21 @@ static PyObject *value_error(const char *text) {
     return NULL;
 }
 
+static void put_header(const Output *out, int leader_epoch, int codec) {
+    u8 *at = put(out->bytes, out->base_offset, 8);
+    at = put(at, out->size - LENGTH_END, 4);
+    at = put(at, leader_epoch, 4);
+    at = put(at, MAGIC, 1);
+    at = put(at, 0, 4);
+    at = put(at, codec, 2);
+    at = put(at, out->next_offset - 1 - out->base_offset, 4);
+    at = put(at, out->first_time_ms, 8);
+    at = put(at, out->last_time_ms, 8);
+    memset(at, 0xFF, 14); /* no producer id, epoch or sequence */
+    put(at + 14, out->record_count, 4);
+    if (!codec) seal_in_place(out->bytes, out->size);
+}
+
 static PyObject *assemble(const Batch *batches, i64 count, Wanted wanted, int codec, i64 size) {
     if (size > INT32_MAX) return value_error("it is too large");
     PyObject *result = PyBytes_FromStringAndSize(NULL, size);
@@ -270,18 +285,7 @@ static PyObject *assemble(const Batch *batches, i64 count, Wanted wanted, int co
         Py_DECREF(result);
         return value_error(CHANGED);
     }
-    u8 *at = put(out.bytes, out.base_offset, 8);
-    at = put(at, size - LENGTH_END, 4);
-    at = put(at, batches[0].leader_epoch, 4);
-    at = put(at, MAGIC, 1);
-    at = put(at, 0, 4);
-    at = put(at, codec, 2);
-    at = put(at, out.next_offset - 1 - out.base_offset, 4);
-    at = put(at, out.first_time_ms, 8);
-    at = put(at, out.last_time_ms, 8);
-    memset(at, 0xFF, 14); /* no producer id, epoch or sequence */
-    put(at + 14, out.record_count, 4);
-    if (!codec) seal_in_place(out.bytes, size);
+    put_header(&out, batches[0].leader_epoch, codec);
     return result;
 }
 
@@ -489,6 +493,198 @@ static PyObject *scan(PyObject *module, PyObject *args) {
     return result;
 }
 
+/* Records as Python objects. What is unusual gives None, and is left to aiokafka. */
+
+enum { RECORD_OVERHEAD_BYTES = 21 }; /* at most: length, attributes, time and offset */
+
+static PyObject *give_up(void) {
+    if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_MemoryError)) return NULL;
+    PyErr_Clear();
+    Py_RETURN_NONE;
+}
+
+/* Takes over the references, also null ones. */
+static PyObject *tuple_of(int count, PyObject **items) {
+    PyObject *tuple = PyTuple_New(count);
+    for (int n = 0; n < count; n++) {
+        if (!items[n]) Py_CLEAR(tuple);
+        if (tuple) PyTuple_SetItem(tuple, n, items[n]);
+        else Py_XDECREF(items[n]);
+    }
+    return tuple;
+}
+
+static bool get_span(const u8 **at, const u8 *end, const char **start, i64 *size) {
+    if (!get_varint(at, end, size) || *size < -1 || *size > end - *at) return false;
+    *start = (const char *)*at;
+    if (*size > 0) *at += *size;
+    return true;
+}
+
+static PyObject *get_bytes(const u8 **at, const u8 *end, bool is_nullable) {
+    const char *start;
+    i64 size;
+    if (!get_span(at, end, &start, &size)) return NULL;
+    if (size < 0 && is_nullable) Py_RETURN_NONE;
+    return PyBytes_FromStringAndSize(start, size < 0 ? 0 : size);
+}
+
+static PyObject *get_headers(const u8 **at, const u8 *end) {
+    i64 count, size;
+    if (!get_varint(at, end, &count) || count < 0 || count > end - *at) return NULL;
+    PyObject *headers = PyTuple_New(count);
+    for (i64 n = 0; headers && n < count; n++) {
+        const char *name;
+        PyObject *pair[2] = {NULL, NULL}, *header;
+        if (get_span(at, end, &name, &size) && size >= 0 &&
+            (pair[0] = PyUnicode_DecodeUTF8(name, size, NULL)))
+            pair[1] = get_bytes(at, end, false);
+        if (pair[0] && (header = tuple_of(2, pair))) PyTuple_SetItem(headers, n, header);
+        else Py_CLEAR(headers);
+    }
+    return headers;
+}
+
+static PyObject *get_record(const u8 **next, const Batch *batch, PyTypeObject *type) {
+    i64 length, time_delta, offset_delta;
+    if (!get_varint(next, batch->records_end, &length) || length < 1 ||
+        length > batch->records_end - *next || **next)
+        return NULL;
+    const u8 *at = *next + 1, *end = *next += length;
+    if (!get_varint(&at, end, &time_delta) || !get_varint(&at, end, &offset_delta) ||
+        !is_near(time_delta) || offset_delta < 0 || offset_delta > INT32_MAX)
+        return NULL;
+    i64 time_ms = batch->attributes & APPEND_TIME ? batch->last_time_ms
+                                                  : batch->first_time_ms + time_delta;
+    PyObject *fields[5] = {PyLong_FromLongLong(batch->base_offset + offset_delta),
+                           PyLong_FromLongLong(time_ms)};
+    if ((fields[2] = get_bytes(&at, end, true)) && (fields[3] = get_bytes(&at, end, true)))
+        fields[4] = get_headers(&at, end);
+    if (at != end) Py_CLEAR(fields[4]);
+    PyObject *values = tuple_of(5, fields), *arguments = values ? tuple_of(1, &values) : NULL;
+    if (!arguments) return NULL;
+    PyObject *record = ((newfunc)PyType_GetSlot(&PyTuple_Type, Py_tp_new))(type, arguments, NULL);
+    Py_DECREF(arguments);
+    return record;
+}
+
+static PyObject *unpack(PyObject *module, PyObject *args) {
+    Py_buffer plain;
+    PyTypeObject *type;
+    if (!PyArg_ParseTuple(args, "y*O!", &plain, &PyType_Type, &type)) return NULL;
+    PyObject *records = NULL;
+    if (plain.len >= HEADER_BYTES && PyType_IsSubtype(type, &PyTuple_Type)) {
+        Batch batch = read_header(plain.buf);
+        batch.records_end = (const u8 *)plain.buf + plain.len;
+        const u8 *at = batch.records;
+        if (batch.magic == MAGIC && is_near(batch.base_offset) && is_near(batch.first_time_ms) &&
+            batch.record_count >= 0)
+            records = PyList_New(0);
+        for (i64 n = 0; records && n < batch.record_count; n++) {
+            PyObject *record = get_record(&at, &batch, type);
+            if (!record || PyList_Append(records, record)) Py_CLEAR(records);
+            Py_XDECREF(record);
+        }
+        if (at != batch.records_end) Py_CLEAR(records);
+    }
+    PyBuffer_Release(&plain);
+    return records ? records : give_up();
+}
+
+/* These measure, and write too unless `to` is null. They read only immutable objects. */
+
+static void add_span(u8 *to, i64 *size, const char *start, i64 length) {
+    if (to) {
+        u8 *at = put_varint(to + *size, zigzag(length));
+        if (start) memcpy(at, start, length);
+    }
+    *size += varint_bytes(zigzag(length)) + (start ? length : 0);
+}
+
+static bool add_bytes(u8 *to, i64 *size, PyObject *bytes) {
+    char *start = NULL;
+    Py_ssize_t length = -1;
+    if (bytes != Py_None && PyBytes_AsStringAndSize(bytes, &start, &length)) return false;
+    add_span(to, size, start, length);
+    return true;
+}
+
+static inline bool is_tuple_of(PyObject *object, Py_ssize_t count) {
+    return PyTuple_Check(object) && PyTuple_Size(object) == count;
+}
+
+/* Key, value and headers of a `NewRecord`. */
+static bool add_body(u8 *to, i64 *size, PyObject *record) {
+    if (!is_tuple_of(record, 4)) return false;
+    PyObject *headers = PyTuple_GetItem(record, 2);
+    if (!PyTuple_Check(headers) || !add_bytes(to, size, PyTuple_GetItem(record, 0)) ||
+        !add_bytes(to, size, PyTuple_GetItem(record, 1)))
+        return false;
+    add_span(to, size, NULL, PyTuple_Size(headers));
+    for (i64 n = 0, count = PyTuple_Size(headers); n < count; n++) {
+        PyObject *header = PyTuple_GetItem(headers, n);
+        Py_ssize_t length;
+        const char *name = is_tuple_of(header, 2)
+                               ? PyUnicode_AsUTF8AndSize(PyTuple_GetItem(header, 0), &length)
+                               : NULL;
+        if (!name) return false;
+        add_span(to, size, name, length);
+        if (!add_bytes(to, size, PyTuple_GetItem(header, 1))) return false;
+    }
+    return true;
+}
+
+static bool add_new_records(Output *out, PyObject *records, i64 now_ms) {
+    for (i64 n = 0, count = PyTuple_Size(records); n < count; n++) {
+        PyObject *record = PyTuple_GetItem(records, n);
+        i64 body_bytes = 0;
+        if (!add_body(NULL, &body_bytes, record)) return false;
+        PyObject *time = PyTuple_GetItem(record, 3);
+        i64 time_ms = time == Py_None ? now_ms : PyLong_Check(time) ? PyLong_AsLongLong(time) : -1;
+        if (time_ms < 0) return false;
+        if (!n) out->first_time_ms = time_ms;
+        if (time_ms > out->last_time_ms) out->last_time_ms = time_ms;
+        i64 delta = time_ms - out->first_time_ms;
+        i64 length = 1 + varint_bytes(zigzag(delta)) + varint_bytes(zigzag(n)) + body_bytes;
+        i64 numbers[] = {length, 0, delta, n};
+        for (int index = 0; index < 4; index++)
+            add_span(out->bytes, &out->size, NULL, numbers[index]);
+        if (out->bytes) add_body(out->bytes, &out->size, record);
+        else out->size += body_bytes;
+    }
+    return out->size <= INT32_MAX;
+}
+
+static PyObject *pack(PyObject *module, PyObject *args) {
+    PyObject *records;
+    long long now_ms;
+    if (!PyArg_ParseTuple(args, "O!L", &PyTuple_Type, &records, &now_ms)) return NULL;
+    Output out = EMPTY;
+    if (!PyTuple_Size(records) || !add_new_records(&out, records, now_ms)) return give_up();
+    PyObject *result = PyBytes_FromStringAndSize(NULL, out.size);
+    if (!result) return NULL;
+    out = (Output){.bytes = (u8 *)PyBytes_AsString(result), .size = HEADER_BYTES};
+    if (!add_new_records(&out, records, now_ms)) {
+        Py_DECREF(result);
+        return give_up();
+    }
+    out.next_offset = out.record_count = PyTuple_Size(records);
+    put_header(&out, -1, 0);
+    return result;
+}
+
+static PyObject *batch_sizes(PyObject *module, PyObject *records) {
+    PyObject *sizes = PyTuple_Check(records) ? PyList_New(PyTuple_Size(records)) : NULL;
+    for (i64 n = 0; sizes && n < PyTuple_Size(records); n++) {
+        i64 size = HEADER_BYTES + RECORD_OVERHEAD_BYTES;
+        bool is_usual = add_body(NULL, &size, PyTuple_GetItem(records, n));
+        PyObject *number = is_usual ? PyLong_FromLongLong(size) : NULL;
+        if (number) PyList_SetItem(sizes, n, number);
+        else Py_CLEAR(sizes);
+    }
+    return sizes ? sizes : give_up();
+}
+
 /* Checksums, and the module. */
 
 static PyObject *seal(PyObject *module, PyObject *args) {
@@ -527,12 +723,15 @@ static PyObject *crc_of_difference(PyObject *module, PyObject *args) {
 }
 
 static PyMethodDef functions[] = {
+    {"batch_sizes", batch_sizes, METH_O, NULL},
     {"crc32c", crc32c, METH_O, NULL},
     {"crc_of_difference", crc_of_difference, METH_VARARGS, NULL},
     {"cut", cut, METH_VARARGS, NULL},
     {"join", join, METH_VARARGS, NULL},
+    {"pack", pack, METH_VARARGS, NULL},
     {"scan", scan, METH_VARARGS, NULL},
     {"seal", seal, METH_VARARGS, NULL},
+    {"unpack", unpack, METH_VARARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 

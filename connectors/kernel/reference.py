@@ -3,10 +3,13 @@
 The kernel knows no codec. It reads and writes expanded batches: their records are plain, while
 their header names the codec. Only a result without a codec has a checksum. `cut`, `join` and `seal`
 do not verify the old one; their caller does.
+
+`batch_sizes`, `pack` and `unpack` are shortcuts, which only the compiled kernel takes, and only for
+usual input. On None their caller asks aiokafka, with which tests compare them.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from aiokafka.errors import CorruptRecordException
 from aiokafka.record.util import calc_crc32c, decode_varint, encode_varint
@@ -33,10 +36,21 @@ from connectors.kernel.layout import (
     unpack_header,
 )
 
-__all__ = ["crc32c", "crc_of_difference", "cut", "join", "scan", "seal"]
+__all__ = [
+    "batch_sizes",
+    "crc32c",
+    "crc_of_difference",
+    "cut",
+    "join",
+    "pack",
+    "scan",
+    "seal",
+    "unpack",
+]
 
 _IMPOSSIBLE = "a record's length or offset is impossible"
 _INT64_END = 1 << 63
+_Record = TypeVar("_Record")
 
 
 class RawRecord(NamedTuple):
@@ -50,6 +64,21 @@ class RawRecord(NamedTuple):
 def crc32c(data: Buffer, /) -> int:
     """Return the checksum that Kafka uses."""
     return int(calc_crc32c(data))
+
+
+def batch_sizes(_records: tuple[object, ...], /) -> list[int] | None:
+    """Return for each `NewRecord` an upper bound of a batch with only that one."""
+    return None
+
+
+def pack(_records: tuple[object, ...], _now_ms: int, /) -> bytes | None:
+    """Return the uncompressed batch of some `NewRecord`s."""
+    return None
+
+
+def unpack(_plain: Buffer, _kind: type[_Record], /) -> list[_Record] | None:
+    """Return the `LogRecord`s of an expanded batch; null header values read as empty."""
+    return None
 
 
 def seal(head: Buffer, records: Buffer, /) -> bytes:

@@ -5,7 +5,7 @@ config:
   kafka: {bootstrap: "kafka:9092"}
   peers: {us-east: "dwcp.us-east.example:7400"}
   gossip: {enabled: true}
-  state: {merged_topic: true}
+  state: {merged_topic: true, merge_rules: 2, partition_count: 12, keep_partition_count: true}
 link: {secret: dwcp-link}
 resources: # for a million small entities
   requests: {memory: 2Gi}

@@ -3,6 +3,8 @@
 import difflib
 import importlib
 import json
+import os
+import signal
 import sys
 from collections.abc import Sequence
 from typing import Any, Final
@@ -73,6 +75,8 @@ class _Lazy(GroupWithAliases):
         **extra: Any,
     ) -> Any:
         """Run; a wrong use is one JSON object too, where `--json` was asked for."""
+        if standalone_mode:
+            _end_on_sigterm_as_pid_1()
         as_json = "--json" in (sys.argv if args is None else args)
         try:
             done = super().main(args, prog_name, complete_var, standalone_mode=False, **extra)
@@ -109,7 +113,8 @@ class _Lazy(GroupWithAliases):
         """Import the command."""
         if cmd_name not in _COMMANDS:
             return super().get_command(ctx, cmd_name)
-        module = importlib.import_module(f"dwcp.cli.{cmd_name}")
+        path = "mirror.commands" if cmd_name == "mirror" else cmd_name
+        module = importlib.import_module(f"dwcp.cli.{path}")
         command: click.Command = getattr(module, cmd_name)
         _name_variables(command, f"DWCP_{cmd_name}")
         return command
@@ -121,6 +126,15 @@ class _Lazy(GroupWithAliases):
         for title, summaries in _SECTIONS.items():
             with formatter.section(title):
                 formatter.write_dl([(name.ljust(width), text) for name, text in summaries.items()])
+
+
+def _end_on_sigterm_as_pid_1() -> None:
+    """Linux discards the signals of a container's first process unless it has a handler.
+
+    This one ends it like any other process, until a command installs its own.
+    """
+    if os.getpid() == 1:
+        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
 
 
 def _name_variables(command: click.Command, prefix: str) -> None:

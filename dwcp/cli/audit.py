@@ -65,7 +65,7 @@ def verify(file: IO[str] | None, head: str, url: str, access: NodeAccess, *, as_
     Keep the printed hash out of reach of this cluster's administrators, and pass it as --head next
     time. Only that detects a truncated or fully rewritten log.
     """
-    from streams.audit import verify as verify_acts  # noqa: PLC0415 - `dwcp --help` stays fast
+    from streams.security.audit import verify as verify_acts  # noqa: PLC0415 - `dwcp --help` stays fast
 
     acts = asyncio.run(_read(url, access)) if file is None else _lines(file)
     last = verify_acts(acts, head)

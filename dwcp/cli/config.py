@@ -9,7 +9,7 @@ from rich.table import Table
 
 from dwcp.cli.client import access_options, node_options
 from dwcp.cli.literal import styled, visible
-from dwcp.cli.mirror_run import import_config
+from dwcp.cli.mirror.run import import_config
 from dwcp.cli.output import ERROR, FAILED, console, emit_json, json_option, progress_console
 
 if TYPE_CHECKING:

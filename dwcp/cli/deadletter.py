@@ -92,17 +92,19 @@ async def _replay(
     client: dict[str, Any], letter_id: str | None, reason: str | None
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
-    from streams.state.io.operators import dead_letters, replay_letter  # noqa: PLC0415
+    from streams.state.admin.operators import dead_letters, replay_letter  # noqa: PLC0415
+    from streams.state.admin.resending import Resender  # noqa: PLC0415
 
     count, refused = 0, {}
     async with KafkaLog(client) as log:
         letters = await dead_letters(log)
+        resender = await Resender.of(log) if letters else None
         if letter_id is not None and letter_id not in letters:
             refused[letter_id] = "there is no such dead letter: see `dwcp deadletter list`"
         for name, letter in letters.items():
             if letter_id == name or letter["reason"] == reason:
                 try:
-                    count += await replay_letter(log, name, letter)
+                    count += await replay_letter(log, name, letter, resender)
                 except (InvalidChangeError, EventError) as error:
                     refused[name] = str(error)
     return {"replayed": count, "refused": refused}
@@ -110,7 +112,7 @@ async def _replay(
 
 async def _read(client: dict[str, Any]) -> dict[str, dict[str, Any]]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
-    from streams.state.io.operators import dead_letters  # noqa: PLC0415
+    from streams.state.admin.operators import dead_letters  # noqa: PLC0415
 
     async with KafkaLog(client) as log:
         return await dead_letters(log)

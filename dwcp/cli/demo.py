@@ -176,6 +176,7 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
 
     await asyncio.to_thread(fetch_jars)
     mbit = options["link_mbit"]
+    config = node_config(options["settings"])
     settings = ClusterSettings(
         regions=options["regions"],
         topology=options["topology"],
@@ -185,7 +186,7 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
         rate_bytes_per_s=mbit * 125_000 if mbit else None,
         partition_count=PARTITIONS,
         is_plain=options["plain"],
-        node_config=node_config(options["settings"]),
+        node_config={**config, "state": {"merge_rules": 2, **config.get("state", {})}},
     )
     cluster = DemoCluster(settings)
     try:
@@ -193,6 +194,7 @@ async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
         with progress_console.status(f"starting {count} brokers and {count} nodes"):
             await cluster.start()
             await cluster.wait_for_routes()
+            await cluster.wait_for_rules()
         yield cluster
     finally:
         await cluster.stop()

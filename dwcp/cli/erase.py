@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import click
 
-from connectors.jwe import START
+from connectors.ciphertext.jwe import START
 from dwcp.cli.client import asks_node
 from dwcp.cli.output import FAILED, console, emit_json
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
@@ -73,6 +73,7 @@ def erase(
             text = f"{one['entity']} keeps {', '.join(one['merged'])}:"
             console.print(text, style="red")
             console.print("a deletion only hides counters, sets and concurrent values: empty them")
+            console.print("under merge rules 2, delete it again; counters expire after two weeks")
         for region in found["waiting"]:
             console.print(
                 f"{region} has not confirmed yet: it receives the erasure when its link is up",
@@ -163,6 +164,9 @@ async def _waiting(offset: int, url: str, access: NodeAccess) -> list[str]:
     rows = [row for row in rows if row["topic"] == "dwcp.keys"]
     # Without a region's keys we cannot know that all of the subject's were destroyed.
     away |= distant.keys() - {row["from"] for row in rows if row["state"] == "up"}
+    # The offset of a copy that has stopped may be one of a topic that was recreated since.
+    stopped = (row for row in rows if row["state"] == "stopped")
+    away |= {row["to"] for row in stopped if row["from"] == federation["region"]}
     copies = {
         row["to"]: row["partitions"]["0"] for row in rows if row["from"] == federation["region"]
     }

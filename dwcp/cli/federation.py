@@ -2,11 +2,12 @@
 
 import asyncio
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import click
 from rich.table import Table
 
+from connectors.urls import named_path
 from dwcp.cli.client import access_options, asks_node, default_url_option, node_options
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client import resources
@@ -121,7 +122,8 @@ def sync(
 ) -> None:
     """Wait until other regions have the newest write of ENTITY."""
     query = urlencode({"regions": ",".join(regions), "wait_s": wait_s})
-    found = asyncio.run(get_json(url, f"/federation/sync/{quote(entity)}?{query}", access))
+    path = named_path("/federation/sync", entity)
+    found = asyncio.run(get_json(url, f"{path}?{query}", access))
     _show(found, f"{entity} is in {', '.join(found['regions'])}", as_json=as_json)
 
 

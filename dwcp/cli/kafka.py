@@ -201,7 +201,7 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
     The output is a list of kafka-acls.sh commands. Put --bootstrap-server and --command-config in
     $KAFKA.
     """
-    from streams.kafka_access import (  # noqa: PLC0415
+    from streams.security.kafka_access import (  # noqa: PLC0415
         copying_access,
         node_access,
         producer_access,

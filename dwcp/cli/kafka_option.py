@@ -56,7 +56,7 @@ def kafka_options(command: Callable[..., R], unless: str = "") -> Callable[..., 
         elif not (bootstrap or config_path or options.get(unless)):
             bootstrap = _in_use(options.get("region"), credentials)
         with _recorded(click.get_current_context()):
-            return command(*args, client=_client(bootstrap, config_path), **options)
+            return command(*args, client=client_settings(bootstrap, config_path), **options)
 
     wrapped = click.option("--url", help="Use the Kafka cluster of the node at this HTTP address.")(
         wrapped
@@ -130,7 +130,7 @@ def _recorded(context: click.Context) -> Iterator[None]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from connectors.regions import region_of  # noqa: PLC0415
     from dwcp.client.http import user_name  # noqa: PLC0415
-    from streams.audit import write_act  # noqa: PLC0415
+    from streams.security.audit import write_act  # noqa: PLC0415
 
     given = {
         name: value
@@ -154,7 +154,8 @@ def _recorded(context: click.Context) -> Iterator[None]:
         KafkaLog.before_write = None
 
 
-def _client(bootstrap: str | None, config_path: Path | None) -> dict[str, Any]:
+def client_settings(bootstrap: str | None, config_path: Path | None) -> dict[str, Any]:
+    """Return aiokafka's settings for bootstrap servers, a region's YAML, or both."""
     for address in (bootstrap or BOOTSTRAP).split(","):
         try:
             check_address(address)

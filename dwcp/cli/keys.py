@@ -38,7 +38,10 @@ def new(file: Path, *, as_json: bool) -> None:
 @keys.command()
 @asks_node
 def rewrap(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Re-encrypt subject keys with the newest master key; run in each region."""
+    """Re-encrypt subject keys with the newest master key; run in each region.
+
+    It also stores the keys that the node still knows after dwcp.keys has lost them.
+    """
     found = asyncio.run(post_json(url, "/keys/rewrap", {}, access))
     if as_json:
         emit_json(found)

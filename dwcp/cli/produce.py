@@ -22,7 +22,7 @@ from schemas.errors import InvalidChangeError
 if TYPE_CHECKING:
     from connectors.producer import StateProducer
     from dwcp.inputs.documents import EntityDocument
-    from streams.state.io.dump_restorer import DumpRestorer
+    from streams.state.admin.dump_restorer import DumpRestorer
 
 
 @click.command(
@@ -84,7 +84,7 @@ async def _produce(
     from dwcp.config.region import load_config  # noqa: PLC0415
     from dwcp.inputs.documents import read_jsonl  # noqa: PLC0415
     from schemas.ids import check_region  # noqa: PLC0415
-    from streams.state.io.dump_restorer import DumpRestorer  # noqa: PLC0415
+    from streams.state.admin.dump_restorer import DumpRestorer  # noqa: PLC0415
 
     if region:
         check_region("--region", region)
@@ -101,11 +101,11 @@ async def _produce(
             settings=ProducerSettings(diff_bytes=diff_mib << 20),
             encryption=encryption,
         )
-        restorer = None if plain_values else DumpRestorer(log, producer, region)
+        restorer = DumpRestorer(log, producer, region)
         async with encryption or contextlib.nullcontext(), producer:
             with outcome.noting_bad_lines():
                 for item in outcome.bar(read_jsonl(path)):
-                    stored = await _write(item, producer, restorer)
+                    stored = await _write(item, producer, restorer, plain_values=plain_values)
                     outcome.track(stored)
             await asyncio.gather(*outcome.pending, return_exceptions=True)
     finally:
@@ -114,16 +114,18 @@ async def _produce(
 
 
 async def _write(
-    item: "EntityDocument", producer: "StateProducer", restorer: "DumpRestorer | None"
+    item: "EntityDocument",
+    producer: "StateProducer",
+    restorer: "DumpRestorer",
+    *,
+    plain_values: bool,
 ) -> "asyncio.Future[Any]":
     """Write one line; the future is done when all of it is durable."""
     try:
         if item.document is None:
             return await producer.delete(item.entity, entity_type=item.entity_type)
-        stored = await producer.put(item.entity, item.document, entity_type=item.entity_type)
-        if restorer is None or not item.typed_fields:
-            return stored
-        return asyncio.gather(stored, await restorer.restore(item.entity, item.typed_fields))
+        fields = () if plain_values else item.typed_fields
+        return await restorer.restore(item.entity, item.entity_type, item.document, fields)
     except InvalidChangeError as error:
         raise InvalidChangeError("entity", item.entity, str(error)) from error
 

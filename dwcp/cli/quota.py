@@ -48,7 +48,7 @@ def set_quota(
     as_json: bool,
 ) -> None:
     """Set a quota; omitted limits stay unchanged."""
-    from connectors.kafka.quotas import CONSUME, PRODUCE  # noqa: PLC0415 - `dwcp --help` stays fast
+    from connectors.kafka.admin.quotas import CONSUME, PRODUCE  # noqa: PLC0415 - `dwcp --help` stays fast
 
     if client_id and user:
         raise ConfigError("--user", user, "give either --client or --user")

@@ -7,12 +7,14 @@ import sys
 import urllib.parse
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
+from pathlib import Path
 from typing import Any
 
 import click
 from rich.highlighter import JSONHighlighter
 from rich.table import Table
 
+from connectors.urls import named_path
 from dwcp.cli.client import access_options, region_options
 from dwcp.cli.kafka_option import kafka_options
 from dwcp.cli.literal import json_text, shell_command
@@ -66,9 +68,10 @@ def state() -> None:
 def get(entity: str, url: str, access: NodeAccess, *, as_json: bool, **demands: Any) -> None:
     """Show an entity with its version and staleness."""
     demands["token"] = demands.pop("after")
-    given = {name: value for name, value in demands.items() if value not in (None, "", 0)}
+    demands["versions"] = demands["versions"] or None
+    given = {name: value for name, value in demands.items() if value not in (None, "")}
     asked = urllib.parse.urlencode(given)
-    path = f"/state/{urllib.parse.quote(entity, safe='')}?{asked}"
+    path = f"{named_path('/state', entity)}?{asked}"
     found = asyncio.run(get_json(url, path, access))
     if as_json:
         emit_json(found)
@@ -108,16 +111,87 @@ async def _watched(
 @state.command()
 @prefix_option
 @click.option("--type", "kind", help="Only entities of this type.")
+@click.option(
+    "--complete",
+    is_flag=True,
+    help="For `state restore`: wait for all regions' writes, and include deleted entities.",
+)
 @access_options
 @click.option("--json", "as_json", is_flag=True, help="Print errors as JSON too.")
 @reports_errors
 @region_options
-def dump(prefix: str, kind: str | None, url: str, access: NodeAccess, *, as_json: bool) -> None:
+def dump(
+    prefix: str,
+    kind: str | None,
+    url: str,
+    access: NodeAccess,
+    *,
+    complete: bool = False,
+    as_json: bool,
+) -> None:
     """Print all entities as JSON lines for `dwcp produce`."""
     del as_json  # for @reports_errors
     params = {"prefix": prefix} | ({"type": kind} if kind else {})
-    count = asyncio.run(_lines(get_lines(url, "/state", params, access), None))
-    progress_console.print(f"{count:,} entities")
+    if not complete:
+        lines = get_lines(url, "/state", params, access)
+    elif prefix or kind:
+        raise click.UsageError("--complete dumps everything: leave out --prefix and --type")
+    else:
+        from dwcp.client.dumps import complete_dump  # noqa: PLC0415 - `dwcp --help` stays fast
+
+        lines = complete_dump(url, access)
+    progress_console.print(f"{asyncio.run(_lines(lines, None)):,} entities")
+
+
+@state.command()
+@click.argument("path", metavar="DUMP", type=click.Path(path_type=Path, dir_okay=False))
+@click.option(
+    "--config",
+    "config_path",
+    type=click.Path(path_type=Path, dir_okay=False),
+    required=True,
+    help="The YAML of the node that is asked: its Kafka, keys and residency.",
+)
+@access_options
+@json_option
+@region_options
+def restore(path: Path, config_path: Path, url: str, access: NodeAccess, *, as_json: bool) -> None:
+    """Make a region of a new federation equal to its `dump --complete`.
+
+    Only what is missing or differs is written, so it is safe to repeat. Run it in one region after
+    the other, until none writes anything.
+    """
+    if path.exists() and not path.is_file():
+        raise ConfigError("dump", str(path), "give a file, because it is read more than once")
+    counts = asyncio.run(_restore(path, config_path, url, access))
+    if as_json:
+        emit_json(counts)
+        return
+    text = "the region equals the dump: {entities:,} entities, {written:,} written"
+    text += "; {encrypted:,} are ciphertext, and were not compared" if counts["encrypted"] else ""
+    console.print(text.format(**counts))
+    if replaced := counts["replaced"]:
+        console.print(
+            f"it replaced other values, such as those of {', '.join(map(ascii, replaced))}. If "
+            "that happens in every round, the dumps disagree: stop all writers, and dump again",
+            markup=False,
+        )
+
+
+async def _restore(path: Path, config_path: Path, url: str, access: NodeAccess) -> dict[str, Any]:
+    from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
+    from dwcp.client.dumps import restore_dump  # noqa: PLC0415
+    from dwcp.config.region import load_config  # noqa: PLC0415
+    from dwcp.node.access import kafka_client  # noqa: PLC0415
+
+    config, status = load_config(config_path), await get_json(url, "/status", access)
+    client = kafka_client(config.kafka)
+    if (status["region"], status["kafka"]) != (config.region, client["bootstrap_servers"]):
+        remedy = f"give the file of {url}, which is {status['region']} on {status['kafka']}"
+        raise ConfigError("--config", str(config_path), remedy)
+    progress_console.print(f"comparing {config.region} with {path} ...")
+    async with KafkaLog(client) as log:
+        return (await restore_dump(path, config, log, url, access))._asdict()
 
 
 @state.command()
@@ -183,7 +257,7 @@ def skip(partition: int, offset: int, client: dict[str, Any], *, as_json: bool) 
 
 async def _skip(client: dict[str, Any], partition: int, offset: int) -> None:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
-    from streams.state.io.operators import skip_record  # noqa: PLC0415
+    from streams.state.admin.operators import skip_record  # noqa: PLC0415
 
     async with KafkaLog(client) as log:
         await skip_record(log, partition, offset)

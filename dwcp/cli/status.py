@@ -56,6 +56,7 @@ def _show(nodes: list[dict[str, Any]]) -> None:
         if kernel := node.get("batch_kernel"):
             console.print(f"  batch kernel: {kernel}", style="dim")
         if node["modules"].get("state", {}).get("health") != "off":
+            _show_rules(node.get("merge_rules"))
             console.print(_node_table(node))
         if node["links_out"]:
             console.print(_link_table(node))
@@ -64,6 +65,13 @@ def _show(nodes: list[dict[str, Any]]) -> None:
                 console.print(text.format(**link), style="dim")
         if node.get("origins"):
             console.print(_origin_table(node))
+
+
+def _show_rules(rules: dict[str, Any] | None) -> None:
+    if rules and rules["in_force"]:
+        console.print(f"  merge rules: {rules['in_force']}", style="dim")
+        for note in rules["notes"]:
+            console.print(f"    {note}", style="yellow")
 
 
 def _origin_table(node: dict[str, Any]) -> Table:

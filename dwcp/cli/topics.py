@@ -1,12 +1,16 @@
 """`dwcp topics`: what a human decides about topics that are not what they were."""
 
 import asyncio
+from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import click
+from rich.table import Table
 
-from dwcp.cli.kafka_option import kafka_options
-from dwcp.cli.output import console, emit_json, json_option
+from dwcp.cli.kafka_option import client_settings, kafka_options
+from dwcp.cli.literal import styled, visible
+from dwcp.cli.output import FAILED, console, emit_json, json_option
 
 
 @click.group(
@@ -14,10 +18,11 @@ from dwcp.cli.output import console, emit_json, json_option
 Examples:
   dwcp topics accept --region eu-west --partition 3 --bootstrap kafka.eu:9092
   dwcp topics accept --region eu-west --partition 3 --origin us-east --offset 0
+  dwcp topics salvage --from kafka.us:9092 --bootstrap kafka.eu:9092
 """
 )
 def topics() -> None:
-    """Recover from truncated or recreated internal topics: see docs/state/log-trouble.md."""
+    """Recover from truncated, recreated or restored state topics: see docs/state/log-trouble.md."""
 
 
 @topics.command()
@@ -61,7 +66,72 @@ async def _accept(
     client: dict[str, Any], region: str, partition: int, skip: dict[str, int], *, has_peers: bool
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
-    from streams.state.io import offset_reset  # noqa: PLC0415
+    from streams.state.admin import offset_reset  # noqa: PLC0415
 
     async with KafkaLog(client) as log:
         return await offset_reset.accept(log, region, partition, skip, has_peers=has_peers)
+
+
+@topics.command()
+@click.option("--from", "source", help="Bootstrap servers of the restored region.")
+@click.option(
+    "--from-config",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="The restored region's YAML: bootstrap servers and credentials.",
+)
+@click.option(
+    "--partition", type=click.IntRange(min=0), multiple=True, help="Only this one; repeatable."
+)
+@click.option("--dry-run", is_flag=True, help="Only show where the two histories part.")
+@json_option
+@kafka_options
+def salvage(
+    source: str | None,
+    from_config: Path | None,
+    partition: tuple[int, ...],
+    client: dict[str, Any],
+    *,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    """Write to this region what an evicted region took after it was restored from a backup.
+
+    Running it again writes nothing twice. Exit code 1: some changes could not be saved.
+    """
+    if not (source or from_config):
+        raise click.UsageError("give --from or --from-config")
+    restored = client_settings(source, from_config)
+    rows = asyncio.run(_salvage(restored, client, partition, is_dry_run=dry_run))
+    if as_json:
+        emit_json({"partitions": rows})
+    else:
+        _show_salvaged(rows)
+    if any(row["unsaved"] for row in rows):
+        raise SystemExit(FAILED)
+
+
+def _show_salvaged(rows: list[dict[str, Any]]) -> None:
+    table = Table("partition", "forked", "from offset", "saved", "unsaved", box=None)
+    for row in rows:
+        start = "-" if row["from_offset"] is None else row["from_offset"]
+        cells = (row["partition"], "yes" if row["is_forked"] else "no", start, row["saved"])
+        table.add_row(*map(str, cells), str(len(row["unsaved"])))
+    console.print(table)
+    for row in rows:
+        for place, text in row["unsaved"].items():
+            console.print(styled(f"{place}:", "red"), visible(text))
+
+
+async def _salvage(
+    restored: dict[str, Any],
+    client: dict[str, Any],
+    partitions: tuple[int, ...],
+    *,
+    is_dry_run: bool,
+) -> list[dict[str, Any]]:
+    from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
+    from streams.state.admin import salvage as saving  # noqa: PLC0415
+
+    async with KafkaLog(restored) as source, KafkaLog(client) as target:
+        results = await saving.salvage(source, target, partitions, is_dry_run=is_dry_run)
+    return [asdict(result) for result in results]

@@ -24,8 +24,14 @@ Examples:
     "--regions", default=REGIONS, show_default=True, help="Names of the regions, comma-separated."
 )
 @click.option("--topology", type=click.Choice(TOPOLOGIES), show_default=MESH, help=HELP)
+@click.option(
+    "--merge-rules",
+    type=click.IntRange(1, 2),
+    show_default="2 for new data, else as before",
+    help="2 switches existing data to merge rules 2, for good.",
+)
 @json_option
-def up(regions: str, topology: str | None, *, as_json: bool) -> None:
+def up(regions: str, topology: str | None, merge_rules: int | None, *, as_json: bool) -> None:
     """Start linked regions on this machine, each with a broker and a node.
 
     They run until `dwcp down`. Data is kept between runs in $XDG_DATA_HOME/dwcp/local (on Linux by
@@ -33,7 +39,13 @@ def up(regions: str, topology: str | None, *, as_json: bool) -> None:
     (45 MB).
     """
     from dwcp.cli.jars import fetch_jars  # noqa: PLC0415 - `dwcp --help` stays fast
-    from dwcp.local import down_regions, find_local, local_folder, start_local  # noqa: PLC0415
+    from dwcp.local import (  # noqa: PLC0415
+        down_regions,
+        find_local,
+        local_folder,
+        local_rules,
+        start_local,
+    )
 
     names = parse_regions(regions)
     folder = local_folder()
@@ -41,13 +53,16 @@ def up(regions: str, topology: str | None, *, as_json: bool) -> None:
     if found is None:
         fetch_jars()
         with progress_console.status(f"starting {len(names)} brokers and {len(names)} nodes"):
-            found = start_local(folder, names, topology or MESH)
+            found = start_local(folder, names, topology or MESH, merge_rules)
     elif {one["region"] for one in found["regions"]} != set(names) and regions != REGIONS:
         running = ", ".join(one["region"] for one in found["regions"])
         raise ConfigError("--regions", regions, f"{running} are already running: `dwcp down` first")
     elif topology not in (None, found.get("topology", MESH)):
         remedy = f"the regions run as a {found.get('topology', MESH)} already: `dwcp down` first"
         raise ConfigError("--topology", topology, remedy)
+    elif merge_rules not in (None, local_rules(folder)):
+        remedy = f"the regions run with {local_rules(folder)} already: `dwcp down` first"
+        raise ConfigError("--merge-rules", merge_rules, remedy)
     elif down := asyncio.run(down_regions(found["regions"])):
         running = ",".join(one["region"] for one in found["regions"])
         if found.get("topology", MESH) != MESH:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import aiohttp
 
+from connectors.urls import exact_url
 from schemas.errors import ConfigError, NodeError
 
 
@@ -141,7 +142,8 @@ async def _ask_text(
 ) -> str:
     async with _session(access, url, method) as session:
         try:
-            async with session.request(method, url.rstrip("/") + path, json=value) as answer:
+            target = exact_url(url.rstrip("/") + path)
+            async with session.request(method, target, json=value) as answer:
                 text = await answer.text()
                 if answer.ok:
                     return text

@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, Self
 
 import aiohttp
 
+from connectors.urls import exact_url, named_path
 from dwcp.client.http import NodeAccess
 from schemas.consensus_errors import AnswerLostError, UnavailableError
 from schemas.errors import DwcpError, NodeError
@@ -250,8 +251,10 @@ class Keys:
                 return await self._send(space, key, body)
 
     async def _send(self, space: str, key: str, body: dict[str, Any]) -> Found:
+        if not space:  # it can have no session; the node says what is wrong with the key
+            return _found(await self._ask("POST", _path(key), body))
         if space not in self._sessions:
-            opened = await self._ask("POST", f"/sessions/{urllib.parse.quote(space)}", {})
+            opened = await self._ask("POST", named_path("/sessions", space), {})
             self._sessions[space] = opened["session"]
         session = {"session": self._sessions[space], "sequence": self._sequence}
         return _found(await self._ask("POST", _path(key), body | session))
@@ -262,14 +265,14 @@ class Keys:
         deadline_s = time.monotonic() + self._timeout_s
         last: DwcpError
         is_open = False  # whether an earlier try may have happened
-        wait_s = WAIT_S if "changed_from" in path else 0.0
+        wait_s = WAIT_S if "?changed_from" in path else 0.0
         timeout = aiohttp.ClientTimeout(total=_ANSWER_S + wait_s)
         while True:
             url = self._urls[0]
             try:
                 async with self._http.request(
                     method,
-                    url + path,
+                    exact_url(url + path),
                     json=body,
                     timeout=timeout,
                     headers=self._access.at(url).headers(method),
@@ -295,7 +298,7 @@ class Keys:
 
 
 def _path(key: str) -> str:
-    return f"/kv/{urllib.parse.quote(key)}"
+    return named_path("/kv", key)
 
 
 def _found(body: dict[str, Any]) -> Found:

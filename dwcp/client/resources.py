@@ -2,8 +2,8 @@
 
 import secrets
 from typing import Any
-from urllib.parse import quote
 
+from connectors.urls import named_path
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 
 
@@ -15,7 +15,8 @@ async def offer(url: str, access: NodeAccess, kind: str, amount: int) -> dict[st
     change = {"entity": f"offers/{region}/{kind}", "type": "offer", "document": document}
     token = (await post_json(url, "/state", change, access))["token"]
     if amount:  # so that the next grant sees it
-        await get_json(url, f"/state/offers/{region}/{quote(kind, safe='')}?token={token}", access)
+        path = named_path("/state", f"offers/{region}/{kind}")
+        await get_json(url, f"{path}?token={token}", access)
     return found
 
 
@@ -53,7 +54,12 @@ async def accounts(url: str, access: NodeAccess) -> list[dict[str, Any]]:
         for prefix in ("offers/", "grants/")
         async for line in get_lines(url, "/state", {"prefix": prefix}, access)
     }
-    paths = (f"/federation/accounts/{quote(name)}" for name in sorted(names) if "/" in name)
+    pairs = (name.split("/", 1) for name in sorted(names) if "/" in name)
+    paths = (
+        named_path(named_path("/federation/accounts", region), kind)
+        for region, kind in pairs
+        if region and kind
+    )
     rows = [await get_json(url, path, access) for path in paths]
     return [row for row in rows if row["offered"] or row["granted"]]
 

@@ -9,8 +9,8 @@ from typing import Any, Final, Literal
 
 from pydantic import Field
 
+from connectors.ciphertext.jwe import Key
 from connectors.encryption import Encryption
-from connectors.jwe import Key
 from connectors.log import Log
 from dwcp.config.access import Section
 from dwcp.config.rule_names import (

@@ -44,6 +44,9 @@ class OAuthConfig(Section):
     scope: str | None = Field(None, description="scope to ask for")
     audience: str | None = Field(None, description="audience to ask for")
     ca: Path | None = Field(None, description="CA file of the token endpoint; none: the system's")
+    ca_files: tuple[str, ...] = Field(
+        (), description="further CA files, or patterns such as certs/*.crt"
+    )
     truststore: StoreConfig = StoreConfig()
     token: SecretConfig = SecretConfig()
     extensions: dict[str, str] = Field({}, description="SASL extensions, sent to the broker")
@@ -101,6 +104,9 @@ class KafkaClientConfig(Section):
         "PLAINTEXT", description="as the listener's: PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"
     )
     ca: Path | None = Field(None, description="CA certificate file; none: the system's")
+    ca_files: tuple[str, ...] = Field(
+        (), description="further CA files, or patterns such as certs/*.crt"
+    )
     cert: Path | None = Field(None, description="client certificate, for mutual TLS")
     key: Path | None = Field(None, description="its key; if encrypted, set key_password")
     key_password: SecretConfig = SecretConfig()
@@ -158,7 +164,7 @@ class KafkaClientConfig(Section):
 
     def _tls_checks(self) -> Iterator[tuple[str, object, str]]:
         has_key = self.key or self.keystore.is_given
-        given = self._first_given("ca", "cert", "key", "truststore", "keystore")
+        given = self._first_given("ca", "ca_files", "cert", "key", "truststore", "keystore")
         remedy = f"`{given}` needs SSL or SASL_SSL"
         yield "security_protocol", given and not self.is_encrypted, remedy
         yield "key", (self.cert is None) != (self.key is None), "give cert and key"

@@ -1,12 +1,13 @@
 """Makes the TLS contexts for brokers, token endpoints and registries, also of Java's stores."""
 
 import contextlib
+import glob
 import os
 import re
 import secrets
 import ssl
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -48,8 +49,8 @@ def broker_context(name: str, client: KafkaClientConfig) -> ssl.SSLContext:
 
 
 def trusting_context(name: str, section: KafkaClientConfig | OAuthConfig) -> ssl.SSLContext:
-    """Return a context that trusts `ca` and `truststore`, or else the system's authorities."""
-    trusted = None
+    """Return a context that trusts `ca`, `ca_files` and `truststore`, or else the system's CAs."""
+    trusted = b""
     if section.truststore.is_given:
         with _opened(f"{name}.truststore", section.truststore) as (content, password):
             trusted = b"".join(
@@ -58,7 +59,28 @@ def trusting_context(name: str, section: KafkaClientConfig | OAuthConfig) -> ssl
             )
             if not trusted:  # OpenSSL would fall back to the system's
                 raise ValueError("it holds no certificate")
-    return _trusting(name, section.ca, trusted)
+    trusted += _pem_certificates(f"{name}.ca_files", ca_paths(section.ca_files))
+    if section.ca_files and not (trusted or section.ca):
+        remedy = "no file matches: create one, or correct the pattern"
+        raise ConfigError(f"{name}.ca_files", ", ".join(section.ca_files), remedy)
+    return _trusting(name, section.ca, trusted or None)
+
+
+def ca_paths(patterns: Iterable[str]) -> list[Path]:
+    """Return the files that match now; as in a shell, `*` skips a mounted Secret's `..data`."""
+    usable = (pattern for pattern in patterns if "\0" not in pattern)
+    return [Path(name) for pattern in usable for name in sorted(glob.glob(pattern))]  # noqa: PTH207
+
+
+def _pem_certificates(field: str, paths: Iterable[Path]) -> bytes:
+    certificates = []
+    for path in paths:
+        try:
+            certificates += x509.load_pem_x509_certificates(read_bytes(field, path))
+        except (ValueError, x509.InvalidVersion) as error:
+            remedy = "this file is not a PEM certificate: replace it, or narrow the pattern"
+            raise ConfigError(field, str(path), remedy) from error
+    return b"".join(certificate.public_bytes(Encoding.DER) for certificate in certificates)
 
 
 def registry_context(registry: SchemaRegistryConfig) -> ssl.SSLContext:
@@ -90,7 +112,7 @@ def _trusting(name: str, ca: Path | None, trusted: bytes | None) -> ssl.SSLConte
 def tls_inputs(section: KafkaClientConfig | OAuthConfig) -> list[Path | SecretConfig]:
     """Return the files and secrets that a section's context is made of."""
     stores = [section.truststore]
-    inputs: list[Path | SecretConfig | None] = [section.ca]
+    inputs: list[Path | SecretConfig | None] = [section.ca, *ca_paths(section.ca_files)]
     if isinstance(section, KafkaClientConfig):
         stores.append(section.keystore)
         inputs += (section.cert, section.key, section.key_password)

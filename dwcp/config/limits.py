@@ -54,11 +54,11 @@ _PLACES: Final = {
         "value in a dead letter; truncated, with the original size noted",
     ),
     "record.deadletter_key_bytes": (
-        "streams.state.dead_letters:KEY_BYTES_MAX",
+        "streams.state.records.dead_letters:KEY_BYTES_MAX",
         "key in a dead letter; truncated",
     ),
     "record.deadletter_header_bytes": (
-        "streams.state.dead_letters:HEADER_BYTES_MAX",
+        "streams.state.records.dead_letters:HEADER_BYTES_MAX",
         "headers in a dead letter; the rest are dropped",
     ),
     "change.entity_id_bytes": (
@@ -86,7 +86,7 @@ _PLACES: Final = {
         "changes per record; more are split",
     ),
     "batch.expanded_bytes": (
-        "connectors.record_batch:EXPANDED_BYTES_MAX",
+        "connectors.batches.record_batch:EXPANDED_BYTES_MAX",
         "decompressed batch; a larger one is mirrored only if it need not be opened",
     ),
     "append.timeout_s": (
@@ -94,15 +94,15 @@ _PLACES: Final = {
         "time for retrying an append; then its outcome is unknown",
     ),
     "append.batch_bytes": (
-        "connectors.kafka.batches:BATCH_BYTES",
+        "connectors.kafka.producer.batches:BATCH_BYTES",
         "produced batch; more is split",
     ),
     "append.transaction_bytes": (
-        "connectors.kafka.writer:GROUP_BYTES",
+        "connectors.kafka.producer.writer:GROUP_BYTES",
         "appends per transaction; others wait for the next",
     ),
     "append.group_bytes": (
-        "streams.gossip.io.replica_writer:GROUP_BYTES",
+        "streams.state.gossip.receiving.replica_writer:GROUP_BYTES",
         "raw link units appended together; others wait",
     ),
     "frame.payload_bytes": (
@@ -146,11 +146,11 @@ _PLACES: Final = {
         "reconnect backoff after a peer's refusal; retries never end",
     ),
     "deadletter.retry_s": (
-        "streams.state.io.dead_letter_writer:RETRY_S",
+        "streams.state.records.dead_letter_writer:RETRY_S",
         "backoff for writing a dead letter; its partition waits until that succeeds",
     ),
     "baselines.retry_s": (
-        "dwcp.node.baselines:RETRY_S",
+        "connectors.follower:RETRY_S",
         "backoff for reading stored baselines; retries never end",
     ),
     "move.extents_ahead": (
@@ -175,7 +175,7 @@ _PLACES: Final = {
     ),
     "hde.rows": (
         "transport.hde.delta:ROWS_MAX",
-        "records and changes per `delta` unit; a larger one uses `window`",
+        "records and changes per `delta` unit; a larger one uses `keyed` or `window`",
     ),
     "keys.value_chars": (
         "streams.web.consensus:VALUE_CHARS_MAX",
@@ -198,15 +198,15 @@ _PLACES: Final = {
         "clients waiting for a key or lock; more get 503 and retry",
     ),
     "http.body_bytes": (
-        "streams.app:BODY_BYTES_MAX",
+        "streams.worker.app:BODY_BYTES_MAX",
         "decompressed request body; a larger one gets 413",
     ),
     "http.wait_s": (
-        "streams.web.state.reading:WAIT_S",
+        "streams.web.state.freshness:WAIT_S",
         "wait for a read's token or staleness bound; then 503",
     ),
     "http.versions": (
-        "streams.state.entity:PLACES_MAX",
+        "streams.state.crdt.packing:PLACES_MAX",
         "recent writes kept per entity",
     ),
     "http.changes_per_post": (

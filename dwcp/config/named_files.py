@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from dwcp.config.access import SecretConfig, raised_by, sections_of
 from dwcp.config.encryption import read_master_keys
 from dwcp.config.kafka_client import KafkaClientConfig, OAuthConfig
-from dwcp.config.key_stores import broker_context, tls_inputs, trusting_context
+from dwcp.config.key_stores import broker_context, ca_paths, tls_inputs, trusting_context
 from dwcp.inputs.files import read_bytes
 from schemas.errors import ConfigError
 
@@ -58,8 +58,11 @@ def file_problems(config: Any, invalid_fields: Collection[str]) -> Iterator[Conf
 
 
 def file_warnings(config: Any) -> Iterator[str]:
-    """Yield the keys and secrets that every user can read. A group's access is usual in pods."""
+    """Yield missing CA files, and secrets that all can read; a group's access is usual in pods."""
     for prefix, section in sections_of(config):
+        for pattern in getattr(section, "ca_files", ()):
+            if not ca_paths([pattern]):
+                yield f"{prefix}ca_files: no file matches {pattern}"
         for name, path in section:
             is_secret = name in ("key", "keys", "keytab", "file") or prefix.endswith("keystore.")
             with contextlib.suppress(OSError, ValueError):  # `file_problems` reports those

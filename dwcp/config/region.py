@@ -114,6 +114,10 @@ class StateConfig(Section):
     """The state topics; equal in all regions."""
 
     partition_count: int = Field(4, ge=1, le=1_024, description="partitions of dwcp.state")
+    keep_partition_count: bool = Field(
+        default=False,
+        description="true: `partition_count` is for a new region; an existing one keeps its count",
+    )
     replication_factor: int | None = Field(
         None,
         ge=1,
@@ -128,6 +132,12 @@ class StateConfig(Section):
     )
     merges: dict[str, str] = Field(
         {}, description="merge function (module:function) for concurrent fields, by entity type"
+    )
+    merge_rules: int = Field(
+        1,
+        ge=1,
+        le=2,
+        description="2: switch to merge rules 2, for good, once all nodes of all regions have it",
     )
     merged_topic: bool = Field(
         default=False, description="true: write every merged entity to the topic dwcp.merged"
@@ -245,9 +255,14 @@ class HdeConfig(Section):
         ge=0,
         le=1,
         description="share of a link's capacity above which state uses a stronger encoding; "
-        "0: always delta, 1: never",
+        "0: always delta, 1: neither delta nor keyed",
     )
-    memory_mib: int = Field(256, ge=1, le=65_536, description="delta cache size per node")
+    memory_mib: int = Field(
+        256,
+        ge=1,
+        le=65_536,
+        description="delta caches of a node; keyed takes at most a quarter for each flow",
+    )
 
     @model_validator(mode="before")
     @classmethod

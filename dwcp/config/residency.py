@@ -12,7 +12,7 @@ from dwcp.config.rule_names import (
 )
 from schemas.errors import ConfigError
 from schemas.ids import check_region
-from streams.residency import Residency
+from streams.security.residency import Residency
 
 
 class ResidencyConfig(Section):

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from connectors.kafka.log import KafkaLog
 from dwcp.client.http import get_lines
 from dwcp.demo.expected import canonical
-from streams.replication import read_origin
+from streams.state.records.replication import read_origin
 from streams.topics import REPLICA
 
 DIFFERENCES_SHOWN = 5

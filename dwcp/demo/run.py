@@ -17,7 +17,7 @@ from dwcp.demo.result import DemoResult, LinkResult
 from dwcp.demo.writers import Writers
 from dwcp.inputs.documents import EntityDocument, spread
 from schemas.errors import NodeError
-from streams.histogram import Histogram
+from streams.monitoring.histogram import Histogram
 from streams.topics import STATE
 
 POLL_S: Final = 0.25

@@ -102,7 +102,7 @@ class Writers:
         ends = self.ends[region]
         ends[dot.partition] = max(ends.get(dot.partition, 0), dot.offset + 1)
         stamp = change["hybrid_timestamp"]
-        assert stamp is not None, "our producer stamps"
+        assert stamp is not None, "a durable change has its stamp"
         self.expected.note(change, Version(stamp, region, dot.offset, dot.change_index))
 
     async def _keep_pace(self) -> None:

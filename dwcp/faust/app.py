@@ -1,17 +1,23 @@
 """A Faust app that knows DWCP's topics."""
 
 from collections.abc import AsyncIterator, Callable
-from typing import Any
+from typing import Any, Final
 
 import faust
+from faust.app.base import cached_property
 
+from connectors.kafka.faust_transport import client_settings
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, Log, NewRecord
 from connectors.producer import STATE_TOPIC
 from connectors.records import records_until
-from dwcp.faust.driver import CommittedTransport, client_settings
+from connectors.regions import visible_partition_count
+from dwcp.faust import exact_json
+from dwcp.faust.driver import CommittedTransport
 from dwcp.faust.models import Change, MergedEntity, MergedSchema
 from dwcp.faust.once import Derive, OnceAgent
+from dwcp.faust.rebalancing import Assignor, FlowControl
+from dwcp.faust.tables import SIZE_LIMIT, AnyKeyPage, EntityTable, widen_changelog
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 from schemas.partitioning import partition_of
@@ -20,20 +26,18 @@ from streams.service_logs.reader import Accepted, LogReader
 from streams.topics import MERGED
 
 _RAW = {"key_serializer": "raw", "value_serializer": "raw"}
-
-
-class _EntityTable(faust.Table):  # type: ignore[misc] # faust is untyped
-    """Has keys as `dwcp.merged` has them. With keys in JSON, /table/ would ask the wrong worker."""
-
-    def _serializer_from_type(self, kind: Any) -> Any:
-        return "raw" if kind is str else super()._serializer_from_type(kind)
+REQUEST_BYTES_MAX: Final = 100 << 20  # a broker's default; each topic has its own limit
 
 
 class App(faust.App):  # type: ignore[misc] # faust is untyped
     """`faust.App` for the Kafka of one region. It reads committed records only."""
 
     def __init__(self, *args: Any, **settings: Any) -> None:
-        super().__init__(*args, **settings)
+        defaults = {"producer_max_request_size": REQUEST_BYTES_MAX, "PartitionAssignor": Assignor}
+        super().__init__(*args, **defaults | settings)
+        exact_json.install()
+        self.on_rebalance_complete.connect(self._widen_changelogs)
+        self._widened: set[str] = set()
         self._kafka_log: Log | None = None
         self._state_partition_count = 0
         self._once_topics: set[str] = set()
@@ -44,7 +48,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
 
     def entity_table(self, name: str, *, partitions: int, value_type: Any = MergedEntity) -> Any:
         """Return a table by entity id, for agents of merged state; give `state.partition_count`."""
-        table = _EntityTable(
+        table = EntityTable(
             self,
             name=name,
             key_type=str,
@@ -64,11 +68,13 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
 
         The rules need the whole log, so the records before the group's offset are read first.
         """
-        reader, generation = LogReader(), None
+        reader, generation, identity = LogReader(), None, None
         async for event in stream.events():
             message = event.message
-            if message.offset < reader.next_offset:  # Faust went back to the committed offset
-                reader, generation = LogReader(), None
+            present = self.consumer.identities[message.topic]
+            # Faust went back to the committed offset, or the topic was recreated.
+            if message.offset < reader.next_offset or identity != present:
+                reader, generation, identity = LogReader(), None, present
             if generation != message.generation_id:  # another worker may have read on meanwhile
                 generation = message.generation_id
                 earlier = {0: reader.next_offset}, {0: message.offset}
@@ -103,7 +109,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             unacknowledged = self.topic(*source.topics, acks=False, **_RAW)
             name = f"{derive.__module__}.{derive.__name__}"
             agent = self.agent(unacknowledged, name=name)(
-                OnceAgent(source, derive, self._place).run
+                OnceAgent(source, derive, self._place, STATE_TOPIC).run
             )
             agent.help = derive.__doc__
             return agent
@@ -118,6 +124,26 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             if self._kafka_log is not None:
                 await self._kafka_log.close()
 
+    def on_webserver_init(self, web: Any) -> None:
+        """See `faust.App`."""
+        if self.conf.web_tables_enabled and AnyKeyPage.view_path not in web.views:  # called twice
+            web.add_view(AnyKeyPage)
+
+    @cached_property  # type: ignore[untyped-decorator] # faust is untyped
+    def flow_control(self) -> FlowControl:
+        """See `faust.App`."""
+        return FlowControl(loop=self.loop)
+
+    async def _widen_changelogs(self, *_: Any, **__: Any) -> None:
+        """Only those that Faust creates, unless the app has chosen their limit."""
+        if MERGED not in self.consumer.identities or not self.conf.topic_allow_declare:
+            return
+        for name, table in self.tables.items():
+            topic = table.changelog_topic
+            if topic.internal and SIZE_LIMIT not in topic.config and name not in self._widened:
+                await widen_changelog(self._kafka(), topic.get_topic_name())
+                self._widened.add(name)
+
     def _new_transport(self) -> CommittedTransport:
         return CommittedTransport(self.conf.broker_consumer, self)
 
@@ -131,6 +157,6 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             raise InvalidChangeError("change", change, "give a dwcp.faust.Change")
         value = change.dumps()
         if not self._state_partition_count:
-            self._state_partition_count = len(await self._kafka().end_offsets(STATE_TOPIC))
+            self._state_partition_count = await visible_partition_count(self._kafka(), STATE_TOPIC)
         partition = partition_of(change.entity, self._state_partition_count)
         return Append(STATE_TOPIC, partition, [NewRecord(change.entity.encode(), value)])

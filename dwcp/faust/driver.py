@@ -1,61 +1,58 @@
-"""The Faust driver of a user's app: it drops no record in a rebalance, and ends after a crash.
+"""The Faust driver of a user's app: no offset is committed before its tables' changes are stored.
 
 The private names are those of the pinned faust-streaming; `tests/unit/test_private_names.py` fails
 when one moves.
 """
 
 import asyncio
-from collections.abc import Iterable
 from typing import Any, Final
 
-from faust.transport.drivers import aiokafka as faust_driver
-
 from connectors.kafka import faust_transport
+from dwcp.faust.consumer import Consumer
+from schemas.errors import LogError
 
 LISTED_S: Final = 60.0
+STORED_S: Final = 10.0  # then the commit is left to the next one
 POLL_S: Final = 0.1
 
 
-class _Consumer(faust_transport.Consumer):
-    _deferred: frozenset[Any] = frozenset()
+class _Producer(faust_transport.Producer):
+    """Faust's `flush` gives up after 0.1 s without progress, and only logs a refused record."""
 
-    def resume_partitions(self, tps: Iterable[Any]) -> None:
-        """In a rebalance, let agents' partitions wait for `resume_flow`.
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._unstored: set[asyncio.Future[Any]] = set()
+        self._refusal: LogError | None = None
 
-        After restoring tables, Faust resumes them, seeks, and only then empties the agents'
-        queues. A record that was fetched meanwhile would be dropped, and not read again.
-        """
-        resumed = set(tps)
-        if self.app.rebalancing:
-            self._deferred |= {tp for tp in resumed if not self._is_changelog_tp(tp)}
-        super().resume_partitions(resumed - self._deferred)
+    def send_soon(self, sent: Any) -> None:
+        if sent.message.channel.get_topic_name() in self.app.tables.changelog_topics:
+            self._unstored.add(sent)
+            sent.add_done_callback(self._settle)
+        super().send_soon(sent)
 
-    def pause_partitions(self, tps: Iterable[Any]) -> None:
-        paused = set(tps)
-        self._deferred -= paused
-        super().pause_partitions(paused)
+    def _settle(self, sent: Any) -> None:
+        self._unstored.discard(sent)
+        if (error := sent.exception()) and not self._refusal:
+            message = sent.message
+            self._refusal = LogError(
+                f"{message.channel.get_topic_name()} did not store the key {message.key!r} "
+                f"({len(message.value or b''):,} bytes): {error!r}. Check the topic's "
+                "max.message.bytes and permissions, and start the worker again"
+            )
+            self.add_future(self.app.crash(self._refusal))
 
-    def resume_flow(self) -> None:
-        deferred, self._deferred = self._deferred, frozenset()
-        super().resume_partitions(deferred)
-        super().resume_flow()
-
-    async def _getmany(self, active_partitions: set[Any] | None, timeout: float) -> Any:
-        """Fetch with a copy. If the set empties meanwhile, aiokafka takes that for all partitions.
-
-        Faust would then drop the records of the paused ones, and not read them again.
-        """
-        return await super()._getmany(active_partitions and set(active_partitions), timeout)
-
-    async def commit(self, *args: Any, **options: Any) -> bool:
-        """After a crash the consumer's thread answers no more: the worker would never exit."""
-        return not self.crashed and await super().commit(*args, **options)
+    async def store_changelogs(self) -> bool:
+        """Wait for the tables' changes so far, and tell whether Kafka has them all."""
+        if self._unstored and (await asyncio.wait(self._unstored, timeout=STORED_S))[1]:
+            return False
+        return self._refusal is None
 
 
 class CommittedTransport(faust_transport.Transport):
     """The transport whose consumer is `read_committed`."""
 
-    Consumer = _Consumer
+    Consumer = Consumer
+    Producer = _Producer
 
     async def _really_create_topic(
         self, owner: Any, client: Any, topic: str, *args: Any, **options: Any
@@ -67,12 +64,3 @@ class CommittedTransport(faust_transport.Transport):
                 if topic in (await client.fetch_all_metadata()).topics():
                     return
                 await asyncio.sleep(POLL_S)
-
-
-def client_settings(conf: Any) -> dict[str, Any]:
-    """Return aiokafka's settings for the brokers and the login of an app."""
-    return {
-        "bootstrap_servers": faust_driver.server_list(conf.broker, CommittedTransport.default_port),
-        "client_id": conf.broker_client_id,
-        **faust_driver.credentials_to_aiokafka_auth(conf.broker_credentials, conf.ssl_context),
-    }

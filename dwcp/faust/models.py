@@ -13,7 +13,7 @@ from schemas.field_writes import field_deltas, needs_seen
 from schemas.framing import merged_entity
 from schemas.registry import Record, decode_event
 from schemas.written_changes import check_written
-from streams.state.merged import version_of
+from streams.state.merged.records import version_of
 
 CODEC: Final = "dwcp"
 
@@ -62,7 +62,9 @@ class EventCodec(codecs.Codec):  # type: ignore[misc] # faust is untyped
 
     def _dumps(self, fields: Record) -> bytes:
         written = {name: value for name, value in fields.items() if value is not None}
-        if written.pop("delete", False) and written.setdefault("document", None) is not None:
+        if not isinstance(is_delete := written.pop("delete", False), bool):
+            raise InvalidChangeError("delete", is_delete, "give True or False")
+        if is_delete and written.setdefault("document", None) is not None:
             raise InvalidChangeError("delete", value=True, remedy="give no document with it")
         check_written(written)
         if "document" not in written and needs_seen(field_deltas(written)):

@@ -10,11 +10,14 @@ import asyncio
 import inspect
 from collections import defaultdict
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from faust.types import TP
+
+from connectors.kafka.consumer.progress import Progress
+from connectors.kafka.faust_transport import client_settings
 from connectors.kafka.offset_writer import Derived, OffsetWriter
 from connectors.log import Append
-from dwcp.faust.driver import client_settings
 from dwcp.faust.models import Change
 from schemas.errors import ConfigError, DwcpError
 
@@ -23,19 +26,31 @@ Derive = Callable[[Any], Changes | Awaitable[Changes] | AsyncIterable[Change]]
 
 EVENTS_MAX: Final = 500  # that wait for the next transaction
 TRANSACTION_BYTES: Final = 1 << 20  # it takes no further event then, to end within its timeout
+RELEASE_S: Final = 5.0  # for open transactions to end, at a revocation or a stop
+
+
+class _Assigned(NamedTuple):
+    """A partition until its revocation. If it returns, it has another `progress`."""
+
+    tp: TP
+    progress: Progress
 
 
 class OnceAgent:
     """Derives changes from the events of `source`, and commits them while it derives more."""
 
     def __init__(
-        self, source: Any, derive: Derive, place: Callable[[Change], Awaitable[Append]]
+        self, source: Any, derive: Derive, place: Callable[[Change], Awaitable[Append]], target: str
     ) -> None:
+        self._target = target
         self._app = source.app
         self._source = source
         self._derive = derive
         self._place = place
-        self._writers: dict[tuple[str, int], OffsetWriter] = {}
+        self._pending: asyncio.Queue[tuple[_Assigned, Derived | None]] = asyncio.Queue(EVENTS_MAX)
+        self._queued_until: dict[_Assigned, int] = {}
+        self._writers: dict[_Assigned, OffsetWriter] = {}
+        self._writes: list[asyncio.Task[None]] = []
         self._has_run = False
 
     async def run(self, stream: Any) -> None:
@@ -44,28 +59,54 @@ class OnceAgent:
             await self._app.crash(DwcpError("an exactly_once agent was restarted"))
             return
         self._has_run = True
-        pending: asyncio.Queue[tuple[Any, Derived]] = asyncio.Queue(EVENTS_MAX)
+        self._app.on_partitions_revoked.connect(self._release)
+        self._app.on_before_shutdown.connect(self._release)
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._commit_all(pending))
-                await self._derive_all(stream, pending)
+                tasks.create_task(self._commit_all())
+                tasks.create_task(self._pass_markers())
+                await self._derive_all(stream)
         except Exception as error:  # noqa: BLE001 - also those of the user's function
             await self._app.crash(error)
         finally:
-            await asyncio.gather(*(writer.close() for writer in self._writers.values()))
+            await self._release()
 
-    async def _derive_all(self, stream: Any, pending: asyncio.Queue[tuple[Any, Derived]]) -> None:
+    async def _derive_all(self, stream: Any) -> None:
         async for event in stream.events():
             message = event.message
+            if (progress := self._app.consumer.open_partitions.get(message.tp)) is None:
+                continue  # the partition's next owner reads it again
             try:
                 appends = [await self._place(change) for change in await self._changes(message)]
             except Exception as error:
-                await pending.join()  # so that the group's offset is that of this event
+                await self._pending.join()  # so that the group's offset is that of this event
                 error.add_note(
                     f"at {message.topic}, partition {message.partition}, offset {message.offset}"
                 )
                 raise
-            await pending.put((message.tp, Derived(message.offset, appends)))
+            assigned = _Assigned(message.tp, progress)
+            await self._pending.put((assigned, Derived(message.offset, appends)))
+            self._queued_until[assigned] = message.offset + 1
+
+    async def _pass_markers(self) -> None:
+        """Commit the offsets after a partition's last record, which would show as lag.
+
+        The writer of an idle partition gets a turn too, to look for lost markers.
+        """
+        while True:
+            await asyncio.sleep(self._app.conf.broker_commit_interval)
+            for tp, progress in self._app.consumer.open_partitions.items():
+                if tp.topic not in self._source.topics or self._pending.full():
+                    continue
+                assigned, last = _Assigned(tp, progress), progress.last_delivered
+                queued_until = self._queued_until.get(assigned, progress.committed or 0)
+                if (last is None or last < queued_until) and queued_until < (
+                    progress.position or 0
+                ):
+                    self._pending.put_nowait((assigned, Derived(progress.position - 1, ())))
+                    self._queued_until[assigned] = progress.position
+                else:
+                    self._pending.put_nowait((assigned, None))
 
     async def _changes(self, message: Any) -> Iterable[Change]:
         if self._app.topics.acks_enabled_for(message.topic):
@@ -76,23 +117,46 @@ class OnceAgent:
             return [change async for change in changes]
         return (await changes if inspect.isawaitable(changes) else changes) or ()
 
-    async def _commit_all(self, pending: asyncio.Queue[tuple[Any, Derived]]) -> None:
+    async def _commit_all(self) -> None:
         while True:
-            by_source = defaultdict(list)
+            batches = defaultdict[_Assigned, list[Derived]](list)
             event_count = size_bytes = 0
-            while not event_count or (size_bytes < TRANSACTION_BYTES and not pending.empty()):
-                source, derived = await pending.get()
-                by_source[source].append(derived)
+            while not event_count or (size_bytes < TRANSACTION_BYTES and not self._pending.empty()):
+                assigned, derived = await self._pending.get()
+                batch = batches[assigned]
                 event_count += 1
-                size_bytes += sum(append.size_bytes for append in derived.appends)
+                if derived is not None:
+                    batch.append(derived)
+                    size_bytes += sum(append.size_bytes for append in derived.appends)
+            owned = {} if self._app.should_stop else self._app.consumer.open_partitions
             async with asyncio.TaskGroup() as tasks:
-                for source, batch in by_source.items():
-                    tasks.create_task(self._writer(source).write(batch))
+                self._writes = [
+                    tasks.create_task(self._writer(assigned).write(batch))
+                    for assigned, batch in batches.items()
+                    if owned.get(assigned.tp) is assigned.progress
+                ]
             for _ in range(event_count):
-                pending.task_done()
+                self._pending.task_done()
 
-    def _writer(self, source: tuple[str, int]) -> OffsetWriter:
-        if source not in self._writers:
-            conf = self._app.conf
-            self._writers[source] = OffsetWriter(client_settings(conf), conf.id, *source)
-        return self._writers[source]
+    def _writer(self, assigned: _Assigned) -> OffsetWriter:
+        if assigned not in self._writers:
+            conf, (topic, partition) = self._app.conf, assigned.tp
+            topic_id = self._app.consumer.identities[topic].topic_id
+            self._writers[assigned] = OffsetWriter(
+                client_settings(conf), conf.id, topic, partition, topic_id, targets=[self._target]
+            )
+        return self._writers[assigned]
+
+    async def _release(self, *_: Any, **__: Any) -> None:
+        """Close the writers, which would otherwise fence those of the next owners."""
+        writes, writers, self._writers = self._writes, self._writers, {}
+        self._queued_until.clear()
+        try:
+            if writes:
+                for late in (await asyncio.wait(writes, timeout=RELEASE_S))[1]:
+                    late.cancel()
+                await asyncio.wait(writes, timeout=RELEASE_S)
+        finally:
+            # aiokafka does not stop while it looks for a coordinator, so an outage would block us.
+            closing = asyncio.gather(*(writer.close() for writer in writers.values()))
+            await asyncio.wait([closing], timeout=RELEASE_S)

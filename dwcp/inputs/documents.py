@@ -17,15 +17,17 @@ from typing import Any, NoReturn
 import xxhash
 
 from dwcp.inputs.files import open_unpacked
+from schemas.changes import DEPTH_MAX
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.text.decoding import TextError, decode_lines
 from schemas.text.strict_json import NumberError, parse_json
-from streams.state.backup import TypedField, parse_typed_field
+from streams.state.admin.backup import TypedField, parse_typed_field
 
 ENTITY_BYTES_MAX = 1024
 AWAY_EVERY = 10  # each tenth change of an entity is written in the region after its home
 BLANK_CHARS_MAX = 1 << 20
 
+_LINE_DEPTH = 2 * DEPTH_MAX + 2  # the line, the longest path, a set's list, its deepest member
 _TYPE_KEYS = ("type", "entity_type", "entitytype")
 
 
@@ -167,7 +169,7 @@ def _typed_fields(written: object, line_number: int) -> tuple[TypedField, ...]:
 def _object_of(line: str, line_number: int) -> dict[str, Any]:
     try:
         line.encode()  # lines that a caller gives may hold half a surrogate pair
-        fields = parse_json(line.rstrip())
+        fields = parse_json(line.rstrip(), _LINE_DEPTH)
     except UnicodeEncodeError as error:
         _refuse("line", line, line_number, f"not UTF-8 ({error}); convert it")
     except NumberError as error:

@@ -8,12 +8,12 @@ from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from connectors.kafka.access import Access, named
+from connectors.kafka.admin.access import Access, named
+from connectors.kafka.admin.survey import protocol_release, survey_rights
 from connectors.kafka.clients import require_versions
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.errors import mapped
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
-from connectors.kafka.survey import protocol_release, survey_rights
 from connectors.regions import region_of
 from dwcp.config.region import KafkaConfig, RegionConfig, parse_config
 from dwcp.mirrormaker.runner import node_contents

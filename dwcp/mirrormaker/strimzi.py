@@ -138,7 +138,7 @@ def _cluster(cluster: Scope, defaults: Scope, overrides: Scope) -> Cluster:
 
     client: dict[str, Any] = {}
     if protocol.endswith("SSL") and not has_store("truststore"):
-        client["ca"] = _trusted(cluster, "tls.trustedCertificates")
+        client |= _trusted(cluster, "tls.trustedCertificates")
     if kind == "tls":
         applies = protocol.endswith("SSL") and not has_store("keystore")
     else:
@@ -167,7 +167,7 @@ def _login(login: Scope, kind: str) -> dict[str, Any]:
             "token": {"file": token},
             "scope": login.text("scope"),
             "audience": login.text("audience"),
-            "ca": _trusted(login, "tlsTrustedCertificates"),
+            **_trusted(login, "tlsTrustedCertificates"),
         }
         extensions = login.under("saslExtensions.")
         oauth["extensions"] = {name: extensions.text(name) for name in extensions.settings}
@@ -181,15 +181,16 @@ def _login(login: Scope, kind: str) -> dict[str, Any]:
     }
 
 
-def _trusted(scope: Scope, name: str) -> str:
-    certificates = [*_entries(scope, name).values()]
-    if not certificates:
-        return ""
-    path = _mounted(certificates[0], "certificate", "ca.crt")
-    for extra in scope.matching(rf"{name}\[(0\]\.pattern|[1-9]\d*\]\..*)").settings:
-        scope.text(extra)
-        scope.warn(extra, f"DWCP reads one CA file: put all certificates into {path}")
-    return path
+def _trusted(scope: Scope, name: str) -> dict[str, Any]:
+    """While Strimzi replaces a CA's key, only a pattern covers the old certificate as well."""
+    files, patterns = [], []
+    for secret in _entries(scope, name).values():
+        if "certificate" in secret or "pattern" not in secret:
+            files.append(_mounted(secret, "certificate", "ca.crt"))
+        if "pattern" in secret:
+            patterns.append(_mounted(secret, "pattern"))
+    further = [*filter(None, files[1:] + patterns)]
+    return {"ca": files[0] if files else "", "ca_files": further or None}
 
 
 def _mounted(secret: Scope, entry: str, default: str = "") -> str:

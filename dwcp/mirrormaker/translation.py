@@ -16,7 +16,7 @@ from dwcp.mirrormaker.reading import read_flows
 from schemas.errors import ConfigError
 from schemas.ids import check_region
 from streams.federation.peers import check_address
-from streams.kafka_access import group_of
+from streams.security.kafka_access import group_of
 
 
 @dataclass(slots=True)

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 import structlog
 
-from connectors.kafka.producers import DEFAULT_COMPRESSION
+from connectors.kafka.producer.producers import DEFAULT_COMPRESSION
 from dwcp.config.access import WebConfig
 from dwcp.config.region import KafkaConfig, RegionConfig
 from dwcp.node.kafka_login import rotating_context, sasl_settings

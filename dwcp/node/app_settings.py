@@ -2,9 +2,9 @@
 
 from dwcp.config.region import RegionConfig
 from dwcp.node.modules import is_mirror_only, modules_on
-from streams.app import AppSettings
-from streams.kafka_access import group_of
+from streams.security.kafka_access import group_of
 from streams.web.console import ConsoleSettings
+from streams.worker.app import AppSettings
 
 
 def app_settings(config: RegionConfig, bootstrap: str) -> AppSettings:

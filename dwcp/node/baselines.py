@@ -4,25 +4,16 @@
 is held there: an aiokafka lane, as Faust would share the topic's partition out to one node.
 """
 
-import asyncio
-import contextlib
 from collections.abc import Sequence
-from typing import Final
 
-import structlog
-
-from connectors.log import Log
+from connectors.follower import RETRY_S, Follower
+from connectors.log import Log, LogRecord
 from dwcp.node.module import Node, Server
 from dwcp.node.tasks import add_task, failing
-from schemas.errors import LogError
 from streams import topics
 from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.web.baselines import add_routes
-
-log = structlog.get_logger(__name__)
-
-RETRY_S: Final = 1.0
 
 
 def make_baselines(node: Node, senders: Sequence[OutboundSettings]) -> Baselines:
@@ -54,13 +45,8 @@ async def follow(baselines: Baselines, log_: Log, retry_s: float = RETRY_S) -> N
         log_: The region's log.
         retry_s: Time between attempts.
     """
-    while True:
-        try:
-            positions = await baselines.load()
-            async with contextlib.aclosing(log_.tail(topics.BASELINES, positions)) as tail:
-                async for ranges in tail:
-                    for record in (one for part in ranges for one in part.records):
-                        baselines.on_record(record.key or b"", record.value)
-        except LogError as error:  # the broker is away; or the place is gone: compacted, made anew
-            log.warning("baselines.again", error=str(error), retry_s=retry_s)
-            await asyncio.sleep(retry_s)
+
+    async def learn(record: LogRecord) -> None:
+        baselines.on_record(record.key or b"", record.value)
+
+    await Follower(log_, topics.BASELINES, retry_s=retry_s).each(learn)

@@ -10,9 +10,10 @@ from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client
 from dwcp.node.links import mirror_through_tunnels
 from dwcp.node.tasks import Fail, running
-from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import copy_from_kafka
+from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.receiving.kafka_fallback import KafkaFallback
 
 
 class Fallbacks:
@@ -20,21 +21,22 @@ class Fallbacks:
 
     Args:
         config: The node's configuration.
-        settings: What they share.
+        exchange: Chooses the routes of state.
         mirror: Copies topics from the same clusters, independently of state.
     """
 
-    def __init__(
-        self, config: RegionConfig, settings: FallbackSettings, mirror: Mirror | None
-    ) -> None:
+    def __init__(self, config: RegionConfig, exchange: Exchange, mirror: Mirror | None) -> None:
         self._mirror = mirror
-        self._settings = settings
+        self._exchange = exchange
+        self._after_s = after_s = config.fallback.after_s
         self._logs = {
             peer: KafkaLog(kafka_client(kafka, f"fallback.kafka.{peer}"))
             for peer, kafka in config.fallback.kafka.items()
             if peer != config.region
         }
-        self._fallbacks = {p: KafkaFallback(settings, p, log) for p, log in self._logs.items()}
+        self._fallbacks = {
+            p: KafkaFallback(exchange, after_s, p, log) for p, log in self._logs.items()
+        }
 
     def to_json(self) -> dict[str, Any]:
         """Return the state of each, as JSON values."""
@@ -42,24 +44,23 @@ class Fallbacks:
         found = {peer: one.status.to_json() for peer, one in self._fallbacks.items()}
         relayed = {
             peer: {"state": "relayed", "error": "", "relay": relay}
-            for peer, relay in self._settings.exchange.relays().items()
+            for peer, relay in self._exchange.relays().items()
         }
-        linked = sorted(self._settings.exchange.peers.linked)  # also those that joined meanwhile
+        linked = sorted(self._exchange.peers.linked)  # also those that joined meanwhile
         return {peer: (found | relayed).get(peer, absent) for peer in linked}
 
     def _is_cut_off(self, peer: str) -> bool:
-        settings = self._settings
-        return peer in settings.exchange.peers.linked and not settings.exchange.has_session(peer)
+        return peer in self._exchange.peers.linked and not self._exchange.has_session(peer)
 
     @contextlib.asynccontextmanager
     async def running(self, fail: Fail) -> AsyncIterator[None]:
         """Run them, and the exchange that chooses all routes; `fail` is told of bugs."""
-        exchange, mirror = self._settings.exchange, self._mirror
+        exchange, mirror = self._exchange, self._mirror
         jobs = [*(fallback.run() for fallback in self._fallbacks.values()), exchange.run()]
         if mirror is not None:
             jobs.append(mirror_through_tunnels(mirror, exchange))
             for peer, log in self._logs.items():
-                when = (self._settings.after_s, partial(self._is_cut_off, peer))
+                when = (self._after_s, partial(self._is_cut_off, peer))
                 jobs.append(copy_from_kafka(mirror, peer, log, *when))
         try:
             async with running(jobs, fail):

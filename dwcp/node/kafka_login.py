@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from connectors.kafka.credentials import RotatingContext, RotatingPassword
-from connectors.kafka.kerberos import KerberosLogin
-from connectors.kafka.msk import MskSigner, region_of
-from connectors.kafka.oauth import TokenEndpoint
-from connectors.kafka.tokens import FetchedTokens, GivenTokens, Tokens
+from connectors.kafka.auth.credentials import RotatingContext, RotatingPassword
+from connectors.kafka.auth.kerberos import KerberosLogin
+from connectors.kafka.auth.msk import MskSigner, region_of
+from connectors.kafka.auth.oauth import TokenEndpoint
+from connectors.kafka.auth.tokens import FetchedTokens, GivenTokens, Tokens
 from dwcp.config.access import SecretConfig
 from dwcp.config.kafka_client import AwsConfig, KafkaClientConfig, OAuthConfig
 from dwcp.config.key_stores import broker_context, tls_inputs, trusting_context
@@ -26,7 +26,7 @@ def rotating_context(name: str, client: KafkaClientConfig) -> RotatingContext:
     """Return `ssl_context`; `name` is the section's. Raises ConfigError."""
     context = RotatingContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = client.check_hostname
-    context.current = reloading(name, tls_inputs(client), lambda: broker_context(name, client))
+    context.current = _reloading_tls(name, client, lambda: broker_context(name, client))
     return context
 
 
@@ -63,7 +63,7 @@ def oauth_tokens(name: str, oauth: OAuthConfig) -> Tokens:
         oauth.token_url,
         oauth.client_id or "",
         _secret(f"{name}.client_secret", oauth.client_secret),
-        reloading(name, tls_inputs(oauth), lambda: trusting_context(name, oauth)),
+        _reloading_tls(name, oauth, lambda: trusting_context(name, oauth)),
         {key: value for key, value in parameters.items() if value},
         oauth.urlencode,
     )
@@ -87,5 +87,15 @@ def reloading(
     name: str, inputs: Iterable[Path | SecretConfig], load: Callable[[], T]
 ) -> Callable[[], T]:
     """Return a function that gives what `load` made, made anew if one of the files changed."""
-    paths = (part if isinstance(part, Path) else part.file for part in inputs)
-    return Reloaded(name, [*filter(None, paths)], load).get
+    return Reloaded(name, _files(inputs), load).get
+
+
+def _reloading_tls(
+    name: str, section: KafkaClientConfig | OAuthConfig, load: Callable[[], T]
+) -> Callable[[], T]:
+    """Files that match `ca_files` may come and go."""
+    return Reloaded(name, lambda: _files(tls_inputs(section)), load).get
+
+
+def _files(inputs: Iterable[Path | SecretConfig]) -> list[Path]:
+    return [*filter(None, (part if isinstance(part, Path) else part.file for part in inputs))]

@@ -4,20 +4,20 @@ from dataclasses import dataclass
 from functools import partial
 
 from dwcp.config.region import RegionConfig
-from streams.gossip.io.exchange import Exchange, ExchangeSettings
-from streams.gossip.io.receiver import StateReceiver
-from streams.gossip.io.sender import StateSender
-from streams.gossip.io.status import silence
-from streams.gossip.routes import OriginPartition
 from streams.links.channel import InboundFactory, OutboundFactory
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes import tunnel as tunnelled
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
 from streams.move.io.channel import ImageReceiver, ImageSender
 from streams.move.io.mover import Mover
-from streams.state.io.transaction_monitor import TransactionMonitor
-from streams.verify.io.channel import VerifyClient, VerifyServer
-from streams.verify.io.verifier import Verifier
+from streams.state.gossip.exchange import Exchange, ExchangeSettings
+from streams.state.gossip.receiving.receiver import StateReceiver
+from streams.state.gossip.routes import OriginPartition
+from streams.state.gossip.sending.sender import StateSender
+from streams.state.gossip.status import silence
+from streams.state.partitions.transaction_monitor import TransactionMonitor
+from streams.state.repair.channel import VerifyClient, VerifyServer
+from streams.state.repair.verifier import Verifier
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,13 +1,14 @@
 """A service's own merge functions, named in the configuration."""
 
 import importlib
+import json
 from collections.abc import Mapping
 from typing import Any
 
 import structlog
 
 from schemas.errors import ConfigError
-from streams.state.field_types import Merge
+from streams.state.crdt.field_types import Merge
 
 log = structlog.get_logger(__name__)
 
@@ -33,15 +34,17 @@ def load_merges(named: Mapping[str, str]) -> dict[str, Merge]:
 
 
 def _guarded(name: str, merge: Merge) -> Merge:
-    """Show readers the values themselves where a service's function fails."""
+    """Show readers the values themselves where a service's function fails, or returns no JSON."""
 
     def call(path: str, values: list[Any]) -> Any:
         try:
-            return merge(path, list(values))
+            merged = merge(path, list(values))
+            json.dumps(merged, allow_nan=False)
         except MemoryError:
             raise
         except Exception:
             log.exception("merge.failed", function=name, path=path)
             return values
+        return merged
 
     return call

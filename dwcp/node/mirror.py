@@ -8,10 +8,10 @@ from connectors.encryption import KEYS_TOPIC
 from connectors.log import Log
 from dwcp.config.region import RegionConfig
 from dwcp.node.registry_login import registry_of
-from streams.app import nodes
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import publish_switch
 from streams.ownership.assignment import MIRROR
+from streams.worker.app import nodes
 
 
 def make_mirror(config: RegionConfig, log_: Log, peers: dict[str, Any]) -> Mirror:

@@ -89,12 +89,16 @@ class Module:
         """Whether it has taken up the work that the group assigned."""
         return True
 
+    def unverified_sources(self) -> list[str]:
+        """Return the clusters for which this node's settings are not known to have worked."""
+        return []
+
     def status(self) -> Json:
         """Return its keys of `/status`. It may be asked before the start and after the stop."""
         return {}
 
     def troubles(self) -> Json:
-        """Return what else `streams.health` needs to judge it."""
+        """Return what else `streams.monitoring.health` needs to judge it."""
         return {}
 
     async def hand_over(self) -> None:

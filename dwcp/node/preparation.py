@@ -7,17 +7,18 @@ from typing import Final
 
 import structlog
 
-from connectors.kafka.access import Access
+from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
 from connectors.log import TopicSpec
-from connectors.regions import claim_region
+from connectors.regions import claim_region, record_partition_count
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
 from dwcp.config.region import RegionConfig
 from dwcp.deprecated.topics import upgrade_topics
+from dwcp.node.partition_count import allow_surplus
 from schemas.errors import ConfigError
-from streams.audit import write_act
-from streams.kafka_access import node_access
+from streams.security.audit import write_act
+from streams.security.kafka_access import node_access
 from streams.topics import (
     AUDIT,
     BASELINES,
@@ -103,6 +104,7 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
         specs = [replace(spec, dispensable={}) if spec.name == AUDIT else spec for spec in specs]
     if BASELINES in names:
         specs = await upgrade_topics(log_, specs)
+    specs = await allow_surplus(log_, specs, config.state.partition_count, existing)
     # Check before creating: with a wrong `state.partition_count`, the new topics would not fit the
     # old ones, and no setting would fit both.
     old_specs = [spec for spec in specs if spec.name in existing]
@@ -111,6 +113,7 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
             log.warning("topic.weaker", text=warning)
     await log_.require_access(access)  # of new ones, too
     await claim_region(log_, config.region)
+    await record_partition_count(log_, config.state.partition_count)
     if config.compliance:
         check_kafka(await log_.usual_replication_factor(_model(existing)), await log_.quotas())
     return copies

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import AsyncIterator, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -12,7 +13,6 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 
 import dwcp
 from connectors.kafka.log import KafkaLog
-from connectors.kernel.selection import KERNEL_NAME
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
@@ -22,15 +22,15 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules import build_modules, modules_on
 from dwcp.node.out_of_memory import exit_if_out_of_memory, guard_tasks
 from dwcp.node.own_broker import own_broker
+from dwcp.node.partition_count import count_in_use
 from dwcp.node.preparation import NODE_TOPICS, make_data_dir, prepare_topics, record_start
 from dwcp.node.settings_probe import SettingsProbe
 from dwcp.node.status import idle_status
 from dwcp.node.tasks import add_task
 from schemas.errors import ConfigError
-from streams.app import build_app, nodes, owners, watch_for_crash
-from streams.faust_credentials import use_credentials
+from schemas.kernels import kernel_name
 from streams.federation.peers import Peers
-from streams.health import module_health
+from streams.monitoring.health import module_health
 from streams.ownership.assignment import CAPABILITIES, Member
 from streams.web import faust_pages, routes
 from streams.web.console import Console, Sources
@@ -38,6 +38,8 @@ from streams.web.metrics import StatusCollector
 from streams.web.modules import add_config_route, add_off_routes
 from streams.web.server.audit import add_audit
 from streams.web.server.forwarding import Forwarder
+from streams.worker.app import build_app, nodes, owners, watch_for_crash
+from streams.worker.faust_credentials import use_credentials
 
 log = structlog.get_logger(__name__)
 
@@ -81,21 +83,19 @@ class RegionNode:
         Raises:
             DwcpError: Kafka cannot be had or used, or a part of the node failed.
         """
-        config, modules = self._config, self._modules
+        config = self._config
         make_data_dir(config)
         async with contextlib.AsyncExitStack() as stack, guard_tasks():
             if config.kafka.bootstrap is None:
                 await stack.enter_async_context(own_broker(config, self._fail))
             stack.push_async_callback(self._log.close)
-            names = {*NODE_TOPICS, *(name for module in modules for name in module.topics)}
-            self._node.replication_factor = await prepare_topics(config, self._log, names)
-            for module in modules:
-                await module.load()
-            await record_start(config, self._log)
-            for module in modules:
+            await self._load_until(stop)
+            if stop.is_set():  # joining the group would only interrupt the other nodes
+                return
+            for module in self._modules:
                 await module.start(stack)
             await stack.enter_async_context(self._app())
-            for module in modules:
+            for module in self._modules:
                 stack.push_async_callback(module.hand_over)
             await self._until(stop)
         log.info("stopped", region=config.region)
@@ -109,13 +109,43 @@ class RegionNode:
         """Return the node's status. Its keys are the same whichever modules are on."""
         return self._status_of(self._modules)
 
+    async def _keep_partition_count(self) -> None:
+        state, count = self._config.state, await count_in_use(self._log)
+        if count not in (None, state.partition_count):
+            log.info("state.partition_count_kept", used=count, configured=state.partition_count)
+            state = state.model_copy(update={"partition_count": count})
+            self._config = self._config.model_copy(update={"state": state})
+            self._node = replace(self._node, config=self._config)
+            self._modules = build_modules(self._node)
+
+    async def _load(self) -> None:
+        if self._config.state.keep_partition_count:
+            await self._keep_partition_count()
+        names = {*NODE_TOPICS, *(name for module in self._modules for name in module.topics)}
+        self._node.replication_factor = await prepare_topics(self._config, self._log, names)
+        for module in self._modules:
+            await module.load()
+        await record_start(self._config, self._log)
+
+    async def _load_until(self, stop: asyncio.Event) -> None:
+        """Loading may wait long for Kafka, and has nothing to hand over."""
+        loading, stopping = asyncio.create_task(self._load()), asyncio.create_task(stop.wait())
+        try:
+            await asyncio.wait((loading, stopping), return_when=asyncio.FIRST_COMPLETED)
+            if loading.done():
+                loading.result()
+        finally:
+            loading.cancel()
+            stopping.cancel()
+            await asyncio.gather(loading, stopping, return_exceptions=True)
+
     def _status_of(self, modules: Iterable[Module]) -> Json:
         config = self._config
         status = {
             "region": config.region,
             "node": config.node_name,
             "version": dwcp.__version__,
-            "batch_kernel": KERNEL_NAME.value,
+            "batch_kernel": kernel_name().value,
             "is_ready": self.is_ready,
             "uptime_s": round(time.monotonic() - self._began, 1),
             "kafka": self._bootstrap,
@@ -128,6 +158,9 @@ class RegionNode:
             status |= module.status()
             troubles |= module.troubles()
         return status | {"modules": module_health(status | troubles, modules_on(config))}
+
+    def _unverified_sources(self) -> list[str]:
+        return [name for module in self._modules for name in module.unverified_sources()]
 
     def _member(self) -> Member:
         config = self._config
@@ -147,7 +180,9 @@ class RegionNode:
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
         ProcessCollector(registry=registry)
-        routes.add_routes(server.web, self.status, registry, neighbours.residency)
+        routes.add_routes(
+            server.web, self.status, registry, neighbours.residency, self._unverified_sources
+        )
         add_config_route(server.web, config.model_dump(mode="json"))
         faust_pages.add_routes(server.web, app)
         add_task(app, self._probe.run, self._fail)

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Final
 
 from schemas.errors import DwcpError
-from streams.gossip.io.tunnels import Tunnel, Tunnels
 from streams.mirror.protocol.queries import (
     TIMEOUT_S,
     Json,
@@ -15,6 +14,7 @@ from streams.mirror.protocol.queries import (
     QueryError,
     QueryServer,
 )
+from streams.state.gossip.tunnels import Tunnel, Tunnels
 
 SERVICE: Final = "query"
 

@@ -3,7 +3,7 @@
 from aiohttp import BasicAuth
 from aiokafka.errors import KafkaError
 
-from connectors.kafka.tokens import Tokens
+from connectors.kafka.auth.tokens import Tokens
 from dwcp.config.key_stores import registry_context
 from dwcp.config.schema_registry import HEADER_OF_EXTENSION, SchemaRegistryConfig
 from dwcp.node.kafka_login import oauth_tokens, reloading

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from streams.histogram import Histogram
+from streams.monitoring.histogram import Histogram
 
 
 def idle_status() -> dict[str, Any]:
@@ -24,12 +24,22 @@ def idle_status() -> dict[str, Any]:
         "lag": {},
         "open_transactions": [],
         "staleness_s": {},
+        "clocks": {"node_ahead_ms": None, "regions_ahead_ms": {}},
         "visible_ms": Histogram().to_json(),
         "restored": {},
         "encryption": {"is_plain": False, "tls": None},
         "clear_text": {},
         "refused_connections": {},
         "merged_topic": None,
+        "merge_rules": {
+            "setting": 1,
+            "in_force": None,
+            "unswitched": [],
+            "origins": {},
+            "waiting_for": [],
+            "notes": [],
+            "troubles": [],
+        },
         "baselines": {"made": 0, "held": []},
         "taking_state": [],
         "links_out": [],

@@ -5,11 +5,13 @@ import asyncio
 import contextlib
 import gc
 import os
+import socket
+import threading
 import warnings
 from typing import Any, Final
 
 from connectors.embedded.host import LOOPBACK, free_port
-from connectors.embedded.ready import wait_until_ready
+from connectors.embedded.ready import answers
 from connectors.embedded.settings import new_cluster_id
 from schemas.errors import BrokerStartError, ConfigError
 
@@ -19,6 +21,10 @@ IMAGE: Final = "apache/kafka:4.1.1"
 PING_S: Final = 5
 START_S: Final = 180.0
 _CLIENT_PORT: Final = 9092
+_POLL_S: Final = 0.25
+# The first container also starts Ryuk, testcontainers' clean-up container. Two threads would both
+# create it, under the same name.
+_LAUNCH_LOCK: Final = threading.Lock()
 
 
 def choose_backend(wanted: str | None) -> tuple[str, str]:
@@ -30,26 +36,38 @@ def choose_backend(wanted: str | None) -> tuple[str, str]:
         return EMBEDDED, "as requested"
     # The Docker SDK leaks its socket when nothing listens, which would fail `pytest -W error`.
     with warnings.catch_warnings(action="ignore", category=ResourceWarning):
-        obstacle = _obstacle()
+        obstacle = _obstacle(is_forced=wanted == CONTAINERS)
         gc.collect()
     if obstacle and wanted == CONTAINERS:
         raise ConfigError("backend", wanted, obstacle)
     return (EMBEDDED, obstacle) if obstacle else (CONTAINERS, "a container engine answers")
 
 
-def _obstacle() -> str:
+def _obstacle(*, is_forced: bool) -> str:
+    """Return why Kafka cannot run in containers, or nothing if it can."""
     try:
-        import docker
-        import testcontainers  # noqa: F401
         from docker.errors import DockerException
+        from testcontainers.core.docker_client import DockerClient
     except ImportError:
         return "testcontainers is not installed: install dwcp[testing]"
     try:
-        with contextlib.closing(docker.from_env(timeout=PING_S)) as client:
-            client.ping()
+        engine = DockerClient(timeout=PING_S)  # the one that testcontainers will use
+        with contextlib.closing(engine.client):
+            engine.client.ping()
+            if is_forced or _shares_loopback(engine):
+                return ""
     except (DockerException, OSError):
         return "no container engine answers"
-    return ""
+    return "the container engine is remote, or outside the container that runs the tests"
+
+
+def _shares_loopback(engine: Any) -> bool:
+    from testcontainers.core.utils import inside_container
+
+    if engine.host() not in ("localhost", LOOPBACK, "::1"):
+        return False
+    # A container has the engine's host name if it runs the engine itself, or uses its network.
+    return not inside_container() or engine.client.info().get("Name") == socket.gethostname()
 
 
 class ContainerBroker:
@@ -58,29 +76,52 @@ class ContainerBroker:
     def __init__(self) -> None:
         self._port = free_port()
         self._cluster_id = new_cluster_id()
+        self._image = os.environ.get("DWCP_KAFKA_IMAGE") or IMAGE
         self._container: Any = None
+        self._launching: asyncio.Task[None] | None = None
         self.bootstrap = f"{LOOPBACK}:{self._port}"
 
     async def start(self) -> None:
         """Start the container and wait until Kafka answers; raises BrokerStartError."""
-        self._container = await asyncio.to_thread(self._launch)
+        from docker.errors import DockerException
+
+        self._launching = asyncio.create_task(asyncio.to_thread(self._launch))
         try:
-            async with asyncio.timeout(START_S):
-                await wait_until_ready(self._port, self._cluster_id, lambda: True)
-        except TimeoutError:
-            output = b"".join(await asyncio.to_thread(self._container.get_logs))
-            raise BrokerStartError(
-                f"Kafka's container did not answer at {self.bootstrap}; if the engine is remote, "
-                f"set DWCP_TEST_BACKEND={EMBEDDED}:\n{output[-2_000:].decode(errors='replace')}"
-            ) from None
+            await asyncio.shield(self._launching)
+            await self._wait_until_ready()
+        except (DockerException, OSError, RuntimeError) as error:  # the last: Ryuk has exited
+            raise self._failure("could not start", str(error)) from error
 
     async def stop(self) -> None:
-        """Remove the container and its data."""
+        """Remove the container and its data, also after a start that failed or was cancelled."""
+        if self._launching is not None:  # its thread cannot be cancelled
+            await asyncio.gather(self._launching, return_exceptions=True)
         container, self._container = self._container, None
         if container is not None:
             await asyncio.to_thread(container.stop)
 
-    def _launch(self) -> Any:
+    async def _wait_until_ready(self) -> None:
+        container = self._container.get_wrapped_container()
+        problem = "exited"
+        try:
+            async with asyncio.timeout(START_S):
+                while container.status not in ("exited", "dead"):
+                    if await answers(self._port, self._cluster_id):
+                        return
+                    await asyncio.sleep(_POLL_S)
+                    await asyncio.to_thread(container.reload)
+        except TimeoutError:
+            problem = f"did not answer at {self.bootstrap}"
+        output = await asyncio.to_thread(container.logs)
+        raise self._failure(problem, output[-2_000:].decode(errors="replace"))
+
+    def _failure(self, problem: str, details: str) -> BrokerStartError:
+        return BrokerStartError(
+            f"Kafka's container ({self._image}) {problem}. Choose an image with DWCP_KAFKA_IMAGE, "
+            f"or run without containers with DWCP_TEST_BACKEND={EMBEDDED}.\n{details}"
+        )
+
+    def _launch(self) -> None:
         from testcontainers.core.container import DockerContainer
 
         internal = f"BROKER://{LOOPBACK}:9094"  # the published port does not exist in there
@@ -102,9 +143,11 @@ class ContainerBroker:
             "TRANSACTION_STATE_LOG_MIN_ISR": "1",
             "GROUP_INITIAL_REBALANCE_DELAY_MS": "0",
         }
-        container: Any = DockerContainer(os.environ.get("DWCP_KAFKA_IMAGE", IMAGE))
-        container.with_bind_ports(_CLIENT_PORT, (LOOPBACK, self._port))
+        container = self._container = DockerContainer(self._image)
+        # `with_bind_ports` takes no address, and would open the broker to the whole network.
+        container.ports[str(_CLIENT_PORT)] = (LOOPBACK, self._port)
         container.with_env("CLUSTER_ID", self._cluster_id)
         for name, value in settings.items():
             container.with_env(f"KAFKA_{name}", value)
-        return container.start()
+        with _LAUNCH_LOCK:
+            container.start()

@@ -81,6 +81,7 @@ class Regions(Mapping[str, Region]):
             stack.callback(lambda: self._run(self._cluster.stop()))
             self._run(self._cluster.start())
             self._run(self._wait_for_links())
+            self._run(self._cluster.wait_for_rules())
             self._cleanup = stack.pop_all()
         return self
 

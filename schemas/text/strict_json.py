@@ -13,7 +13,7 @@ VALUES_MAX: Final = 12_000_000
 
 _SURROGATE: Final = re.compile(r"\\u[dD][89a-fA-F]")
 _TOKEN: Final = re.compile(r'("(?:[^"\\]++|\\.)*+")(\s*:)?|[\[\]{}]|[\w.+-]+')
-_TOO_DEEP: Final = f"the limit is {DEPTH_MAX} levels of nesting; make it smaller"
+_TOO_DEEP: Final = "the limit is {} levels of nesting; make it smaller"
 
 
 class NumberError(TextError):
@@ -28,7 +28,7 @@ class _RepeatedKeyError(ValueError):
     """An object has two values for the key that is the argument."""
 
 
-def parse_json(text: str) -> Any:
+def parse_json(text: str, depth_max: int = DEPTH_MAX) -> Any:
     """Return the value of JSON text; raises `TextError`."""
     containers = text.count("{") + text.count("[")
     if containers > CONTAINERS_MAX or text.count(",") > VALUES_MAX:
@@ -39,13 +39,13 @@ def parse_json(text: str) -> Any:
         if _SURROGATE.search(text):
             json.dumps(value, ensure_ascii=False).encode()
     except (ValueError, RecursionError) as error:
-        raise _explained(text, error) from error
-    if containers > DEPTH_MAX and _is_too_deep(value):
-        raise TextError(_locate(text), _TOO_DEEP)
+        raise _explained(text, error, depth_max) from error
+    if containers > depth_max and _is_too_deep(value, depth_max):
+        raise TextError(_locate(text), _TOO_DEEP.format(depth_max))
     return value
 
 
-def _explained(text: str, error: Exception) -> TextError:
+def _explained(text: str, error: Exception, depth_max: int) -> TextError:
     match error:
         case json.JSONDecodeError():
             return TextError(error.lineno, f"not JSON at character {error.colno} ({error.msg})")
@@ -54,7 +54,7 @@ def _explained(text: str, error: Exception) -> TextError:
         case _RepeatedKeyError(args=(key,)):
             return TextError(_locate(text, key=key), f"the key {key[:80]!r} is repeated; keep one")
         case RecursionError():
-            return TextError(_locate(text), _TOO_DEEP)
+            return TextError(_locate(text), _TOO_DEEP.format(depth_max))
         case UnicodeEncodeError():
             return TextError(None, "half a surrogate pair (\\ud800 to \\udfff); remove it")
     return TextError(None, "a number has too many digits; make it smaller")
@@ -76,9 +76,9 @@ def _locate(text: str, *, key: str | None = None, word: str | None = None) -> in
     return None
 
 
-def _is_too_deep(value: Any) -> bool:
+def _is_too_deep(value: Any, depth_max: int) -> bool:
     level = [value] if isinstance(value, (dict, list)) else []
-    for _ in range(DEPTH_MAX):
+    for _ in range(depth_max):
         level = [
             child
             for parent in level

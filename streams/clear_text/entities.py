@@ -1,8 +1,8 @@
 """Tells whether an entity holds clear text. Pure."""
 
-from connectors.clear_text import is_ciphertext, is_clear_document
-from streams.state.entity import Entity
-from streams.state.field_types import Field, Register
+from connectors.ciphertext.clear_text import is_ciphertext, is_clear_document
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import Field, Register
 
 
 def holds_clear_text(entity: Entity) -> bool:
@@ -12,5 +12,5 @@ def holds_clear_text(entity: Entity) -> bool:
 
 def _is_clear(field: Field) -> bool:
     if isinstance(field, Register):
-        return field.value is not None and not is_ciphertext(field.value)
-    return field.show() not in (0, [], [None])
+        return not field.is_removed and field.value is not None and not is_ciphertext(field.value)
+    return field.read() not in (0, [], [None], {}, None)

@@ -4,8 +4,13 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from connectors.clear_text import is_ciphertext, is_clear_change, is_clear_document, may_name
-from connectors.encrypted_parts import parts_of, token_of
+from connectors.ciphertext.clear_text import (
+    is_ciphertext,
+    is_clear_change,
+    is_clear_document,
+    may_name,
+)
+from connectors.ciphertext.encrypted_parts import parts_of, token_of
 from connectors.encryption import subject_of
 from schemas.errors import EventError
 from schemas.framing import merged_entity
@@ -13,9 +18,9 @@ from schemas.registry import decode_event
 from schemas.state_records import changes_of
 from streams import topics
 from streams.clear_text.entities import holds_clear_text
-from streams.residency import is_merged
-from streams.state.entity_records import load_entity
-from streams.state.partition import PartitionState
+from streams.security.residency import is_merged
+from streams.state.crdt.entity_records import load_entity
+from streams.state.crdt.partition import PartitionState
 
 
 def is_readable(subject: str, topic: str, key: bytes, value: bytes) -> bool:
@@ -52,7 +57,12 @@ def _in_snapshot(subject: str, _key: bytes, value: bytes) -> bool:
     if subject.encode() not in value:
         return False
     state = PartitionState(0, 1)
-    for record in decode_event(value)[1].get("entities", ()):
+    chunk = decode_event(value)[1]
+    for plain in chunk.get("plain", ()):
+        for entity_id, text in zip(plain["entity_ids"], plain["documents"], strict=True):
+            if subject_of(entity_id) == subject and is_clear_document(text):
+                return True
+    for record in chunk.get("entities", ()):
         if subject_of(record["entity_id"]) == subject:
             if any(is_clear_document(base["document"]) for base in record["bases"]):
                 return True

@@ -1,1 +1,1 @@
-"""Linearizable keys, locks and leader election over one log; see docs/state/consensus.md."""
+"""ACP, Adaptive Consensus Protocol: linearizable keys, locks and leader election over one log."""

@@ -34,7 +34,9 @@ def figures(status: Mapping[str, Any]) -> Json:
             "sync_failures": _sum(out, "rewinds"),
             "baseline_refreshes": made,
             "delta_applications": sum(
-                flow["encodings"].get("delta", {"units": 0})["units"] for flow in flows
+                flow["encodings"].get(name, {"units": 0})["units"]
+                for flow in flows
+                for name in ("keyed", "delta")
             ),
             "error_count": sum(status["deadletters"].values()) + _sum(out, "cuts"),
         },

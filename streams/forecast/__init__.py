@@ -1,1 +1,1 @@
-"""What a link will carry in the next seconds: forecasts, their intervals, how good they were."""
+"""PBA, Predictive Bandwidth Allocation: forecasts what a link will carry in the next seconds."""

@@ -8,12 +8,13 @@ newest record of `dwcp.forecasts` (compacted): a node that starts goes on from t
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any, Final
 
 import structlog
 from aiohttp import web
 
+from connectors.follower import Follower, Update
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from schemas.errors import EventError, LogError
@@ -26,7 +27,6 @@ from transport.amst.capacity import Capacity
 
 log = structlog.get_logger(__name__)
 
-RETRY_S: Final = 1.0
 RIVER_AFTER_SAMPLES: Final = 10  # a node whose links are never full has no use for the import
 HISTORY_RECORDS_MAX: Final = 1_000_000
 
@@ -56,9 +56,7 @@ def add_forecasts(
 
     async def read_links() -> None:
         with _failing(fail):
-            async with contextlib.aclosing(new_samples(forecasts, log_)) as new:
-                async for sample in new:
-                    await samples.send(value=sample)
+            await follow_samples(forecasts, log_, lambda sample: samples.send(value=sample))
 
     async def show(_: web.Request) -> web.Response:
         return web.json_response(forecasts.to_json(estimates(), time.time_ns() // 1_000_000))
@@ -106,26 +104,19 @@ async def read_history(log_: Log) -> dict[str, list[Observation]]:
     return links
 
 
-async def new_samples(
-    forecasts: LinkForecasts, log_: Log, retry_s: float = RETRY_S
-) -> AsyncGenerator[Record, None]:
-    """Restore the forecasts, then yield every new `LinkSample`; for ever.
+async def follow_samples(
+    forecasts: LinkForecasts, log_: Log, on_sample: Callable[[Record], Awaitable[None]]
+) -> None:
+    """Restore the forecasts, then deliver every new `LinkSample` until cancelled."""
 
-    A log that cannot be read is tried again: without forecasts links work as well.
-    """
-    while True:
-        try:
+    async def on_update(update: Update) -> None:
+        if update.is_first:
             await restore(forecasts, log_)
-            ends = await log_.end_offsets(topics.LINKS)
-            async with contextlib.aclosing(log_.tail(topics.LINKS, ends)) as tail:
-                async for ranges in tail:
-                    for record in (one for part in ranges for one in part.records):
-                        sample = _event("LinkSample", record.value)
-                        if sample is not None:
-                            yield sample
-        except LogError as error:
-            log.warning("forecasts.again", error=str(error), retry_s=retry_s)
-            await asyncio.sleep(retry_s)
+        for record in update.records:
+            if (sample := _event("LinkSample", record.value)) is not None:
+                await on_sample(sample)
+
+    await Follower(log_, topics.LINKS, only_new=True).run(on_update)
 
 
 async def restore(forecasts: LinkForecasts, log_: Log) -> None:

@@ -96,6 +96,7 @@ class SenderStatus:
         reasons = {
             "raw": ("hde is off, or the data is incompressible"),
             "window": chosen,
+            "keyed": chosen,
             "delta": chosen,
         }
         reason = reasons.get(self.encoding, "nothing was sent yet")

@@ -3,10 +3,10 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from streams.kafka_access import group_of
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.registry.client import Registry
-from streams.residency import Residency
+from streams.security.kafka_access import group_of
+from streams.security.residency import Residency
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,10 +18,15 @@ from typing import Any, Final, NamedTuple
 STATE: Final = "state"
 MIRROR: Final = "mirror"
 ROLES: Final = frozenset({STATE, MIRROR})
+# Further roles, followed by a digest of the node's rules: whether its source settings work.
+VERIFIED: Final = "verified:"
+UNVERIFIED: Final = "unverified:"
 
 MIRROR_SHARES: Final = "mirror-shares"
 CAPABILITIES: Final = frozenset({MIRROR_SHARES})  # what nodes of this release announce
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
+# By `state.merge_rules`; release 0.3.0 announces none.
+MERGE_RULES: Final = {1: "merge-rules-1", 2: "merge-rules-2"}
 
 Confirm = Callable[[], Awaitable[None]]
 """Raises `LogError` unless the group says, when asked now, that our last assignment is current."""
@@ -95,9 +100,11 @@ class Assignment(NamedTuple):
         partitions: Its partitions of `dwcp.mirror`: the same numbers as its state partitions,
             unless some of those are on no node that runs the mirror.
         share: Its part of the mirror's work; None if that follows `partitions`.
-        capabilities: What all members announced; `MERGED_TOPIC` if all that hold state did.
+        capabilities: What all members announced; `MERGED_TOPIC` if all that hold state did, and
+            the lowest of their `MERGE_RULES`.
         colleagues: The members that have shares, in their order; known once it is decoded.
         confirm: Added for the node's own use; without it, the assignment always holds.
+        unready: Nodes that do not ask for merge rules 2, each with the rules that it announced.
     """
 
     partitions: frozenset[int]
@@ -105,6 +112,7 @@ class Assignment(NamedTuple):
     capabilities: frozenset[str] = frozenset()
     colleagues: tuple[Colleague, ...] = ()
     confirm: Confirm | None = None
+    unready: tuple[tuple[str, int], ...] = ()
 
 
 _NONE: frozenset[int] = frozenset()
@@ -140,6 +148,20 @@ def share(members: Mapping[str, Iterable[int]], partition_count: int) -> dict[st
     return kept
 
 
+def with_standbys(members: Mapping[str, Member]) -> dict[str, Member]:
+    """Take the mirror's work from unverified members while a verified one has the same rules."""
+    covered = {
+        UNVERIFIED + role.removeprefix(VERIFIED)
+        for member in members.values()
+        for role in member.roles
+        if role.startswith(VERIFIED)
+    }
+    return {
+        id_: member._replace(roles=member.roles - {MIRROR}) if member.roles & covered else member
+        for id_, member in members.items()
+    }
+
+
 def assign_state(members: Mapping[str, Member], partition_count: int) -> dict[str, list[int]]:
     """Return the state partitions of each member, by member id."""
     holders = {id_: member.holds for id_, member in members.items() if STATE in member.roles}
@@ -153,14 +175,25 @@ def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Ass
     holders = [member for member in members.values() if STATE in member.roles]
     if holders and all(MERGED_TOPIC in member.capabilities for member in holders):
         capabilities |= {MERGED_TOPIC}
+    # Without a holder the others count: the region's state nodes may only be down.
+    asked = sorted((member.node, _merge_rules(member)) for member in holders or members.values())
+    if lowest := min((rules for _, rules in asked), default=0):
+        capabilities |= {MERGE_RULES[lowest]}
+    unready = tuple((node, rules) for node, rules in asked if rules < max(MERGE_RULES))
     partitions = assign_state(members, partition_count)
     shares = _mirror_shares(members) if MIRROR_SHARES in capabilities else {}
     if shares and sum(len(partitions[id_]) for id_ in shares) < partition_count:
         partitions = share({id_: partitions[id_] for id_ in shares}, partition_count)
     return {
-        id_: Assignment(frozenset(partitions.get(id_, ())), shares.get(id_), capabilities)
+        id_: Assignment(
+            frozenset(partitions.get(id_, ())), shares.get(id_), capabilities, unready=unready
+        )
         for id_ in members
     }
+
+
+def _merge_rules(member: Member) -> int:
+    return max((n for n, name in MERGE_RULES.items() if name in member.capabilities), default=0)
 
 
 def _mirror_shares(members: Mapping[str, Member]) -> dict[str, Share]:
@@ -189,6 +222,8 @@ def encode_owners(
     if assignment is not None:
         document |= assignment._asdict()
         del document["colleagues"], document["confirm"]
+        if not assignment.unready:
+            del document["unready"]
     return json.dumps(document, default=sorted).encode()
 
 
@@ -203,6 +238,7 @@ def decode_assignment(data: bytes, state_partitions: Iterable[int]) -> Assignmen
         Share(*document["share"]) if document.get("share") else None,
         _names(document.get("capabilities"), frozenset()),
         tuple(Colleague(row["node"], frozenset(row["roles"])) for row in workers),
+        unready=tuple((node, rules) for node, rules in document.get("unready", ())),
     )
 
 

@@ -1,1 +1,1 @@
-"""Task placement: which task runs in which region, so that little crosses the WAN."""
+"""ITP, Intelligent Task Partitioning: places tasks in regions so that little crosses the WAN."""

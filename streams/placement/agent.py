@@ -10,11 +10,12 @@ import contextlib
 import json
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import structlog
 
+from connectors.follower import Follower
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
 from schemas.errors import (
@@ -31,12 +32,11 @@ from streams.placement.placements import Placements
 from streams.placement.readers import from_record
 from streams.placement.rebalance import START_OVERHEAD, Rebalance, rebalance, resume
 from streams.placement.submitted import submitted_graph
-from streams.state.dead_letters import Place
-from streams.state.io.dead_letter_writer import DeadLetterWriter
+from streams.state.records.dead_letter_writer import DeadLetterWriter
+from streams.state.records.dead_letters import Place
 
 log = structlog.get_logger(__name__)
 
-RETRY_S: Final = 1.0
 TICK_S: Final = 5.0
 DECISION_S: Final = 300.0
 LINK_RECORDS: Final = 500  # the newest, of which links are judged
@@ -87,29 +87,12 @@ def add_placement(app: Any, placing: Placing) -> Placements:
 
     async def read_tasks() -> None:
         with _failing(placing.fail):
-            await follow(placing.log, hand_over)
+            await Follower(placing.log, topics.TASKS).each(hand_over)
 
     app.agent(records, name="place_tasks")(place_tasks)
     app.task(read_tasks)
     app.timer(interval=TICK_S)(look)
     return placements
-
-
-async def follow(log_: Log, take: Callable[[LogRecord], Awaitable[None]]) -> None:
-    """Hand over every record of `dwcp.tasks`, from the first on; for ever.
-
-    A log that cannot be read is tried again, from the first record.
-    """
-    while True:
-        try:
-            starts = await log_.start_offsets(topics.TASKS)
-            async with contextlib.aclosing(log_.tail(topics.TASKS, starts)) as tail:
-                async for ranges in tail:
-                    for record in (one for part in ranges for one in part.records):
-                        await take(record)
-        except LogError as error:
-            log.warning("tasks.again", error=str(error), retry_s=RETRY_S)
-            await asyncio.sleep(RETRY_S)
 
 
 async def take_graph(placements: Placements, placing: Placing, record: LogRecord) -> None:

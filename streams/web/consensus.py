@@ -26,11 +26,11 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Self
-from urllib.parse import quote
 
 import aiohttp
 from aiohttp import web
 
+from connectors.urls import named_path
 from schemas.changes import dump_value
 from schemas.consensus_errors import AnswerLostError, UnavailableError
 from schemas.errors import InvalidChangeError
@@ -93,9 +93,9 @@ class KeyRoutes:
     def add_to(self, app: web.Application, global_keys: GlobalKeys) -> None:
         """Add the routes; `global_keys` answer for global key-spaces."""
         self._converging = global_keys
-        app.router.add_get("/kv/{key:.+}", self.get)
-        app.router.add_post("/kv/{key:.+}", self.post)
-        app.router.add_post("/sessions/{space}", self.open_session)
+        app.router.add_get(r"/kv/{key:[\s\S]+}", self.get)
+        app.router.add_post(r"/kv/{key:[\s\S]+}", self.post)
+        app.router.add_post("/sessions/{space:[^/]+}", self.open_session)
         app.router.add_get("/consensus", self.show)
 
     async def get(self, request: web.Request) -> web.Response:
@@ -103,6 +103,9 @@ class KeyRoutes:
         key, query = request.match_info["key"], request.query
         place = self._spaces.place(key)
         if place.scope is Scope.GLOBAL:
+            if "changed_from" in query:
+                remedy = "a global key has no version: use GET /watch, or a regional key-space"
+                raise InvalidChangeError("changed_from", query["changed_from"], remedy)
             return await self._converging.get(request, key)
         agent = self._agent(place)
         if "changed_from" in query:
@@ -143,7 +146,7 @@ class KeyRoutes:
 
     async def execute(self, key: str, body: dict[str, Any] | None) -> web.Response:
         """Read a linearizable key for the node itself or, with a body, write it."""
-        place, path = self._spaces.place(key), f"/kv/{quote(key, safe='')}"
+        place, path = self._spaces.place(key), named_path("/kv", key)
         if body is None:
             call, command = _Call("GET", path, b""), Command("get", key)
         else:

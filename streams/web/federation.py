@@ -22,7 +22,7 @@ from aiohttp import web
 from schemas.errors import InvalidChangeError
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import EVICTED, LEFT, Peer, Peers
-from streams.state.io.transfer import StateTransfers
+from streams.state.repair.transfer import StateTransfers
 from streams.web.server.body import read_json
 
 log = structlog.get_logger(__name__)

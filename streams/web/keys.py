@@ -6,7 +6,7 @@ route                         answer
 POST /keys/destroy            destroys a subject's keys in all regions: {"subject": "patients/17"};
                               says how many: `keys`, null where the node has no `encryption.keys`,
                               and how many it cannot read: `unread`
-POST /keys/rewrap             encrypts this region's keys by the newest master key
+POST /keys/rewrap             stores the node's keys, also lost ones, under the newest master key
 ============================  ==========================================================
 """
 
@@ -16,8 +16,9 @@ from typing import Final
 from aiohttp import web
 
 from connectors.encryption import KEYS_TOPIC, Encryption, subject_of
-from connectors.log import Log
+from connectors.log import Log, TopicDescription
 from schemas.errors import InvalidChangeError
+from streams.topics import SETTINGS, TopicSettings, topic_specs
 from streams.web.server.access import json_error
 from streams.web.server.body import read_json
 
@@ -32,6 +33,14 @@ def check_subject(subject: object) -> str:
     if not isinstance(subject, str) or "/" not in subject or subject_of(subject) != subject:
         raise InvalidChangeError("subject", subject, "write KEY-SPACE/NAME, as patients/17")
     return subject
+
+
+async def _create_if_deleted(log_: Log) -> None:
+    """A restart would create the topic too, but forget the keys."""
+    existing = await log_.inspect_topics([KEYS_TOPIC, SETTINGS])
+    if KEYS_TOPIC not in existing and isinstance(model := existing.get(SETTINGS), TopicDescription):
+        specs = topic_specs(TopicSettings(1, model.replication_factor))
+        await log_.create_topics([spec for spec in specs if spec.name == KEYS_TOPIC])
 
 
 def add_routes(
@@ -71,6 +80,7 @@ def add_routes(
     async def rewrap(_: web.Request) -> web.Response:
         if encryption is None:
             return json_error(400, "NoKeys", "this node has no master key: set encryption.keys")
+        await _create_if_deleted(log_)
         count = await encryption.rewrap()
         return web.json_response({"keys": count, "unread": encryption.read_again()})
 

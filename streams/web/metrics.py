@@ -7,10 +7,10 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from schemas.errors import DwcpError, EventError, ProtocolError
-from streams.health import STATES
+from streams.monitoring.health import STATES
 from streams.web.deprecated import deprecated_metrics
-from streams.web.merged_metrics import merged_metrics
-from streams.web.mirror_metrics import drill_metrics, group_metrics, mirror_metrics
+from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metrics
+from streams.web.state.merged_metrics import merged_metrics
 
 _LINK_COUNTERS = {
     "units": "Units sent",
@@ -127,6 +127,9 @@ class StatusCollector(Collector):
         yield from mirror_metrics(status["region"], status["copies"])
         yield from group_metrics(status.get("group_sync", ()))
         yield from drill_metrics(status.get("drills", ()))
+        if in_force := (status.get("merge_rules") or {}).get("in_force"):
+            text = "Lowest merge rules that this node's partitions follow"
+            yield GaugeMetricFamily("dwcp_merge_rules", text, in_force)
         yield from merged_metrics(status.get("merged_topic"))
         yield from _flows(status)
         yield from deprecated_metrics(status)

@@ -86,4 +86,4 @@ def _refuse(app: web.Application, error: tuple[int, str, str], *paths: str) -> N
 
     for path in paths:
         app.router.add_route("*", path, answer)
-        app.router.add_route("*", f"{path}/{{rest:.+}}", answer)
+        app.router.add_route("*", rf"{path}/{{rest:[\s\S]+}}", answer)

@@ -5,8 +5,9 @@ info:
   description: |
     State, links and the console's data of one node; any node of a region answers for all of it.
 
-    Lists come in pages: give `next` of one page as `page` of the following one. Changes take
-    `dry_run=true`, which checks them and says what would happen. Every error is
+    Lists come in pages: give `next` of one page as `page` of the following one. Some changes
+    take `dry_run=true`, which checks them and says what would happen. A token, bound, condition or
+    dry run that a route would ignore gets 400. Every error is
     `{"error": {"reason", "message"}}`. JSON keys are never removed; new ones may be added.
 
     A node that only mirrors answers lists of state and links empty, with `"module_off": true`.
@@ -18,11 +19,16 @@ paths:
       parameters:
         - {name: prefix, in: query, description: Prefix of the entity id, schema: {type: string}}
         - {name: type, in: query, schema: {type: string}}
+        - {name: deleted, in: query, description: "Also deleted entities, with a null document, until their tombstones are dropped", schema: {type: boolean}}
         - {name: merged, in: query, description: "Instead, what a deletion only hides: counters, sets and concurrent values", schema: {type: boolean}}
+        - {$ref: "#/components/parameters/token"}
+        - {$ref: "#/components/parameters/max_staleness_s"}
+        - {$ref: "#/components/parameters/on_stale"}
       responses: {"200": {description: Lines, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/Entity"}}}}}
     post:
       summary: Write one change, or up to 1,000; answered when they are durable
-      parameters: [{$ref: "#/components/parameters/dry_run"}]
+      description: All are checked before one is stored. After a later failure, `stored` and `maybe_stored` stand beside `error`.
+      parameters: [{$ref: "#/components/parameters/dry_run"}, {$ref: "#/components/parameters/token"}]
       requestBody:
         required: true
         content:
@@ -32,15 +38,18 @@ paths:
                 - {$ref: "#/components/schemas/Change"}
                 - {type: object, required: [changes], properties: {changes: {type: array, items: {$ref: "#/components/schemas/Change"}}}}
             example: {entity: vm-1, type: vm, document: {state: running}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {$ref: "#/components/responses/Object"}
+        "400": {$ref: "#/components/responses/Error"}
+        "409": {$ref: "#/components/responses/Error"}
   /state/{entity}:
     get:
       summary: One entity and its version
       parameters:
         - {$ref: "#/components/parameters/entity"}
-        - {name: token, in: query, description: Token of an earlier response; the result is at least as new, schema: {type: string}}
-        - {name: max_staleness_s, in: query, description: Maximum staleness in seconds, schema: {type: number}}
-        - {name: on_stale, in: query, schema: {enum: [wait, forward, serve, fail], default: wait}}
+        - {$ref: "#/components/parameters/token"}
+        - {$ref: "#/components/parameters/max_staleness_s"}
+        - {$ref: "#/components/parameters/on_stale"}
         - {name: versions, in: query, description: How many of the last writes to show, schema: {type: integer, maximum: 5}}
       responses:
         "200": {description: The entity, content: {application/json: {schema: {$ref: "#/components/schemas/Entity"}}}}
@@ -50,7 +59,10 @@ paths:
       summary: Entities as they change, one JSON object per line, for as long as you read
       parameters:
         - {name: prefix, in: query, schema: {type: string}}
-        - {name: from, in: query, description: "`start` for all entities first, `now`, or the position of an earlier line. Needs `state.merged_topic`", schema: {type: string}}
+        - {name: from, in: query, description: "`start` for all entities first, `now`, or the position of an earlier line. Needs `state.merged_topic`, and takes no token or bound", schema: {type: string}}
+        - {$ref: "#/components/parameters/token"}
+        - {$ref: "#/components/parameters/max_staleness_s"}
+        - {$ref: "#/components/parameters/on_stale"}
       responses:
         "200": {description: Lines, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/Watched"}}}}
         "400": {$ref: "#/components/responses/Error"}
@@ -440,6 +452,8 @@ paths:
   /ready:
     get:
       summary: Whether the node holds its partitions; needs no token
+      parameters:
+        - {name: sources, in: query, description: Also require settings that have worked for each source that is read directly, schema: {type: boolean}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Object"}}
   /links:
     get:
@@ -493,6 +507,9 @@ components:
     number: {name: number, in: path, required: true, description: Number of the dead letter, schema: {type: integer}}
     limit: {name: limit, in: query, schema: {type: integer, default: 50}}
     page: {name: page, in: query, description: "`next` of the page before", schema: {type: string}}
+    token: {name: token, in: query, description: Token of an earlier response; the result is at least as new, schema: {type: string}}
+    max_staleness_s: {name: max_staleness_s, in: query, description: Maximum staleness in seconds, schema: {type: number}}
+    on_stale: {name: on_stale, in: query, schema: {enum: [wait, forward, serve, fail], default: wait}}
     dry_run: {name: dry_run, in: query, description: Only check and say what would happen, schema: {type: boolean, default: false}}
   requestBodies:
     Mirrored: {content: {application/json: {schema: {type: object, required: [from, topic]}, example: {from: eu-west, to: us-east, topic: orders}}}}

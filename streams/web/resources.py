@@ -54,7 +54,7 @@ def add_routes(
 
     app.router.add_post("/federation/grant", _with_refusals(grant))
     app.router.add_post("/federation/release", _with_refusals(release))
-    app.router.add_get("/federation/accounts/{region}/{kind:.+}", balance)
+    app.router.add_get(r"/federation/accounts/{region}/{kind:[\s\S]+}", balance)
 
 
 def _with_refusals(handler: Handler) -> Handler:

@@ -5,6 +5,7 @@ route                         answer
 ============================  ==========================================================
 GET  /status                  what the node knows of itself and its links
 GET  /ready                   200 when it holds its partitions, else 503; for anybody
+GET  /ready?sources=true      also needs settings that have worked for each direct source
 GET  /metrics                 the status for Prometheus
 ============================  ==========================================================
 
@@ -17,11 +18,13 @@ from typing import Any, Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
 
-from schemas.errors import DwcpError, InvalidChangeError, LogError
-from streams.residency import Residency
+from schemas.errors import DwcpError, InvalidChangeError
+from streams.security.residency import Residency
 from streams.web.deprecated import with_deprecated_fields
 from streams.web.server.access import json_error
+from streams.web.server.demands import refuse_ignored_demands
 from streams.web.server.residency import add_residency
+from streams.web.server.statuses import status_of
 
 _CLIENT_CLOSED: Final = 499  # as nginx logs it; nobody receives it
 
@@ -31,20 +34,23 @@ def add_routes(
     status: Callable[[], dict[str, Any]],
     registry: CollectorRegistry,
     residency: Residency,
+    unverified_sources: Callable[[], list[str]] = list,
 ) -> None:
     """Add the routes, and the middlewares that all other routes rely on."""
 
     async def show_status(_: web.Request) -> web.Response:
         return web.json_response(with_deprecated_fields(status()))
 
-    async def show_ready(_: web.Request) -> web.Response:
-        is_ready = status()["is_ready"]
+    async def show_ready(request: web.Request) -> web.Response:
+        if (sources := request.query.get("sources", "false")) not in ("true", "false"):
+            raise InvalidChangeError("sources", sources, "write true or false")
+        is_ready = status()["is_ready"] and not (sources == "true" and unverified_sources())
         return web.json_response({"is_ready": is_ready}, status=200 if is_ready else 503)
 
     async def show_metrics(_: web.Request) -> web.Response:
         return web.Response(body=generate_latest(registry), content_type="text/plain")
 
-    app.middlewares.extend((_client_may_leave, errors_as_json))
+    app.middlewares.extend((_client_may_leave, errors_as_json, refuse_ignored_demands))
     add_residency(app, residency)
     app.router.add_get("/status", show_status)
     app.router.add_get("/ready", show_ready)
@@ -68,12 +74,8 @@ async def errors_as_json(request: web.Request, handler: Any) -> web.StreamRespon
     """Answer what went wrong as {"error": {"reason", "message"}}."""
     try:
         response: web.StreamResponse = await handler(request)
-    except InvalidChangeError as error:
-        return json_error(400, error.reason, str(error))
-    except LogError as error:
-        return json_error(503 if error.is_retryable else 413, error.reason, str(error))
     except DwcpError as error:
-        return json_error(503 if error.is_retryable else 500, error.reason, str(error))
+        return json_error(status_of(error), error.reason, str(error))
     except web.HTTPRequestEntityTooLarge as error:
         return json_error(413, "BodyTooLarge", str(error.text))
     except web.HTTPClientError as error:

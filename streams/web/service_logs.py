@@ -35,9 +35,9 @@ class ServiceLogRoutes:
     def add_to(self, app: web.Application) -> None:
         """Add the routes."""
         app.router.add_get("/logs", self.list_logs)
-        app.router.add_get("/logs/{log}", self.read)
-        app.router.add_post("/logs/{log}", self.append)
-        app.router.add_get("/logs/{log}/regions", self.compare)
+        app.router.add_get("/logs/{log:[^/]+}", self.read)
+        app.router.add_post("/logs/{log:[^/]+}", self.append)
+        app.router.add_get("/logs/{log:[^/]+}/regions", self.compare)
 
     async def list_logs(self, _: web.Request) -> web.Response:
         """Answer with the logs that this region holds."""

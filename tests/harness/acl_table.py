@@ -1,6 +1,6 @@
 """The rights that the table in docs/security.md tells operators to grant."""
 
-from connectors.kafka.access import Access
+from connectors.kafka.admin.access import Access
 from tests.harness.markdown import inline_code
 from tests.harness.repository import ROOT
 

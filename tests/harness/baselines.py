@@ -31,9 +31,13 @@ class BaselineRegion(Region):
         }
 
     async def start(self):
-        await self.replica.restore()
-        await self.baselines.load()
+        await self.manager.recover_all()
+        self.load(self.baselines)
         return self
+
+    def load(self, baselines):
+        for record in self.stored(topics.BASELINES):
+            baselines.on_record(record.key, record.value)
 
     @contextlib.asynccontextmanager
     async def shipping_to(self, peer):

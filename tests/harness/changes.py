@@ -8,7 +8,7 @@ from typing import Any, Final
 from connectors.log import LogRecord, RecordRange
 from schemas.changes import remove_field, set_field
 from schemas.registry import encode_event
-from streams.replication import encode_batch
+from streams.state.records.replication import encode_batch
 
 RECORD_BYTES_MAX: Final = 1 << 24
 _WORDS: Final = ("active", "paused", "True", "é", "a\0b", 'quo"te', "", "x" * 300)

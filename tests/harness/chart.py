@@ -1,5 +1,6 @@
 """Renders the Helm chart, and runs its pods as processes in place of a kubelet."""
 
+import asyncio
 import base64
 import contextlib
 import json
@@ -8,11 +9,13 @@ import re
 import shutil
 import subprocess
 import sys
+import urllib.request
 from pathlib import Path
 
 import pytest
 import yaml
 
+from dwcp.client.http import NodeAccess, get_json
 from tests.harness.mirror_run import MirrorRun
 from tests.harness.repository import ROOT
 
@@ -104,10 +107,24 @@ class Pod:
                 sys.stderr.write(log_path.read_text())
         assert process.returncode == 0
 
-    def is_ready(self):
-        with contextlib.suppress(OSError):
-            return self.run.ask(self._container["readinessProbe"]["httpGet"]["path"])[0] == 200
+    def passes(self, name):
+        """Make one attempt of a probe, as a kubelet does."""
+        probe = self._container[name]
+        request = probe["httpGet"]
+        url = f"{request['scheme']}://127.0.0.1:{self.ports[request['port']]}{request['path']}"
+        with (
+            contextlib.suppress(OSError),
+            urllib.request.urlopen(url, timeout=probe["timeoutSeconds"]),  # noqa: S310 - loopback
+        ):
+            return True
         return False
+
+    def is_ready(self):
+        return self.passes("readinessProbe")
+
+    def status(self):
+        access = NodeAccess(token=TOKENS["DWCP_READ_TOKEN"])
+        return asyncio.run(get_json(self.run.url, "/status", access))
 
     def succeeds(self, line):
         """Run a command as `kubectl exec` does."""

@@ -7,7 +7,7 @@ from connectors.log import NewRecord
 from streams.mirror.mirror import Mirror
 from streams.mirror.settings import MirrorSettings
 from streams.ownership.assignment import CAPABILITIES, MIRROR, Assignment, Owner, Share
-from streams.web.mirror import add_routes
+from streams.web.mirror.routes import add_routes
 from streams.web.modules import add_off_routes
 from streams.web.server.forwarding import Neighbours
 from tests.harness.console import status

@@ -9,7 +9,7 @@ from schemas.errors import SchemaRegistryError
 from schemas.framing import frame
 from schemas.registry import FOLDER, MAGIC, encode_bare, fingerprint_of
 from streams import topics
-from streams.state.io.schema_ids import SchemaIds
+from streams.state.records.schema_ids import SchemaIds
 from tests.harness.events import APPENDED_MS, patch
 from tests.harness.memory_region import (
     MemoryRegion,
@@ -61,11 +61,9 @@ class Origin(MemoryRegion):
 
     async def start(self):
         """Start a node. The previous one is neither stopped nor asked for a snapshot."""
-        self.replace_node()
-        self.replica.on_lost = lambda _partition, error: self.lost.append(error)
-        if self.registry is not None:
-            self.replica.conversions.ids = SchemaIds(self.registry)
-        await self.replica.restore()
+        self.replace_node(schema_ids=self.registry and SchemaIds(self.registry))
+        self.manager.loss_listeners.append(lambda _partition, error: self.lost.append(error))
+        await self.manager.recover_all()
         await self.fold()
 
     def append(self, *values, step_ms=1):
@@ -82,8 +80,7 @@ class Origin(MemoryRegion):
         while records := [r for r in self.records() if r.offset >= self._delivered]:
             self._delivered = records[-1].offset + 1
             self.now_ms += 1
-            for record in records:
-                await self.replica.fold_state(0, record)
+            await self.manager.apply(topics.STATE, 0, records)
 
     @property
     def document(self):

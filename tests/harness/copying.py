@@ -1,7 +1,7 @@
 """Copy batches with a log's writer, as a mirror does."""
 
+from connectors.batches.record_batch import rebuilt
 from connectors.log import Append, LogRecord, NewRecord
-from connectors.record_batch import rebuilt
 from tests.harness.clusters import flat, take
 
 

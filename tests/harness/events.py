@@ -3,7 +3,9 @@
 from typing import Any
 
 from schemas.changes import FieldDelta, StateChange
-from schemas.registry import encode_event
+from schemas.registry import HEADER_BYTES, encode_event, event_header
+from streams.state.crdt.partition import PartitionState
+from streams.state.snapshots.format import encode_bucket
 
 APPENDED_MS = 1_700_000_000_000
 
@@ -47,3 +49,10 @@ def event(one: StateChange) -> bytes:
 def batch(*changes: StateChange) -> bytes:
     """Encode changes as one record's value."""
     return encode_event("StateBatch", {"producer": "test", "changes": list(changes)})
+
+
+def header_before_switch(name: str) -> bytes:
+    """Return the newest header that an event is written with under merge rules 1."""
+    if name == "SnapshotBucket":
+        return encode_bucket(PartitionState(0, 1), 0)[0][:HEADER_BYTES]
+    return event_header(name)

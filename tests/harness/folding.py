@@ -5,9 +5,9 @@ from random import Random
 from hypothesis import strategies as st
 
 from schemas.changes import StateChange
-from streams.state.entity import Entity
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
 from tests.harness.events import APPENDED_MS, batch
 from tests.harness.strategies import REGIONS, changes
 
@@ -24,7 +24,7 @@ orders = st.integers(0, 1 << 32).map(Random)
 
 
 def registers(entity: Entity) -> object:
-    fields = {key: (f.version, f.is_removed, repr(f.show())) for key, f in entity.fields.items()}
+    fields = {key: (f.version, f.is_removed, repr(f.read())) for key, f in entity.fields.items()}
     return entity.version, entity.document, fields, entity.newest, entity.entity_type
 
 

@@ -13,6 +13,7 @@ import pytest
 from tests.harness.virtual_time import VirtualTimeLoop, virtual_clocks
 
 _VIRTUAL = ("unit", "simulation")
+_START_PROCESS = subprocess.Popen.__init__
 
 
 def _suite(item):
@@ -44,7 +45,7 @@ def _isolated(request):
             for method in ("bind", "connect", "connect_ex", "sendto"):
                 patch.setattr(socket.socket, method, _refuse)
         if suite in _VIRTUAL:
-            patch.setattr(subprocess.Popen, "__init__", _refuse)
+            patch.setattr(subprocess.Popen, "__init__", _refuse_process)
             # Loading the machine's CA certificates takes 0.1 s for each TLS context.
             patch.setenv("SSL_CERT_FILE", os.devnull)
         if inspect.iscoroutinefunction(request.function):
@@ -63,6 +64,13 @@ async def _own_loop():
         if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
             _, running = await asyncio.wait(tasks, timeout=60)  # cancelled ones may need time
             assert not running, "the test leaves tasks running"
+
+
+def _refuse_process(process, args, *arguments, **options):
+    # From Python 3.12 on, Hypothesis asks this once, when it explains a failure.
+    if args != ["git", "rev-parse", "--show-toplevel"]:
+        _refuse()
+    _START_PROCESS(process, args, *arguments, **options)
 
 
 def _refuse(*_arguments, **_options):

@@ -9,11 +9,14 @@ from typing import NamedTuple
 
 import pytest
 
-from connectors.decompression import decompress
+from connectors.batches.decompression import decompress
+from connectors.batches.record_batch import build_batch, compressed, expanded, read_records
 from connectors.errors import UnreadableBatchError
+from connectors.kafka.producer.batches import batch_bytes
 from connectors.kernel import reference
 from connectors.kernel.layout import (
     APPEND_TIME,
+    CODEC_MASK,
     CONTROL,
     DELETE_HORIZON,
     HEADER,
@@ -22,8 +25,7 @@ from connectors.kernel.layout import (
     Offsets,
     unpack_header,
 )
-from connectors.log import LogRecord
-from connectors.record_batch import build_batch, compressed, expanded
+from connectors.log import LogRecord, NewRecord, plain_headers
 
 HAS_COMPILER = bool(shutil.which((os.environ.get("CC") or "cc").split()[0])) and (
     Path(sysconfig.get_path("include"), "Python.h").exists()
@@ -141,6 +143,8 @@ def assert_same_results(compiled, dice):
             dice.choice((0, *fetch.offsets[:9])),
         )
         calls.append(("cut", _exact(_opened(batch)), *wanted, dice.choice([*Offsets])))
+        _assert_unpacks_as_aiokafka(compiled, _opened(batch))
+    _assert_packs_as_aiokafka(compiled, dice)
     kinds = set()
     for name, *arguments in calls:
         expected = _outcome(getattr(reference, name), arguments)
@@ -148,6 +152,41 @@ def assert_same_results(compiled, dice):
         is_empty = expected in (b"", (b"", 0, 0))
         kinds.add((name, expected if isinstance(expected, str) else "empty" if is_empty else "ok"))
     return kinds
+
+
+def _assert_unpacks_as_aiokafka(compiled, plain):
+    records = compiled.unpack(_exact(plain), LogRecord)
+    if records is not None:
+        header = unpack_header(plain)
+        header = header._replace(attributes=header.attributes & ~CODEC_MASK)
+        expected = read_records(HEADER.pack(*header) + plain[HEADER_BYTES:])
+        assert records == [r._replace(headers=plain_headers(r.headers)) for r in expected]
+        assert {*map(type, records)} <= {LogRecord}
+
+
+def _assert_packs_as_aiokafka(compiled, dice):
+    def content():
+        return dice.choice((None, dice.randbytes(dice.choice((0, 1, 63, 64, 300, 9_000)))))
+
+    records = tuple(
+        NewRecord(
+            content(),
+            content(),
+            tuple((dice.choice(("", "a", "é" * 40)), content()) for _ in range(dice.randrange(3))),
+            dice.choice((None, 0, 5, 1 << 41, 1 << 61)),
+        )
+        for _ in range(dice.choice((1, 2, 70)))
+    )
+    timed = [r._replace(record_time_ms=7) if r.record_time_ms is None else r for r in records]
+    batch = compiled.pack(records, 7)
+    assert batch == build_batch(timed)
+    assert compiled.batch_sizes(records) == [*map(batch_bytes, records)]
+    assert len(compiled.unpack(batch, LogRecord)) == len(records)
+    unusual = dice.choice(({"key": "a"}, {"headers": [("a", b"")]}, {"headers": ((b"a", b""),)}))
+    assert compiled.pack((*records, records[0]._replace(**unusual)), 7) is None
+    assert (
+        compiled.pack((records[0]._replace(record_time_ms=dice.choice((-1, 1 << 64))),), 7) is None
+    )
 
 
 def _exact(data):

@@ -12,10 +12,6 @@ from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryCluster
 from streams import topics
 from streams.federation.peers import Peer, Peers
-from streams.gossip.io.exchange import Exchange, ExchangeSettings
-from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
-from streams.gossip.io.receiver import StateReceiver
-from streams.gossip.io.sender import StateSender
 from streams.links.io.dialler import run_sender
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
@@ -23,9 +19,13 @@ from streams.links.io.outbound_settings import LinkSession, OutboundSettings
 from streams.links.status import SenderStatus
 from streams.move.io.channel import ImageReceiver, ImageSender
 from streams.move.io.mover import Mover
-from streams.replication import Origin, read_origin
-from streams.verify.io.channel import VerifyClient, VerifyServer
-from streams.verify.io.verifier import Verifier
+from streams.state.gossip.exchange import Exchange, ExchangeSettings
+from streams.state.gossip.receiving.kafka_fallback import KafkaFallback
+from streams.state.gossip.receiving.receiver import StateReceiver
+from streams.state.gossip.sending.sender import StateSender
+from streams.state.records.replication import Origin, read_origin
+from streams.state.repair.channel import VerifyClient, VerifyServer
+from streams.state.repair.verifier import Verifier
 from tests.harness.kafka import free_port
 from tests.harness.memory_region import (
     PARTITION_COUNT,
@@ -55,8 +55,8 @@ class Region(MemoryRegion):
 
     def __init__(self, name: str, cluster: MemoryCluster | None = None) -> None:
         super().__init__(name, cluster)
-        self.replica.on_lost = lambda p, _: self._retakes.append(
-            asyncio.ensure_future(self._retake(p))
+        self.manager.loss_listeners.append(
+            lambda p, _: self._retakes.append(asyncio.ensure_future(self._retake(p)))
         )
         self._retakes: list[asyncio.Task[None]] = []
         log_id = self.cluster.topic_id(topics.STATE)
@@ -69,24 +69,24 @@ class Region(MemoryRegion):
         self.heard: list[str] = []
         self.tls: LinkTls | None = None  # plain, where TLS is not the subject
         self.mover: Mover | None = None
-        self.verifier = Verifier(self.replica, 300)
+        self.verifier = Verifier(self.manager.view, 300)
 
     async def restarted(self) -> "Region":
         """Return the region with a node that has just started."""
         again = Region(self.name, self.cluster)
-        await again.replica.restore()
+        await again.manager.recover_all()
         return again
 
     def digest(self) -> Any:
-        return self.replica.store.digest().to_record()
+        return self.manager.view.store.digest().to_record()
 
     def make_exchange(self, **settings: Any) -> Exchange:
-        """Return the exchange of the region's current replica, with these settings changed."""
-        if self.exchange is None or self.exchange.replica is not self.replica:
+        """Return the exchange of the region's current manager, with these settings changed."""
+        if self.exchange is None or self.exchange.partitions is not self.manager:
             self.exchange = Exchange(
                 ExchangeSettings(),
                 self.peers,
-                self.replica,
+                self.manager,
                 self.log,
                 self.digest,
                 lambda peer, _: self.heard.append(peer),
@@ -99,13 +99,13 @@ class Region(MemoryRegion):
         return partial(StateSender, self.make_exchange(**settings), self.log)
 
     async def _retake(self, partition: int) -> None:
-        await self.replica.drop(partition)
-        await self.replica.take(partition)
+        await self.manager.release(partition)
+        await self.manager.recover(partition)
 
     @contextlib.asynccontextmanager
     async def listening(self, settings: LinkSettings | None = None) -> AsyncIterator[LinkListener]:
-        if not self.replica.held:
-            await self.replica.restore()
+        if not self.manager.active:
+            await self.manager.recover_all()
         self.exchange = self.make_exchange()
         channels = [partial(StateReceiver, self.exchange), partial(VerifyClient, self.verifier)]
         if self.mover is not None:
@@ -195,8 +195,7 @@ async def arrived(target: Region, source: Region) -> None:
 def fallback(target: Region, source: Region, after_s: float = 1) -> KafkaFallback:
     """Return what reads the source's Kafka while no link stands; the target must be listening."""
     target.peers.known[source.name] = Peer()
-    settings = FallbackSettings(after_s, target.exchange, target.replica)
-    return KafkaFallback(settings, source.name, source.log)
+    return KafkaFallback(target.exchange, after_s, source.name, source.log)
 
 
 async def fallback_refusal(target: Region, source: Region) -> str:
@@ -261,7 +260,7 @@ async def shipping(
         settings: Limits and timers.
         identity: Who we say we are.
         flush_ms: Wait behind a small unit.
-        more: `mover` to send images, `replica` to give snapshots, and fields of
+        more: `mover` to send images, `gives_snapshots`, and fields of
             `OutboundSettings`.
     """
     sessions: list[LinkSession] = []
@@ -270,7 +269,7 @@ async def shipping(
         sessions.append(session)
 
     status = SenderStatus(peer, address)
-    gives_snapshots = more.pop("replica", None) is not None
+    gives_snapshots = more.pop("gives_snapshots", False)
     channels = [
         source.state_sender(flush_ms=flush_ms, gives_snapshots=gives_snapshots),
         partial(VerifyServer, source.verifier),

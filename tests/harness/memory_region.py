@@ -9,9 +9,8 @@ from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.partitioning import partition_of
 from streams import topics
-from streams.state.io.ownership import PartitionOwnership
-from streams.state.io.replica import Replica
 from tests.harness.events import event
+from tests.harness.partitions import DrivenManager
 
 PARTITION_COUNT = 4
 
@@ -82,7 +81,7 @@ class GatedLog(MemoryLog):
 
 
 class MemoryRegion:
-    """A region's Kafka and the replica of one node, which holds nothing until it is restored."""
+    """A region's Kafka and the manager of one node, which owns nothing until it recovers."""
 
     def __init__(self, name, cluster=None):
         self.name, self.cluster = name, cluster or new_cluster()
@@ -90,13 +89,13 @@ class MemoryRegion:
         self.log = GatedLog(self.cluster)
         self.replace_node()
 
-    def replace_node(self):
+    def replace_node(self, **options):
         """The previous one is neither stopped nor asked for a snapshot."""
-        self.replica = Replica(self.name, len(self.partitions), self.log)
+        self.manager = DrivenManager(self.name, len(self.partitions), self.log, **options)
 
     async def restart(self):
         self.replace_node()
-        await self.replica.restore()
+        await self.manager.recover_all()
         return self
 
     def stored(self, topic, partition=0):
@@ -107,7 +106,7 @@ class MemoryRegion:
         return sum(len(self.stored(topic, p)) for p in range(len(self.cluster.offsets(topic))))
 
     def shown(self, name):
-        entity = self.replica.store.get(name)
+        entity = self.manager.view.store.get(name)
         return None if entity is None else entity.materialise()
 
     async def write(self, *changes):
@@ -121,39 +120,32 @@ class MemoryRegion:
     async def fold(self):
         """Fold both topics from their beginning; what is known is passed over."""
         for partition in self.partitions:
-            for topic, fold in self._folds():
-                for record in self.stored(topic, partition):
-                    await fold(partition, record)
+            for topic in topics.APPLIED:
+                await self.manager.apply(topic, partition, self.stored(topic, partition))
 
     def folding(self):
         """Fold what is appended during a block, as Faust's agents do."""
-        return in_background(*(self._follow(*pair) for pair in self._folds()))
+        return in_background(*(self._follow(self.manager, topic) for topic in topics.APPLIED))
 
     def expire_log(self):
         """Drop the whole state topic, as retention does."""
         for partition, (_, end) in enumerate(self.cluster.offsets(topics.STATE)):
             self.cluster.truncate(topics.STATE, partition, end)
 
-    def _folds(self):
-        return (topics.STATE, self.replica.fold_state), (topics.REPLICA, self.replica.fold_replica)
-
-    async def _follow(self, topic, fold):
+    async def _follow(self, manager, topic):
         starts = dict.fromkeys(self.partitions, 0)
         async with contextlib.aclosing(self.log.tail(topic, starts)) as tail:
             async for ranges in tail:
                 for part in ranges:
-                    for record in part.records:
-                        await fold(part.partition, record)
+                    await manager.apply(topic, part.partition, part.records)
 
 
 class AssignedRegion(MemoryRegion):
-    """Its node holds what `steward` is assigned; `moves` and `failures` are what that has told."""
+    """Its node owns what `manager` is assigned; `moves` and `failures` are what that has told."""
 
     def replace_node(self):
-        super().replace_node()
         self.moves, self.failures = [], []
-        self.steward = PartitionOwnership(
-            self.replica,
-            lambda: self.moves.append(sorted(self.steward.holds)),
-            self.failures.append,
+        super().replace_node(
+            on_moved=lambda: self.moves.append(sorted(self.manager.announced)),
+            fail=self.failures.append,
         )

@@ -8,12 +8,12 @@ import sys
 from tests.harness.repository import ROOT
 
 
-def run_example(folder, **variables):
+def run_example(folder, python=sys.executable, **variables):
     """Return pytest's output; fails unless the examples pass."""
     for name in ("test_two_regions.py", "test_faust_shop.py", "faust_shop.py"):
         shutil.copy(ROOT / "examples" / name, folder)
-    variables |= {"PYTHONPATH": str(ROOT), "DWCP_TEST_BACKEND": "auto"}  # no dwcp_client
-    command = [sys.executable, "-m", "pytest", "-p", "dwcp.testing", "--basetemp", "regions"]
+    variables |= {"PYTHONPATH": "", "DWCP_TEST_BACKEND": "auto"}  # no dwcp_client
+    command = [python, "-m", "pytest", "--basetemp", "regions"]
     done = subprocess.run(
         command, cwd=folder, env=os.environ | variables, capture_output=True, text=True, check=False
     )

@@ -13,7 +13,8 @@ from tests.harness.repository import ROOT
 FIRST = "635789f"
 SECOND = "eba383a"  # reports version 0.1.0, as the first does
 THIRD = "cce596a"  # 0.2.0
-RELEASES = (FIRST, SECOND, THIRD)
+FOURTH = "4d0c8a2"  # 0.3.0
+RELEASES = (FIRST, SECOND, THIRD, FOURTH)
 
 
 @dataclass(frozen=True)

@@ -22,7 +22,7 @@ from confluent_kafka.admin import (
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from connectors.embedded.settings import Listener
-from connectors.kafka.access import Access
+from connectors.kafka.admin.access import Access
 from dwcp.certs.authority import Authority
 from tests.harness.kafka_versions import HAS_ZOOKEEPER
 from tests.harness.regions import new_broker, running

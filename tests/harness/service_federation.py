@@ -11,12 +11,12 @@ from aiohttp import web
 from dwcp_client import Client
 
 from dwcp.node.region_queries import RegionQueries
-from streams.gossip.io.tunnels import Tunnels, TunnelTable
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.settings import MirrorSettings
 from streams.resources.io.lending import Lending
 from streams.service_logs.io.replicator import Replicator
+from streams.state.gossip.tunnels import Tunnels, TunnelTable
 from streams.web import resources
 from streams.web.own_keys import OwnKeys
 from streams.web.service_logs import ServiceLogRoutes

@@ -3,8 +3,10 @@
 from dataclasses import replace
 from typing import Any
 
+from transport.compact import CompactFrames
 from transport.frame import Frame, FrameDecoder
-from transport.session.events import Event, Identity, LinkSettings, Unit
+from transport.messages import KEYED_DELTAS
+from transport.session.events import CertifiedPeer, Event, Identity, LinkSettings, Unit
 from transport.session.inbound import InboundSession
 from transport.session.outbound import OutboundSession
 
@@ -37,10 +39,15 @@ def tell(
     return target.receive_control(source.control_to_send(), now_ns, wall_ms)
 
 
-def established(**settings: Any) -> tuple[OutboundSession, InboundSession]:
-    """Return both ends after the handshake."""
+def established(
+    *, is_encrypted: bool = False, **settings: Any
+) -> tuple[OutboundSession, InboundSession]:
+    """Return both ends after the handshake; without `keyed`, no compact frame has come yet."""
     changed = replace(SETTINGS, **settings)
-    out, into = outbound(settings=changed), inbound(settings=changed)
+    certified = CertifiedPeer(AMS.cluster_id, AMS.region) if is_encrypted else None
+    out = OutboundSession(AMS, "iad", changed, 0, is_encrypted=is_encrypted)
+    iad = replace(IAD, capabilities=IAD.capabilities - {KEYED_DELTAS})
+    into = InboundSession(iad, changed, TOKEN, 0, certified)
     tell(out, into)
     into.welcome({0: 0, 1: 0})
     tell(into, out)
@@ -53,5 +60,10 @@ def ship(out: OutboundSession, into: InboundSession, raw: bytes) -> Unit:
 
 
 def frames(data: bytes) -> list[Frame]:
-    """Cut bytes into frames."""
-    return FrameDecoder().feed(data)
+    """Cut the bytes of a connection without TLS into frames, from its first compact one on."""
+    return frame_decoder().feed(data)
+
+
+def frame_decoder() -> FrameDecoder:
+    """Return a decoder of both forms, for a connection without TLS."""
+    return FrameDecoder(read_compact=CompactFrames().read)

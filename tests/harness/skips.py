@@ -14,6 +14,7 @@ EXPECTED = [
     # What `.ci/install-tools` cannot provide.
     "this kernel is older than",
     "neither `docker compose` nor `docker-compose`",
+    "no container engine: ",
 ]
 if not (ROOT / "../shared/data").is_dir():  # the recorded data sets are not in the repository
     EXPECTED += ["shared/data", "set DWCP_DATA", r"empty parameter set.*\bpath\b"]

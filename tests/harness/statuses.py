@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from streams.health import module_health
 from streams.links.status import SenderStatus
+from streams.monitoring.health import module_health
 
 Json = dict[str, Any]
 

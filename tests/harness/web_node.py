@@ -12,13 +12,16 @@ from aiohttp.test_utils import TestClient, TestServer
 from faust.sensors.monitor import Monitor
 from prometheus_client import CollectorRegistry
 
+from connectors.log import LogRecord, NewRecord
 from connectors.producer import StateProducer
 from schemas.ids import Version
 from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog
 from streams.consensus.scopes import KeySpaces, Scope
-from streams.state.entity import Entity
+from streams.ownership.assignment import Owner
+from streams.state.crdt.entity import Entity
+from streams.state.records.replication import Origin, origin_headers
 from streams.web.consensus import KeyRoutes
 from streams.web.console import Console, ConsoleSettings, Sources
 from streams.web.console.deadletters import add_dead_letters
@@ -29,7 +32,9 @@ from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.state.global_keys import GlobalKeys
 from streams.web.state.resuming import ResumableWatches
 from streams.web.state.routes import StateRoutes
-from tests.harness.memory_region import MemoryRegion, cancel
+from tests.harness.clocks import Clock
+from tests.harness.events import event
+from tests.harness.memory_region import MemoryRegion, cancel, new_cluster
 from tests.harness.waiting import until
 
 BODY_BYTES_MAX = 200_000
@@ -39,9 +44,9 @@ class WebNode(contextlib.AsyncExitStack):
     """Has the routes of the state; more are added to `app` before it is entered.
 
     Args:
-        region: Whose log and replica it serves.
+        region: Whose log and partitions it serves.
         neighbours: The nodes that it forwards to.
-        is_folding: Whether it restores the replica and folds into it; one node of a replica does.
+        is_folding: Whether it recovers the partitions and applies records; only one node does.
         merged: A `MergedTopic`, for watches with `from`.
         body_bytes_max: Of a request.
         producer: Options of its `StateProducer`.
@@ -58,25 +63,26 @@ class WebNode(contextlib.AsyncExitStack):
         **producer,
     ):
         super().__init__()
-        self.region, self.log, self.replica = region, region.log, region.replica
+        self.region, self.log, self.manager = region, region.log, region.manager
         self.neighbours, self._is_folding = neighbours or Neighbours(), is_folding
         self._socket = self.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
         self.status = {"region": region.name}
-        self.producer = StateProducer(self.log, region=region.name, **{"name": "http"} | producer)
+        producer = {"name": "http", "clock_of": self.manager.view.staleness.clock} | producer
+        self.producer = StateProducer(self.log, region=region.name, **producer)
         registry = CollectorRegistry()
         registry.register(StatusCollector(lambda: self.status))
         self.app = web.Application(client_max_size=body_bytes_max)
         add_routes(self.app, lambda: self.status, registry, self.neighbours.residency)
-        self.routes = StateRoutes(self.replica, self.producer, Forwarder(self.neighbours))
+        self.routes = StateRoutes(self.manager, self.producer, Forwarder(self.neighbours))
         if merged is not None:
-            parts = self.log, self.replica, self.routes.forwarder, merged.to_json
+            parts = self.log, self.manager.view, self.routes.forwarder, merged.to_json
             self.routes.resumable = ResumableWatches(*parts)
         self.routes.add_to(self.app)
 
     async def __aenter__(self):
         if self._is_folding:
-            await self.replica.restore()
+            await self.manager.recover_all()
             await self.enter_async_context(self.region.folding())
         await self.enter_async_context(self.producer)
         self.push_async_callback(self.routes.forwarder.close)
@@ -92,8 +98,8 @@ class WebNode(contextlib.AsyncExitStack):
     def add_console(self, status, urls, *, mirror=None, kafka_ui="", modules_off=()):
         faust = SimpleNamespace(monitor=Monitor(), agents={})
         sources = Sources(faust, self.region.name, lambda: status, mirror)
-        sources.watchers = self.replica.watchers
-        add_entities(self.app, self.replica, self.neighbours)
+        sources.watchers = self.manager.view.watchers
+        add_entities(self.app, self.manager.view, self.neighbours)
         add_dead_letters(self.app, self.region.name, self.log)
         settings = ConsoleSettings(urls, kafka_ui, 3_600, modules_off)
         Console(sources, self.neighbours, settings).add_to(self.app)
@@ -103,7 +109,7 @@ class WebNode(contextlib.AsyncExitStack):
         await self.log.create_topics(topics.log_specs(1, 1))
         self.agent = agent = GroupAgent("regional-0", TopicLog(self.log, 0), name, self.url)
         self.keys = KeyRoutes(KeySpaces(scopes, 1), {Scope.REGIONAL: [agent]}, encrypted)
-        self.entities = GlobalKeys(self.replica, self.producer, self.routes.forwarder)
+        self.entities = GlobalKeys(self.manager, self.producer, self.routes.forwarder)
         self.keys.add_to(self.app, self.entities)
         self._leading = self.spawn(agent.run())
         await until(lambda: agent.is_leader or bool(agent.leader_url), 60, "a leader")
@@ -137,13 +143,26 @@ class WebNode(contextlib.AsyncExitStack):
         return body["stored"]
 
     def _is_folded(self, dot):
-        vector = self.replica.store.partitions[dot["partition"]].vector
+        vector = self.manager.view.store.partitions[dot["partition"]].vector
         return vector.get(self.region.name, 0) > dot["offset"]
 
 
 async def _json_of(response):
     assert response.content_type == "application/json"
     return await response.json()
+
+
+async def hear(node, offset, change, ago_s=0.0):
+    """Let a change of region `us-east` arrive."""
+    partition = node.manager.view.store.partition_of(change["entity_id"])
+    time_ms = Clock(round(-ago_s * 1_000))()
+    headers = origin_headers(Origin("us-east", partition, offset))
+    moved = event({**change, "origin_region": "us-east"})
+    new = NewRecord(None, moved, headers, time_ms)
+    (at,) = await node.log.append(topics.REPLICA, partition, [new])
+    await node.manager.apply(
+        topics.REPLICA, partition, [LogRecord(at, time_ms, None, moved, headers)]
+    )
 
 
 def put(entity, document, kind="vm"):
@@ -160,6 +179,22 @@ def entity(name, document):
 async def node():
     async with WebNode(MemoryRegion("eu-west"), body_bytes_max=BODY_BYTES_MAX) as node:
         yield node
+
+
+@pytest.fixture
+async def two_nodes():
+    """Two nodes of a region: the first holds the even partitions, the second the odd ones."""
+    cluster, owners, nodes = new_cluster(limits={topics.STATE: 100_000}), {}, []
+    async with contextlib.AsyncExitStack() as stack:
+        for number in range(2):
+            name, region = f"node-{number}", MemoryRegion("eu-west", cluster)
+            region.partitions = region.partitions[number::2]
+            await region.manager.recover_all(region.partitions)
+            await stack.enter_async_context(region.folding())
+            node = WebNode(region, Neighbours(name, lambda: owners), is_folding=False, name=name)
+            nodes.append(await stack.enter_async_context(node))
+            owners.update(dict.fromkeys(region.partitions, Owner(name, node.url)))
+        yield nodes
 
 
 @pytest.fixture

@@ -30,6 +30,7 @@ SLEEPERS: Final = (
     "tests/harness/network.py",
     "tests/harness/polling.py",
     "tests/harness/waiting.py",
+    "tests/system/containers/service/",  # runs outside the repository
 )
 # Where a `Partition` is within reach, and the variables there that hold something else.
 SEE_PARTITIONS: Final = tuple(

@@ -19,19 +19,25 @@ from tests.harness.repository import (
 # Imported without a requirement of ours, each with its reason.
 OTHERWISE_PRESENT = {
     "compression": "in Python from 3.14 on",
-    "gssapi": "the extra `kerberos`, which may not have been built here",
+    "backports": "required, and so installed, only before Python 3.14",
+    "aws_msk_iam_sasl_signer": "the extra `aws` has it under a longer name",
 }
 
 
 def required_packages():
     project = tomllib.loads(text_of(ROOT / "pyproject.toml"))["project"]
-    extras = [lines for name, lines in project["optional-dependencies"].items() if name != "dev"]
+    extras = [
+        lines
+        for name, lines in project["optional-dependencies"].items()
+        if name not in ("dev", "quick-tests")
+    ]
     required = {
         canonicalize_name(Requirement(line).name)
         for lines in (project["dependencies"], *extras)
         for line in lines
     }
-    return {
+    # An extra may not be installed here; its packages are imported by their own names.
+    return required | {
         package
         for package, distributions in packages_distributions().items()
         if (required - {"dwcp"}).intersection(map(canonicalize_name, distributions))

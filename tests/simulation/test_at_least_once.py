@@ -11,14 +11,15 @@ from aiokafka import errors
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
-from dwcp.cli import mirror_verify
+from dwcp.cli.mirror import verify as mirror_verify
 from schemas.errors import InvalidChangeError, LogUnavailableError
-from streams import audit, topics
+from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.positions.records import is_position_key
 from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.rules.rule import Rule
+from streams.security import audit
 from tests.harness.memory_region import in_background
 from tests.harness.simulated.broker import FakeBroker
 from tests.harness.simulated.mirror import TOPICS, Schedule, simulate

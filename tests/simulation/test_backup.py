@@ -7,14 +7,15 @@ import pytest
 from connectors.log import RecordRange
 from connectors.producer import StateProducer
 from dwcp.inputs.documents import read_jsonl
-from schemas.errors import InvalidChangeError
+from schemas.errors import InvalidChangeError, LogError
 from streams import topics
-from streams.state.io.dump_restorer import DumpRestorer
+from streams.state.admin.dump_restorer import DumpRestorer
 from streams.web.state.documents import entity_json
 from tests.harness.memory_region import (
     MemoryRegion,
     new_cluster,
 )
+from tests.harness.odd_entities import GROWN, nested
 
 WRITES = ({"add": {"/n": 41}}, {"insert": {"/tags": ["a"]}}, {"patch": {"/power": "on"}})
 
@@ -34,15 +35,19 @@ class Dumped(MemoryRegion):
                 await producer.write_fields("vm", change)
 
     async def restored(self):
-        return (await self.restart()).replica
+        return (await self.restart()).manager
 
     async def receive(self, other):
         records = other.stored(topics.STATE)
-        await (await self.restored()).take_in(other.name, RecordRange(0, 0, len(records), records))
+        await (
+            (await self.restored())
+            .get(0)
+            .append_replica(other.name, RecordRange(0, 0, len(records), records))
+        )
 
     async def dump(self):
-        replica = await self.restored()
-        return entity_json(replica.store.partitions[0].entities["vm"], replica)
+        manager = await self.restored()
+        return entity_json(manager.view.store.partitions[0].entities["vm"], manager.view)
 
     async def document(self):
         return json.loads(await self.dump())["document"]
@@ -51,8 +56,7 @@ class Dumped(MemoryRegion):
         async with StateProducer(self.log, region=self.name, name="restore") as producer:
             restorer = DumpRestorer(self.log, producer, self.name)
             for item in read_jsonl(lines):
-                await producer.put(item.entity, item.document)
-                await (await restorer.restore(item.entity, item.typed_fields))
+                await (await restorer.restore(item.entity, "", item.document, item.typed_fields))
 
 
 async def test_restored_counters_and_sets_go_on():
@@ -72,7 +76,7 @@ async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot):
     dump = await region.dump()
     await region.receive(await Dumped.holding("us", {"add": {"/n": 5}, "insert": {"/tags": [1]}}))
     if has_snapshot:
-        await (await region.restored()).snapshot()
+        await (await region.restored()).snapshot_all()
     await region.write({"add": {"/n": 2}, "insert": {"/tags": [2]}, "discard": {"/tags": ["a"]}})
 
     await region.load(dump)
@@ -109,3 +113,26 @@ async def test_unusual_fields_survive():
 def test_a_damaged_dump_is_refused_by_line(typed):
     with pytest.raises(InvalidChangeError, match=r"typed_fields.*line 1"):
         list(read_jsonl([json.dumps({"entity": "vm", "document": {}, "typed_fields": typed})]))
+
+
+@pytest.mark.parametrize("name", GROWN)
+async def test_an_entity_that_no_single_change_could_write_is_restored(name):
+    source = await Dumped.holding("eu", *GROWN[name]())
+    target = await Dumped.holding("us", {"patch": {"/later": 1}})
+
+    await target.load(*[await source.dump()] * 2)
+
+    assert json.loads(await target.dump()) == json.loads(await source.dump())
+
+
+@pytest.mark.parametrize("value", ["x" * (17 << 20), [nested(100)]], ids=["large", "deep"])
+async def test_a_value_that_cannot_be_split_leaves_the_entity_as_it_was(value):
+    region = await Dumped.holding("eu", *WRITES)
+    before = await region.dump()
+
+    with pytest.raises((LogError, InvalidChangeError)):
+        await region.load(
+            json.dumps({"entity": "vm", "document": {"a": "x" * 200_000, "b": value}})
+        )
+
+    assert await region.dump() == before

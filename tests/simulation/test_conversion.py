@@ -20,9 +20,9 @@ from schemas.input_forms import change_header, change_schemas, form_of
 from schemas.registry import FOLDER, encode_event
 from streams import topics
 from streams.mirror.registry.client import Registry
-from streams.state.io import converter
-from streams.state.io.operators import dead_letters, skip_record
-from streams.state.io.schema_ids import SchemaIds
+from streams.state.admin.operators import dead_letters, skip_record
+from streams.state.partitions import converter
+from streams.state.records.schema_ids import SchemaIds
 from tests.harness.conversions import FOREIGN_ID, Origin, exact, faust_json, framed
 from tests.harness.events import batch, event, patch
 from tests.harness.links import Region, fallback, has_all, shipping
@@ -71,7 +71,7 @@ async def test_it_counts_once_also_on_replay_without_a_registry(
 
 @each_form
 async def test_what_came_while_no_node_ran_is_converted(ams, original):
-    await ams.replica.snapshot()
+    await ams.manager.snapshot_all()
     ams.append(original)
     await ams.start()
 
@@ -91,7 +91,7 @@ async def test_an_append_without_an_answer_counts_once(ams, monkeypatch, is_writ
     ams.append(framed(ADD), MARK, framed(ADD))
     await ams.fold()
     monkeypatch.undo()
-    await ams.replica.snapshot()
+    await ams.manager.snapshot_all()
     assert [error.reason for error in ams.lost] == ["OutcomeUnknown"]
 
     await ams.start()
@@ -120,11 +120,11 @@ async def test_a_cancelled_append_is_not_repeated_by_the_same_owner(ams, monkeyp
 
 
 async def test_a_node_that_has_lost_the_partition_converts_nothing(ams):
-    zombie = ams.replica
+    zombie = ams.manager
     await ams.start()
     ams.append(framed(ADD))
 
-    await zombie.fold_state(0, ams.records()[-1])
+    await zombie.apply(topics.STATE, 0, [ams.records()[-1]])
     await ams.fold()
 
     assert [error.reason for error in ams.lost] == ["WriterFenced"]
@@ -138,33 +138,33 @@ async def test_a_conversion_behind_an_open_transaction_is_waited_for(ams):
     ams.cluster.open_transactions[topics.STATE, 0] = opened_at
 
     await ams.start()
-    assert ams.replica.pauses[0].reason == "ConversionPending"
+    assert ams.manager.pauses[0].reason == "ConversionPending"
     ams.cluster.open_transactions.clear()
     ams.append(MARK)
     await ams.fold()
 
-    assert (ams.document, ams.replica.pauses) == ({"n": 1}, {})
+    assert (ams.document, ams.manager.pauses) == ({"n": 1}, {})
 
 
 async def test_a_registry_that_is_down_pauses_and_loses_nothing(ams):
     ams.registry.is_down = True
     ams.append(exact(ADD), framed(ADD), event(patch("e", ADD)), MARK, MARK)
     await ams.fold()
-    await ams.replica.snapshot()
+    await ams.manager.snapshot_all()
     assert ams.document is None
     assert "schema id 7 from state.schema_registry.url (connection refused)" in str(
-        ams.replica.pauses[0]
+        ams.manager.pauses[0]
     )
     assert ams.registry.lookups == 1  # the fold waits for no further timeout
 
     await ams.start()
-    assert ams.replica.pauses[0].reason == "SchemaRegistry"
+    assert ams.manager.pauses[0].reason == "SchemaRegistry"
     ams.registry.is_down = False
-    await ams.replica.conversions.ids.retry()
+    await ams.manager.context.schema_ids.retry()
     ams.append(MARK)
     await ams.fold()
 
-    assert (ams.document, ams.replica.pauses) == ({"n": 3}, {})
+    assert (ams.document, ams.manager.pauses) == ({"n": 3}, {})
     assert await details(ams) == []
 
 
@@ -177,7 +177,7 @@ async def test_an_operator_can_skip_what_waits_for_the_registry(ams):
     await skip_record(ams.log, 0, offset)
     await ams.fold()
 
-    assert (ams.document, ams.replica.pauses) == ({"n": 1}, {})
+    assert (ams.document, ams.manager.pauses) == ({"n": 1}, {})
     assert await details(ams) == ["an operator skipped the record: produce the change again"]
 
 
@@ -207,7 +207,8 @@ async def test_a_refusal_has_one_letter_and_is_final(ams, value, remedy):
 
 
 async def test_without_a_registry_the_letter_names_the_setting(ams):
-    ams.replica.conversions.ids = None
+    ams.registry = None
+    await ams.start()
     ams.append(framed(ADD))
     await ams.fold()
 
@@ -239,9 +240,9 @@ async def test_a_discard_removes_an_insert_that_was_converted_late(ams, is_resta
     ams.registry.is_down = True
     ams.append(exact(insert_member("/s", 1)), framed(discard_member("/s", 1)))
     await ams.fold()
-    await ams.replica.snapshot()
+    await ams.manager.snapshot_all()
     ams.registry.is_down = False
-    await (ams.start() if is_restarted else ams.replica.conversions.ids.retry())
+    await (ams.start() if is_restarted else ams.manager.context.schema_ids.retry())
     ams.append(MARK)
     await ams.fold()
 
@@ -334,7 +335,7 @@ async def test_only_the_registry_s_own_word_makes_an_id_unknown(status, body):
 
 async def test_a_merged_entity_is_read_in_both_formats(ams):
     merged = {"entity_id": "e", "entity_type": "vm", "document": "{}", "version": 3}
-    ids = ams.replica.conversions.ids
+    ids = ams.manager.context.schema_ids
     await ids.retry()
     value = ids.frame_merged(merged)
 

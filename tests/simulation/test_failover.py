@@ -18,7 +18,7 @@ from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.positions import offset_map as offsets
 from streams.mirror.protocol.queries import QueryError
 from streams.mirror.rules.rule import Rule
-from streams.residency import Residency
+from streams.security.residency import Residency
 from streams.web.server.forwarding import SILENCE_S
 from tests.harness.simulated.mirror_commands import verify
 from tests.harness.waiting import pause_s

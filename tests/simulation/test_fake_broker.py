@@ -5,11 +5,11 @@ import asyncio
 import pytest
 from aiokafka import errors
 
-from connectors.batch_queue import BatchQueue
-from connectors.kafka.receipts import read_uncommitted
+from connectors.batches.batch_queue import BatchQueue
+from connectors.batches.record_batch import build_batch, read_records, split_batches
+from connectors.kafka.producer.receipts import read_uncommitted
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
-from connectors.record_batch import build_batch, read_records, split_batches
 from tests.harness.simulated.broker import FakeBroker
 from tests.harness.waiting import pause_s
 

@@ -13,8 +13,8 @@ from streams.mirror.positions.records import Position, claim_key
 from streams.mirror.positions.slot_contents import PendingWrite
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
 from streams.ownership.io.membership import Membership
-from streams.state.io.ownership import PartitionOwnership
-from streams.state.io.replica import Replica, writer_name
+from streams.state.partitions.manager import writer_name
+from tests.harness.partitions import DrivenManager
 from tests.harness.position_stores import Writers, lone_store
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.simulated.mirror_regions import ALL_SLOTS
@@ -125,20 +125,20 @@ async def test_a_heartbeat_from_before_a_fence_does_not_count():
 
 
 async def test_a_state_partition_is_taken_back_only_by_a_member(regions):
-    replica, failures = Replica("west", SLOTS, MemoryLog(regions.west)), []
-    ownership = PartitionOwnership(replica, lambda: None, failures.append)
+    failures = []
+    manager = DrivenManager("west", SLOTS, MemoryLog(regions.west), fail=failures.append)
     coordinator = Coordinator(is_reachable=False)
-    ownership.assign({0}, coordinator.confirm)
+    manager.assign({0}, coordinator.confirm)
     await pause_s(1)
     epoch = regions.west.fence(writer_name("west", 0))
     with pytest.raises(WriterFencedError):
-        await replica.note_origin("east", "id")
+        await manager.get(0).note_origin("east", "id")
 
     await pause_s(60)
     regions.west.check_epoch(writer_name("west", 0), epoch)
-    assert "consumer group" in str(ownership.troubles[0])
+    assert "consumer group" in str(manager.troubles[0])
 
     coordinator.is_reachable = True
     await pause_s(3)
-    assert (ownership.holds, ownership.troubles, failures) == ({0}, {}, [])
-    await ownership.close()
+    assert (manager.announced, manager.troubles, failures) == ({0}, {}, [])
+    await manager.close()

@@ -29,7 +29,7 @@ def test_every_fault_struck_with_every_encoding_and_memories_were_full() -> None
     encodings = sum((report.encodings for report in reports), Counter[Encoding]())
 
     assert faults.keys() == set(ACTS)
-    assert encodings.keys() == {Encoding.RAW, Encoding.WINDOW, Encoding.DELTA}
+    assert encodings.keys() == {Encoding.RAW, Encoding.WINDOW, Encoding.KEYED, Encoding.DELTA}
     assert sum(report.forgotten for report in reports) > 100
 
 

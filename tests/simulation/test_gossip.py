@@ -7,10 +7,10 @@ import pytest
 from schemas.errors import BadUnitError, LinkClosedError, LogUnavailableError, PeerRefusedError
 from streams import topics
 from streams.federation.peers import EVICTED, LEFT, Peer
-from streams.gossip.directory import RegionEntry, Update
-from streams.gossip.io import replica_writer
-from streams.gossip.io.forwarder import Forwarder
-from streams.residency import Residency
+from streams.security.residency import Residency
+from streams.state.gossip.directory import RegionEntry, Update
+from streams.state.gossip.receiving import replica_writer
+from streams.state.gossip.sending.forwarder import Forwarder
 from tests.harness.simulated.topology import (
     Federation,
     converged,
@@ -155,7 +155,7 @@ async def test_an_origin_that_is_known_but_not_received_names_the_remedy():
     assert (line["b"].entities(), line["c"].entities()) == (line.written, set())
     assert line["c"].origin("a")["state"] == "down"
     assert "`gossip: {enabled: true}` in c" in line["c"].origin("a")["reason"]
-    assert "a" in line["c"].node.replica.regions
+    assert "a" in line["c"].node.manager.view.regions
     with pytest.raises(LinkClosedError, match="c does not let b forward"):
         await line["a"].node.remote.offsets("c", 0)
 
@@ -168,22 +168,22 @@ async def test_a_node_restarted_without_links_still_waits_for_every_origin():
     line.start("a")
     await line.sleep(1)
 
-    assert line["a"].node.replica.regions == line["a"].node.replica.members == set("abcd")
+    assert line["a"].node.manager.view.regions == line["a"].node.manager.view.members == set("abcd")
 
 
 @pytest.mark.parametrize(("state", "members"), [(LEFT, "abcd"), (EVICTED, "abc")])
 @simulated
 async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, members):
     line = await converged(LINE)
-    replica = line["a"].node.replica
+    manager = line["a"].node.manager
     line.kill("d")
     await line.sleep(3)
     assert "federation evict d" in line["a"].origin("d")["reason"]
-    assert "d" in replica.regions
+    assert "d" in manager.view.regions
 
     line["c"].peers.known["d"] = Peer(state=state)
     await line.sleep(3)
-    assert (replica.regions, replica.members) == (set("abc"), set(members))
+    assert (manager.view.regions, manager.view.members) == (set("abc"), set(members))
 
 
 @simulated
@@ -209,7 +209,11 @@ async def test_nothing_waits_for_a_region_that_keeps_its_state_and_it_still_forw
 
     for name in "acd":
         assert line[name].entities() == shared
-        assert line[name].node.replica.regions == line[name].node.replica.members == set("acd")
+        assert (
+            line[name].node.manager.view.regions
+            == line[name].node.manager.view.members
+            == set("acd")
+        )
 
 
 @pytest.mark.parametrize(("allowed", "holders"), [("", "a"), ("b", "ab"), ("bc", "abc")])
@@ -249,7 +253,7 @@ async def test_a_far_region_learns_which_log_its_offsets_refer_to():
 
     for name in "bcde":
         with pytest.raises(PeerRefusedError, match="federation evict a"):
-            line[name].node.replica.check_origin("a", "the id of a recreated topic")
+            line[name].node.exchange.check_origin("a", "the id of a recreated topic")
 
 
 @simulated
@@ -283,14 +287,14 @@ async def test_an_untrusted_neighbour_cannot_rewrite_a_peer_s_entry():
     line["c"].node.exchange.store.merge(Update("a", 1 << 62, wrong))
     await line.sleep(2)
 
-    assert "a" not in line["c"].node.replica.regions
-    assert "a" in line["b"].node.replica.regions
+    assert "a" not in line["c"].node.manager.view.regions
+    assert "a" in line["b"].node.manager.view.regions
 
 
 @simulated
 async def test_a_far_region_reports_its_offsets_and_verifies_with_its_neighbour():
     line = await converged(LINE)
-    remote, state = line["a"].node.remote, line["d"].node.replica.store.partitions[0]
+    remote, state = line["a"].node.remote, line["d"].node.manager.view.store.partitions[0]
     lost = state.entities.pop(min(state.entities))
     state.buckets[lost.bucket].remove(lost)
 

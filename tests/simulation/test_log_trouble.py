@@ -12,9 +12,9 @@ from schemas.log_trouble import LogStoppedError, LogTroubleError, RetentionOverr
 from schemas.partitioning import partition_of
 from streams import topics
 from streams.links.io.outbound import OutboundLink
-from streams.replication import Origin, origin_headers
-from streams.state.io import ownership as ownerships
-from streams.state.io.offset_reset import accept
+from streams.state.admin.offset_reset import accept
+from streams.state.partitions import manager as managers
+from streams.state.records.replication import Origin, origin_headers
 from streams.topics import UNREADABLE
 from tests.harness.events import event, put
 from tests.harness.links import Region, has_all, shipping
@@ -37,13 +37,13 @@ class Troubled(AssignedRegion):
 
     async def until_held(self, *partitions: int) -> None:
         await until(
-            lambda: self.steward.is_settled and self.replica.held == set(partitions),
+            lambda: self.manager.is_settled and self.manager.active.keys() == set(partitions),
             WAIT_S,
             f"to hold {partitions}",
         )
 
     def reason(self) -> str:
-        return self.steward.troubles[1].reason
+        return self.manager.troubles[1].reason
 
     async def append(self, count: int, *, is_folded: bool = True) -> None:
         """Append to partition 1 of both topics, and fold."""
@@ -58,16 +58,16 @@ class Troubled(AssignedRegion):
 
 @pytest.fixture
 async def site(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Troubled]:
-    monkeypatch.setattr(ownerships, "RETAKE_S", 0.02)
-    monkeypatch.setattr(ownerships, "TROUBLE_S", 0.02)
+    monkeypatch.setattr(managers, "RETRY_S", 0.02)
+    monkeypatch.setattr(managers, "TROUBLE_S", 0.02)
     made = Troubled("ams")
-    made.steward.assign(range(4))
+    made.manager.assign(range(4))
     await made.until_held(*range(4))
     await made.append(10)
-    await made.replica.snapshot()
+    await made.manager.snapshot_all()
     await made.append(10)
     yield made
-    await made.steward.close()
+    await made.manager.close()
     assert made.failures == []
 
 
@@ -76,28 +76,28 @@ async def test_a_cut_log_stops_its_partition_until_somebody_accepts(
     site: Troubled, topic: str
 ) -> None:
     site.cluster.cut_end(topic, 1, 15)
-    await site.replica.watch_logs()
+    await site.manager.maintenance.watch_logs()
     await site.until_held(*OTHERS)
     assert site.reason() == "LogTruncated"
-    assert "its end offset is 15" in str(site.steward.troubles[1])
+    assert "its end offset is 15" in str(site.manager.troubles[1])
 
     found = await accept(site.log, "ams", 1, {})
     await site.until_held(*range(4))
     assert found["before"]["state_offset"] == 10
-    assert site.steward.troubles == {}
+    assert site.manager.troubles == {}
     await site.append(3)
-    assert site.replica.store.get("s2") is not None
+    assert site.manager.view.store.get("s2") is not None
 
 
 async def test_a_verdict_outlives_the_node_that_found_it(site: Troubled) -> None:
     site.cluster.cut_end(topics.STATE, 1, 15)  # behind the snapshot: a restore alone sees nothing
-    await site.replica.watch_logs()
-    await site.steward.close()
+    await site.manager.maintenance.watch_logs()
+    await site.manager.close()
     site.replace_node()
-    site.steward.assign(range(4))
+    site.manager.assign(range(4))
     await site.until_held(*OTHERS)
 
-    assert isinstance(site.steward.troubles[1], LogStoppedError)
+    assert isinstance(site.manager.troubles[1], LogStoppedError)
     assert site.reason() == "LogTruncated"
 
 
@@ -108,17 +108,17 @@ async def test_what_arrives_while_a_restore_asks_for_the_end_is_no_cut_log(
 
     async def ask_as_a_record_arrives(topic: str) -> dict[int, int]:
         found = await ask(topic)
-        if topic == topics.STATE and 1 not in site.replica.held and found[1] == 20:
+        if topic == topics.STATE and 1 not in site.manager.active and found[1] == 20:
             await site.append(1)  # the consumer hands it over before we hear of the end
         return found
 
     monkeypatch.setattr(site.log, "end_offsets", ask_as_a_record_arrives)
-    await site.replica.drop(1)
-    await site.replica.take(1)
+    await site.manager.release(1)
+    await site.manager.recover(1)
 
-    assert site.replica.held == set(range(4))
-    assert site.steward.troubles == {}
-    assert site.replica.cursors("ams")[1] == 21
+    assert site.manager.active.keys() == set(range(4))
+    assert site.manager.troubles == {}
+    assert site.manager.cursors("ams")[1] == 21
 
 
 @pytest.mark.parametrize("topic", [topics.STATE, topics.REPLICA])
@@ -128,9 +128,9 @@ async def test_a_topic_made_anew_is_known_by_its_id(site: Troubled, topic: str) 
     for partition in (0, 2, 3):  # the same in its other partitions: they stop as well
         assert site.cluster.offsets(topic)[partition] == (0, 0)
     await site.append(30, is_folded=False)  # it is longer than it was: offsets alone say nothing
-    await site.replica.watch_logs()
+    await site.manager.maintenance.watch_logs()
     await site.until_held()
-    assert {error.reason for error in site.steward.troubles.values()} == {"TopicRecreated"}
+    assert {error.reason for error in site.manager.troubles.values()} == {"TopicRecreated"}
     assert kept is not site.cluster._topics[topic]
 
     for partition in range(4):
@@ -139,36 +139,36 @@ async def test_a_topic_made_anew_is_known_by_its_id(site: Troubled, topic: str) 
 
 
 async def test_a_topic_made_anew_while_we_were_away_is_known_too(site: Troubled) -> None:
-    await site.steward.hand_over()
-    await site.steward.close()
+    await site.manager.hand_over()
+    await site.manager.close()
     site.cluster.recreate(topics.REPLICA)
     site.replace_node()
-    site.steward.assign(range(4))
+    site.manager.assign(range(4))
     await site.until_held()
 
-    assert {error.reason for error in site.steward.troubles.values()} == {"TopicRecreated"}
+    assert {error.reason for error in site.manager.troubles.values()} == {"TopicRecreated"}
 
 
 async def test_retention_that_overran_a_restart_is_named_and_can_be_skipped(site: Troubled) -> None:
-    await site.steward.close()
+    await site.manager.close()
     await site.append(10, is_folded=False)
     site.cluster.truncate(topics.STATE, 1, 25)
     site.replace_node()
-    site.steward.assign(range(4))
+    site.manager.assign(range(4))
     await site.until_held(*OTHERS)
     assert site.reason() == "RetentionOverrun"
-    assert "15 offsets are gone" in str(site.steward.troubles[1])
+    assert "15 offsets are gone" in str(site.manager.troubles[1])
 
     await accept(site.log, "ams", 1, {}, has_peers=False)
     await site.until_held(*range(4))
-    assert site.replica.store.partitions[1].vector["ams"] == 30
+    assert site.manager.view.store.partitions[1].vector["ams"] == 30
 
 
 @pytest.mark.parametrize("skip", [{}, {"sin": 0}])
 async def test_our_own_changes_are_not_skipped_while_a_peer_may_hold_them(
     site: Troubled, skip: dict[str, int]
 ) -> None:
-    await site.steward.close()
+    await site.manager.close()
     site.cluster.truncate(topics.STATE, 1, 11)  # one more than the snapshot holds
     before = site.cluster.offsets(topics.SNAPSHOTS)
 
@@ -185,15 +185,15 @@ async def test_peers_ship_again_what_the_replica_topic_lost(site: Troubled, what
         site.cluster.recreate(topics.REPLICA)
     else:
         site.cluster.cut_end(topics.REPLICA, 1, 15)
-        await site.replica.watch_logs()
-    await site.steward.close()
+        await site.manager.maintenance.watch_logs()
+    await site.manager.close()
     await site.append(30, is_folded=False)  # behind the hole
     await accept(site.log, "ams", 1, {})
     site.replace_node()
-    await site.replica.take(1)
+    await site.manager.recover(1)
     await site.fold()  # the consumer group brings them all the same
 
-    assert site.replica.cursors("iad") == {1: 10}
+    assert site.manager.cursors("iad") == {1: 10}
 
 
 async def test_all_of_our_own_topic_counts_when_it_was_made_anew(site: Troubled) -> None:
@@ -221,19 +221,19 @@ async def test_retention_that_overran_a_slow_consumer_is_named(site: Troubled) -
 
 
 async def test_a_reset_of_the_groups_offsets_changes_nothing(site: Troubled) -> None:
-    before = site.replica.store.digest()
+    before = site.manager.view.store.digest()
     await site.fold()  # from the beginning, as after a reset to earliest
 
-    assert site.replica.store.digest() == before
-    assert site.steward.troubles == {}
+    assert site.manager.view.store.digest() == before
+    assert site.manager.troubles == {}
 
 
 async def test_an_origin_is_not_skipped_while_a_replay_would_bring_it_back(site: Troubled) -> None:
     with pytest.raises(ConfigError, match="stop the nodes gracefully"):
         await accept(site.log, "ams", 1, {"iad": 0})
     await site.until_held(*range(4))
-    await site.steward.hand_over()
-    await site.steward.close()
+    await site.manager.hand_over()
+    await site.manager.close()
     found = await accept(site.log, "ams", 1, {"iad": 0})
 
     assert {"region": "iad", "offset": 0} in found["after"]["origins"]
@@ -245,13 +245,13 @@ async def test_a_partition_that_is_not_there_cannot_be_accepted(site: Troubled) 
 
 
 async def test_what_a_verdict_looks_like(site: Troubled) -> None:
-    await site.replica.stop(1, RetentionOverrunError(topics.STATE, 1, 3, 9))
+    await site.manager.get(1).stop(RetentionOverrunError(topics.STATE, 1, 3, 9))
     start, end = site.cluster.offsets(topics.SNAPSHOTS)[1]
     last = site.cluster.read(topics.SNAPSHOTS, 1, start, end).records[-1]
 
     assert last.key == b"trouble"
     assert json.loads(last.value or b"")["reason"] == "RetentionOverrun"
-    assert isinstance(site.steward.troubles[1], LogTroubleError)
+    assert isinstance(site.manager.troubles[1], LogTroubleError)
 
 
 @pytest.mark.usefixtures("loopback")
@@ -300,22 +300,23 @@ def rewrite(site, from_offset):
 async def test_a_cut_log_that_has_grown_again_stops_too(site, from_offset, check):
     names = rewrite(site, from_offset)
     await site.fold()
-    await until(lambda: not site.replica.letters.are_under_way(1), WAIT_S, "dead letters")
-    await getattr(site.replica, check)()
+    await until(lambda: not site.manager.letters.are_under_way(1), WAIT_S, "dead letters")
+    manager = site.manager
+    await (manager.snapshot_all() if check == "snapshot" else manager.maintenance.watch_logs())
     await site.until_held(*OTHERS)
     assert site.reason() == "LogTruncated"
-    assert f"from offset {from_offset} on" in str(site.steward.troubles[1])
+    assert f"from offset {from_offset} on" in str(site.manager.troubles[1])
 
     await accept(site.log, "ams", 1, {})
     await site.until_held(*range(4))
-    assert all(site.replica.store.get(name) for name in names)
+    assert all(site.manager.view.store.get(name) for name in names)
 
 
 async def test_a_log_that_was_rewritten_while_no_node_ran(site):
-    await site.steward.close()
+    await site.manager.close()
     rewrite(site, 5)
     site.replace_node()
-    site.steward.assign(range(4))
+    site.manager.assign(range(4))
     await site.until_held(*OTHERS)
     assert site.reason() == "LogTruncated"
 
@@ -324,26 +325,26 @@ async def test_an_election_that_loses_nothing_stops_nothing(site):
     rewrite(site, 20)
     await site.fold()
     for _ in range(3):
-        await site.replica.watch_logs()
-    assert site.replica.held == {*range(4)}
+        await site.manager.maintenance.watch_logs()
+    assert site.manager.active.keys() == {*range(4)}
 
 
 async def test_a_corrupt_record_stops_its_partition(site):
     await site.append(2, is_folded=False)
     site.cluster.corrupt(topics.STATE, 1, 20)
-    await site.replica.fold_state(1, LogRecord(20, 0, b"", b"", UNREADABLE))
+    await site.manager.apply(topics.STATE, 1, [LogRecord(20, 0, b"", b"", UNREADABLE)])
     await site.until_held(*OTHERS)
     assert site.reason() == "CorruptLog"
 
 
 @pytest.mark.parametrize("kind", [LogDivergedError, TopicIdChangedError])
 async def test_no_manifest_is_written_behind_lost_buckets(site, kind):
-    await until(lambda: not site.replica.letters.are_under_way(1), WAIT_S, "dead letters")
+    await until(lambda: not site.manager.letters.are_under_way(1), WAIT_S, "dead letters")
     if kind is LogDivergedError:
         site.cluster.cut_end(topics.SNAPSHOTS, 1, 0)
     else:
         site.cluster.recreate(topics.SNAPSHOTS)
     with pytest.raises(kind):
-        await site.replica.snapshot_partition(1)
+        await site.manager.get(1).snapshot()
     await site.until_held(*range(4))
-    assert site.replica.store.get("s2") is not None
+    assert site.manager.view.store.get("s2") is not None

@@ -8,14 +8,14 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
-from dwcp.cli.mirror_status import show_rows
+from dwcp.cli.mirror.status import show_rows
 from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.rule import Rule
 from streams.mirror.status.readiness import readiness, region_view
-from streams.web.mirror_metrics import mirror_metrics
+from streams.web.mirror.metrics import mirror_metrics
 from tests.harness.simulated.mirror_regions import COPY, share
 from tests.harness.waiting import pause_s
 

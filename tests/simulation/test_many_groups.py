@@ -8,7 +8,8 @@ import pytest
 from click.testing import CliRunner
 
 from connectors.log import TopicSpec
-from dwcp.cli import main, mirror_groups
+from dwcp.cli import main
+from dwcp.cli.mirror import groups as mirror_groups
 from schemas.errors import InvalidChangeError, NodeError
 from streams import topics
 from streams.mirror.groups.homes import Home

@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from connectors.encrypted_parts import open_document
+from connectors.ciphertext.encrypted_parts import open_document
+from connectors.ciphertext.jwe import Key
 from connectors.encryption import Encryption
-from connectors.jwe import Key
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from connectors.producer import StateProducer
@@ -17,11 +17,13 @@ from streams.clear_text.remains import is_readable
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.settings import MirrorSettings
-from streams.residency import Residency
-from streams.state.io import merged_publisher
-from streams.state.merged import encode_value
-from streams.topics import MERGED
+from streams.security.residency import Residency
+from streams.state.merged import publisher as merged_publisher
+from streams.state.merged.records import encode_value
+from streams.state.snapshots.format import encode_bucket
+from streams.topics import MERGED, SNAPSHOTS
 from tests.harness.events import delete, put
+from tests.harness.reviewed_regions import World
 from tests.harness.simulated.merged import PARTITIONS, REGION, Region
 from tests.harness.simulated.merged_watch import changes, watched
 from tests.harness.simulated.topology import simulated
@@ -59,7 +61,7 @@ async def search(region, others=(), residency=None):
 async def test_only_holders_of_the_key_read_a_subject_and_nobody_after_an_erasure(patches):
     region = Region()
     await region.restart()
-    log, replica = MemoryLog(region.cluster), region.node.replica
+    log, manager = MemoryLog(region.cluster), region.node.manager
     async with (
         Encryption(log, lambda: [MASTER], ["patients"]) as keys,
         StateProducer(log, name="clinic", region=REGION, encryption=keys) as states,
@@ -72,7 +74,7 @@ async def test_only_holders_of_the_key_read_a_subject_and_nobody_after_an_erasur
         assert not any(text in str(region.seen) for text in ("Ann Smith", "Ghent C", "Oncology"))
 
         for opened in (None, keys.open_value):
-            replica.opened = opened
+            manager.view.opened = opened
             shown = region.node.documents()[ANN][1]
             assert changes(await watched(region, "start"))[-1][2] == shown
         assert shown["name"] == "Ann Smith"
@@ -107,6 +109,19 @@ def test_clear_text_is_recognised_in_the_topic_and_its_copies(document, is_clear
         for value in (value_of(document), frame(value_of(document), 7)):
             assert is_readable(ANN, topic, ANN.encode(), value) == is_clear
             assert not is_readable("patients/10", topic, ANN.encode(), value)
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+@pytest.mark.parametrize("document", [{"name": "Ann"}, {"jwe": SEALED}])
+def test_clear_text_is_recognised_in_snapshots(document, merge_rules):
+    (region,) = World("ams", merge_rules=merge_rules)
+    region.write({"entity": ANN, "document": document})
+    region.settle()
+
+    (chunk,) = encode_bucket(region.state, region.state.entities[ANN].bucket, is_stored=True)
+
+    assert is_readable(ANN, SNAPSHOTS, b"", chunk) == ("name" in document)
+    assert not is_readable("patients/10", SNAPSHOTS, b"", chunk)
 
 
 @pytest.mark.parametrize("parts", [[], [1], "text", [WHOLE, {}], [{"path": "", "value": {"a": 1}}]])

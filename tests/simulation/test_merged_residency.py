@@ -8,7 +8,7 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.rule import Rule
 from streams.mirror.source.chains import merged_refusal
-from streams.residency import Residency
+from streams.security.residency import Residency
 from streams.topics import MERGED
 from tests.harness.simulated.mirror_routes import LINE, mirroring, row, values
 from tests.harness.simulated.topology import simulated

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import time
 from dataclasses import replace
 from unittest import mock
@@ -9,15 +10,14 @@ from unittest import mock
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
-from connectors.memory import MemoryLog
+from connectors.memory import MemoryCluster, MemoryLog
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import ConfigError
 from schemas.ids import check_region
 from schemas.partitioning import partition_of
 from schemas.registry import decode_event
 from streams import topics
-from streams.health import _state
-from streams.kafka_access import node_access
+from streams.monitoring.health import _state
 from streams.ownership.assignment import (
     CAPABILITIES,
     MERGED_TOPIC,
@@ -26,12 +26,13 @@ from streams.ownership.assignment import (
     Member,
     assign,
 )
-from streams.state.entity_records import entity_record, load_entity
-from streams.state.io import merged_publisher
-from streams.state.io.offset_reset import accept
-from streams.state.partition import PartitionState
-from streams.state.snapshot import MERGED_KEY, encode_bucket
-from streams.web.merged_metrics import merged_metrics
+from streams.security.kafka_access import node_access
+from streams.state.admin.offset_reset import accept
+from streams.state.crdt.entity_records import entity_record, load_entity
+from streams.state.crdt.partition import PartitionState
+from streams.state.merged import publisher as merged_publisher
+from streams.state.snapshots.format import MERGED_KEY, encode_bucket
+from streams.web.state.merged_metrics import merged_metrics
 from tests.harness.events import delete, patch, put
 from tests.harness.simulated.merged import AGREED, PARTITIONS, REGION, SETTINGS, Region, add
 from tests.harness.waiting import pause_s
@@ -48,7 +49,7 @@ async def region():
 
 
 def health(node):
-    ownership = {"holds": node.ownership.holds, "troubles": {}}
+    ownership = {"holds": node.manager.announced, "troubles": {}}
     status = {"ownership": ownership, "contradictions": {}, "is_ready": True}
     return "; ".join(_state(status | {"merged_topic": node.status})[1])
 
@@ -113,7 +114,7 @@ async def test_it_is_filled_once_and_restarts_write_nothing(region):
     assert (topics.MERGED in region.cluster.topics(), region.node.status) == (False, None)
 
     await region.restart()
-    await region.node.replica.snapshot()
+    await region.node.manager.snapshot_all()
     await region.restart()
 
     region.check()
@@ -126,12 +127,12 @@ async def test_what_happened_while_it_was_off_is_made_good(region):
     await region.restart(None)
     await write_slowly(region, add("changed"), delete("forgotten"), put("new"))
     await pause_s(40 * 86_400)
-    await region.node.replica.mark_time()
+    await region.node.manager.maintenance.mark_time()
     await pause_s(1)
     for _ in range(64):
-        region.node.replica.collect()
-    assert region.node.replica.store.get("forgotten") is None
-    await region.node.replica.snapshot()
+        region.node.manager.maintenance.collect_garbage()
+    assert region.node.manager.view.store.get("forgotten") is None
+    await region.node.manager.snapshot_all()
 
     await region.restart()
 
@@ -268,6 +269,63 @@ async def test_lost_records_are_written_again_with_higher_versions(region, loss)
     region.check()
 
 
+@pytest.mark.parametrize("is_busy", [False, True])
+@pytest.mark.parametrize("kind", ["tombstone", "value", "unknown key", "repeat", "aborted"])
+async def test_another_producer_s_record_is_superseded(region, kind, is_busy):
+    other = next(name for name in NAMES if partition_of(name, len(PARTITIONS)) == PARTITION)
+    await region.restart()
+    await write_slowly(region, add("a"), add("a"))
+    first = region.cluster.read_uncommitted((topics.MERGED, PARTITION))[0]
+    record = {
+        "value": NewRecord(b"a", b"theirs"),
+        "unknown key": NewRecord(other.encode(), b"theirs"),
+        "repeat": NewRecord(b"a", first.value, tuple(first.headers)),
+    }.get(kind, NewRecord(b"a", None))
+    offset = MemoryCluster.append(region.cluster, topics.MERGED, PARTITION, record)  # not in `seen`
+    if kind == "aborted":
+        region.cluster.abort((topics.MERGED, PARTITION), offset)
+    busy = add("a") if kind == "unknown key" else add(other)
+    await write_slowly(region, *[busy] * 3 * is_busy)
+    await pause_s(2 * merged_publisher.CHECK_S)
+
+    region.check()
+    written = region.node.status["written"]
+    await pause_s(60)
+    assert region.node.status["written"] == written
+
+
+@pytest.mark.parametrize("has_takeover", [False, True])
+async def test_a_record_in_the_wrong_partition_is_reported_and_deletes_nothing(
+    region, has_takeover
+):
+    region.write(add("a"))
+    await region.restart()
+    region.cluster.append(topics.MERGED, 1 - PARTITION, NewRecord(b"a", b"theirs"))
+    if has_takeover:
+        await region.restart()
+    await pause_s(10)
+
+    assert [document for _, document in region.seen["a"]] == [{"n": 1}]
+    assert "'a' belongs in partition" in health(region.node)
+
+    region.cluster.recreate(topics.MERGED)
+    await pause_s(10)
+    region.check()
+
+
+@pytest.mark.parametrize("has_takeover", [False, True])
+async def test_a_lost_commit_marker_is_written_again(region, has_takeover):
+    await region.restart()
+    await write_slowly(region, add("a"))
+    region.cluster.open_transactions[topics.MERGED, PARTITION] = 0
+    if has_takeover:
+        await region.restart()
+    await pause_s(3 * merged_publisher.CHECK_S)
+
+    assert not region.cluster.open_transactions
+    region.check()
+
+
 async def test_versions_need_only_one_of_topic_snapshot_and_clock(region):
     region.write(add("a"))
     await region.restart()
@@ -301,7 +359,7 @@ async def test_no_version_is_used_before_it_is_reserved(region):
 async def test_versions_rise_through_an_offset_reset(region):
     await region.restart()
     await write_slowly(region, add("a"), add("a"))
-    await region.node.replica.snapshot()
+    await region.node.manager.snapshot_all()
     region.node.kill()
     region.cluster.recreate(topics.STATE)
     for partition in PARTITIONS:
@@ -320,7 +378,7 @@ async def peer_state(*changes):
     peer.write(*changes)
     await peer.restart(None)
     peer.node.kill()
-    state = peer.node.replica.store.partitions[PARTITION]
+    state = peer.node.manager.view.store.partitions[PARTITION]
     return state, state.entities["a"]
 
 
@@ -333,12 +391,12 @@ async def test_state_from_a_peer_is_published_once_a_kill_cannot_undo_it(region,
     for slot in record["merged"][0]["slots"]:
         slot["region"] = "fra"
     if way == "verify":
-        state, copy = region.node.replica.store.partitions[PARTITION], PartitionState(0, 1)
+        state, copy = region.node.manager.view.store.partitions[PARTITION], PartitionState(0, 1)
         load_entity(copy, record)
-        copy.entities["a"].join(state.entities["a"])
+        copy.entities["a"].reconcile(state.entities["a"])
         state.replace(copy.entities["a"])
     else:
-        await region.node.replica.take_bucket(PARTITION, entity.bucket, [record], {"fra": 1})
+        await region.node.manager.get(PARTITION).merge_bucket(entity.bucket, [record], {"fra": 1})
     await pause_s(1)
     assert region.counts("a") == [1, 6]
 
@@ -351,11 +409,11 @@ async def test_state_from_a_peer_is_published_once_a_kill_cannot_undo_it(region,
 async def test_a_transfer_that_brings_nothing_new_writes_nothing(region):
     region.write(add("a"))
     await region.restart()
-    state = region.node.replica.store.partitions[PARTITION]
+    state = region.node.manager.view.store.partitions[PARTITION]
     bucket = state.entities["a"].bucket
     _, chunk = decode_event(*encode_bucket(state, bucket))
 
-    await region.node.replica.take_bucket(PARTITION, bucket, chunk["entities"], state.vector)
+    await region.node.manager.get(PARTITION).merge_bucket(bucket, chunk["entities"], state.vector)
     await pause_s(1)
 
     assert region.counts("a") == [1]
@@ -372,6 +430,16 @@ async def test_merge_functions_apply_and_a_new_one_rewrites_what_it_changes(regi
     await region.restart(merges={"vm": lambda _, values: set(values)})
     assert "'a' is no JSON" in health(region.node)
     assert not region.failures
+
+
+@pytest.mark.parametrize("result", [math.nan, math.inf, {"low": [-math.inf]}])
+async def test_a_merge_that_json_has_no_number_for_is_left_out(region, result):
+    region.write(patch("a", {"path": "/v", "operation": "concurrent", "value": 3}))
+    await region.restart()
+    await region.restart(merges={"vm": lambda *_: result})
+
+    assert region.table() == {"a": ("vm", {"v": [3]})}
+    assert "'a' is no JSON" in health(region.node)
 
 
 async def test_a_document_that_is_too_large_holds_up_no_other(region):
@@ -395,9 +463,11 @@ async def test_without_its_acl_state_goes_on_and_nothing_piles_up(region):
         await region.restart()
         await write_slowly(region, *map(put, NAMES))
         assert len(region.node.documents()) == len(NAMES)
-        assert await region.node.replica.snapshot()
+        assert await region.node.manager.snapshot_all()
         assert "does not allow us" in health(region.node)
-        assert not any(state.listeners for state in region.node.replica.store.partitions.values())
+        assert not any(
+            state.listeners for state in region.node.manager.view.store.partitions.values()
+        )
 
     await pause_s(31)
     region.check()

@@ -7,7 +7,7 @@ import pytest
 from connectors.log import NewRecord
 from streams import topics
 from streams.mirror.rules.rule import Rule
-from streams.residency import Residency
+from streams.security.residency import Residency
 from tests.harness.simulated.mirror_routes import LINE, mirroring, row, values
 from tests.harness.simulated.topology import simulated
 

@@ -10,7 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from connectors.log import TopicSpec
-from dwcp.cli import mirror_cutover, mirror_verify
+from dwcp.cli.mirror import cutover as mirror_cutover
+from dwcp.cli.mirror import verify as mirror_verify
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups.homes import Home
 from tests.harness.simulated.mirror_commands import (

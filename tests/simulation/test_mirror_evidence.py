@@ -6,7 +6,7 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
-from connectors.memory_reader import MemoryBatchReader
+from connectors.memory.reader import MemoryBatchReader
 from connectors.regions import claim_region
 from schemas.errors import LogUnavailableError
 from streams.mirror.model.copy_status import joined_rows

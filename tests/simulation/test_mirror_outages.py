@@ -2,10 +2,10 @@
 
 import pytest
 
+from connectors.batches.record_batch import build_batch, read_records, sealed
 from connectors.errors import CorruptBatchError
 from connectors.log import NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryLog
-from connectors.record_batch import build_batch, read_records, sealed
 from schemas.errors import InvalidChangeError
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import wall_ms

@@ -5,9 +5,9 @@ import contextlib
 
 import pytest
 
+from connectors.batches.record_batch import build_batch
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
-from connectors.record_batch import build_batch
 from schemas.errors import LogUnavailableError, WriterFencedError
 from streams import topics
 from streams.mirror.positions.records import Position

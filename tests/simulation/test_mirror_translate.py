@@ -5,7 +5,7 @@ import random
 import pytest
 from click.testing import CliRunner
 
-from dwcp.cli import mirror_translate
+from dwcp.cli.mirror import translate as mirror_translate
 from schemas.errors import InvalidChangeError
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions import offset_map as offsets

@@ -8,7 +8,7 @@ import asyncio
 import pytest
 
 from connectors.log import NewRecord
-from dwcp.cli import mirror_verify
+from dwcp.cli.mirror import verify as mirror_verify
 from schemas.errors import InvalidChangeError, LogUnavailableError
 from streams.mirror.inspection.verification import equal_ranges
 from streams.mirror.positions.offset_map import OffsetMap

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-import streams.state.io.replica as importer
-from streams.replication import replica_records
-from streams.state.entity import Entity
+import streams.state.partitions.appender as importer
+from streams.state.crdt.entity import Entity
+from streams.state.records.replication import replica_records
 from tests.harness.mutants import mutants
 from tests.harness.mutants.mutants import MUTANTS, Verdict, hunt, record_seeds
 from tests.harness.mutants.planting import Mutant, NotPlantedError, planted
@@ -46,9 +46,9 @@ def test_a_mutant_is_planted_wherever_its_function_was_imported_and_taken_out_ag
     before = replica_records
     mutant = Mutant(
         "x",
-        "streams.replication:replica_records",
-        "if record.offset >= cursor",
-        "if record.offset >= 0",
+        "streams.state.records.replication:replica_records",
+        "if offset >= cursor",
+        "if offset >= 0",
     )
 
     with planted(mutant):
@@ -70,10 +70,10 @@ def test_a_mutated_method_is_taken_out_even_after_an_error() -> None:
 
 @pytest.mark.parametrize(
     ("old", "new"),
-    [("no such text", ""), ("version", "_"), ("version <= self.version", "version<=self.version")],
+    [("no such text", ""), ("version", "_"), ("after - before", "after-before")],
 )
 def test_a_mutant_that_changes_nothing_or_too_much_is_refused(old: str, new: str) -> None:
-    mutant = Mutant("x", "streams.state.entity:Entity.put", old, new)
+    mutant = Mutant("x", "streams.state.crdt.entity:Entity.put", old, new)
 
     with pytest.raises(NotPlantedError), planted(mutant):
         pass

@@ -10,7 +10,6 @@ from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import STATE_TOPIC, ProducerSettings, StateProducer
 from connectors.regions import REGION_TOPIC
-from schemas.clocks import stamp_wall_ms
 from schemas.errors import (
     DwcpError,
     InvalidChangeError,
@@ -74,7 +73,6 @@ def producer_on(log: MemoryLog, **settings: int) -> StateProducer:
         region="eu-west",
         name="scheduler",
         settings=ProducerSettings(**{"linger_ms": 1, **settings}),
-        wall_ms=lambda: WALL_MS,
     )
 
 
@@ -111,7 +109,7 @@ async def test_a_change_becomes_what_its_schema_says() -> None:
         "document": '{"power":"on","größe":[1,null]}',
         "deltas": [],
         "base_version": None,
-        "hybrid_timestamp": WALL_MS << 16,
+        "hybrid_timestamp": None,
         "origin_region": "eu-west",
         "trace_id": None,
     }
@@ -123,6 +121,7 @@ async def test_a_change_becomes_what_its_schema_says() -> None:
     ]
     assert states.last_change is not None
     assert states.last_change["change_id"] == "scheduler/3"
+    assert states.last_change["hybrid_timestamp"] == WALL_MS << 16
 
 
 async def test_each_future_gives_the_place_of_its_own_change() -> None:
@@ -183,11 +182,8 @@ async def test_changes_of_an_entity_keep_the_order_of_the_calls() -> None:
         for n in range(300):
             await states.patch("vm-1", {"/n": n})
     changes = [change for batch in log.batches(partition) for change in batch]
-    stamps = [change["hybrid_timestamp"] for change in changes]
 
     assert [change["deltas"][0]["value"] for change in changes] == list(range(300))
-    assert stamps == sorted(set(stamps))
-    assert {stamp_wall_ms(stamp) for stamp in stamps} == {WALL_MS}
 
 
 async def test_who_has_too_much_pending_waits() -> None:

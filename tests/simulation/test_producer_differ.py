@@ -52,7 +52,7 @@ async def test_the_log_holds_patches_and_readers_see_documents(region: Writing) 
     operations = [one["operation"] for one in region.changes()]
     assert operations == ["put", *["patch"] * 6]
     await region.until_shown("vm-1", {"n": 9, "p": PADDING})
-    assert region.replica.letters.written == {}
+    assert region.manager.letters.written == {}
 
 
 async def test_two_producers_of_one_name_do_not_build_on_each_other(region: Writing) -> None:
@@ -78,7 +78,7 @@ async def test_a_fold_that_lacks_the_base_gets_the_whole_document(region: Writin
         await (await states.put("vm-1", {"n": 2, "p": PADDING}, entity_type="vm"))
 
         await region.until_shown("vm-1", {"n": 2, "p": PADDING})
-        assert region.replica.letters.written == {"UnknownBase": 1}
+        assert region.manager.letters.written == {"UnknownBase": 1}
         await (await states.put("vm-1", {"n": 3, "p": PADDING}, entity_type="vm"))
         await region.until_shown("vm-1", {"n": 3, "p": PADDING})
 
@@ -89,7 +89,7 @@ async def test_a_fold_that_lacks_the_base_gets_the_whole_document(region: Writin
 
 
 def _producer_of(region: Writing) -> str:
-    (record,) = region.cluster.read(topics.STATE, partition_of("vm-1", PARTITIONS), 0, 1).records
+    record = region.stored(topics.STATE, partition_of("vm-1", PARTITIONS))[-1]
     name: str = decode_event(record.value or b"")[1]["producer"]
     return name
 

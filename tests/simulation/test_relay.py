@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from streams import topics
-from streams.residency import Residency
+from streams.security.residency import Residency
 from tests.harness.simulated.topology import Federation, simulated
 
 
@@ -93,7 +93,7 @@ async def test_the_fallback_stops_when_the_source_stops_replicating():
     await federation.sleep(15)
 
     assert federation["b"].entities() == shared
-    assert federation["b"].node.replica.regions == {"b"}
+    assert federation["b"].node.manager.view.regions == {"b"}
 
 
 @simulated
@@ -118,6 +118,6 @@ async def test_deleted_records_stop_only_their_partition_of_the_fallback():
     await federation.sleep(5)
 
     source, target = federation["a"].node, federation["b"].node
-    assert federation["b"].entities() == source.replica.store.partitions[0].entities.keys()
+    assert federation["b"].entities() == source.manager.view.store.partitions[0].entities.keys()
     assert target.fallbacks[0].status.state == "copying"
     assert "dwcp.state/1" in target.fallbacks[0].status.error

@@ -6,9 +6,9 @@ import pytest
 
 from connectors.memory import MemoryLog
 from schemas.errors import InvalidChangeError
-from streams.audit import write_act
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.stored import stored_rule
+from streams.security.audit import write_act
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror_files import IDENTITY
 from tests.harness.simulated.mirror_regions import Cluster

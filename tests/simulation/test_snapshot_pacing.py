@@ -28,7 +28,7 @@ class Paced(MemoryRegion):
 
     @property
     def state(self):
-        return self.replica.store.partitions[0]
+        return self.manager.view.store.partitions[0]
 
     def size_bytes(self, topic):
         return sum(record.size_bytes for record in self.stored(topic))
@@ -41,10 +41,10 @@ class Paced(MemoryRegion):
     async def change(self, count):
         self.append(count)
         for record in self.stored(topics.STATE)[-count:]:
-            await self.replica.fold_state(0, record)
+            await self.manager.apply(topics.STATE, 0, [record])
 
     async def writes_buckets(self, max_delay_s=HOUR_S):
-        return await self.replica.snapshot_partition(0, max_delay_s) > 1
+        return await self.manager.get(0).snapshot(max_delay_s) > 1
 
 
 @pytest.fixture

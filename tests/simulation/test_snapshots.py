@@ -8,10 +8,10 @@ from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.partitioning import partition_of
 from streams import topics
-from streams.state import partition
-from streams.state.io.replica import Replica
+from streams.state.crdt import partition
 from tests.harness.events import event, put
 from tests.harness.memory_region import new_cluster
+from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.limits import small_limits
 
 ENTITIES = [name for name in map(str, range(200)) if partition_of(name, 4) == 1]
@@ -19,73 +19,73 @@ ENTITIES = [name for name in map(str, range(200)) if partition_of(name, 4) == 1]
 
 async def test_a_last_snapshot_has_what_one_under_way_had_taken_and_never_wrote() -> None:
     """As when the timer's snapshot is cancelled by a stop, which takes the last one itself."""
-    cluster, replica = await changed()
-    is_writing = hold_the_first_append(replica)
+    cluster, manager = await changed()
+    is_writing = hold_the_first_append(manager)
 
-    by_timer = asyncio.create_task(replica.snapshot_partition(1))
+    by_timer = asyncio.create_task(manager.get(1).snapshot())
     await is_writing.wait()
-    last = asyncio.create_task(replica.snapshot_partition(1))
+    last = asyncio.create_task(manager.get(1).snapshot())
     by_timer.cancel()
     await asyncio.wait({by_timer, last}, timeout=30)
 
     assert by_timer.cancelled()
     assert last.result() > 1
-    restored = await holding(cluster)
-    assert restored.store.partitions[1].entities.keys() == set(ENTITIES)
+    restored = await recovered(cluster)
+    assert restored.view.store.partitions[1].entities.keys() == set(ENTITIES)
 
 
 async def test_small_buckets_share_a_transaction():
-    cluster, replica = await changed()
-    writer = replica._holdings[1].writer
+    cluster, manager = await changed()
+    writer = manager.get(1)._writer
     writer.append = AsyncMock(wraps=writer.append)
 
-    assert await replica.snapshot_partition(1) > 20
+    assert await manager.get(1).snapshot() > 20
     assert writer.append.await_count == 2  # the buckets, then the manifest
-    assert (await holding(cluster)).store.partitions[1].entities.keys() == set(ENTITIES)
+    assert (await recovered(cluster)).view.store.partitions[1].entities.keys() == set(ENTITIES)
 
 
 async def test_a_bucket_that_shrank_at_the_same_vector_is_restored_beside_its_old_chunks():
     """Releases up to 0.2.0 deleted old chunks in a second transaction, and could die before it."""
     with small_limits():
-        cluster, replica = await changed()
-        await replica.snapshot_partition(1)
-        state, writer = replica.store.partitions[1], replica._holdings[1].writer
+        cluster, manager = await changed()
+        await manager.get(1).snapshot()
+        state, writer = manager.view.store.partitions[1], manager.get(1)._writer
         bucket = partition.bucket_of(ENTITIES[0])
         kept, *collected = (name for name in ENTITIES if partition.bucket_of(name) == bucket)
-        assert len(replica._holdings[1]._standing[bucket]) > 1
+        assert len(manager.get(1)._snapshots._chunks[bucket]) > 1
         for name in collected:
-            state.entities[name].version = state.entities[name].bases = None  # as `collect` does
+            state.entities[name].set_register(None, None, 0)  # as `collect` does
         state.drop_empty(bucket)
         state.dirty.add(bucket)
         append = writer.append
         writer.append = lambda topic, number, records, **options: append(
             topic, number, [record for record in records if record.value], **options
         )
-        await replica.snapshot_partition(1)
+        await manager.get(1).snapshot()
 
-        assert kept in (await holding(cluster)).store.partitions[1].entities
+        assert kept in (await recovered(cluster)).view.store.partitions[1].entities
 
 
 async def changed():
     """Return a cluster, and a node that has folded all entities and saved none."""
     cluster = new_cluster()
-    replica = await holding(cluster)
+    manager = await recovered(cluster)
     for name in ENTITIES:
         cluster.append(topics.STATE, 1, NewRecord(None, event(put(name))))
     for record in cluster.read(topics.STATE, 1, 0, len(ENTITIES)).records:
-        await replica.fold_state(1, record)
-    return cluster, replica
+        await manager.apply(topics.STATE, 1, [record])
+    return cluster, manager
 
 
-async def holding(cluster: MemoryCluster) -> Replica:
-    replica = Replica("ams", 4, MemoryLog(cluster))
-    await replica.take(1)
-    return replica
+async def recovered(cluster: MemoryCluster) -> DrivenManager:
+    manager = DrivenManager("ams", 4, MemoryLog(cluster))
+    await manager.recover(1)
+    return manager
 
 
-def hold_the_first_append(replica: Replica) -> asyncio.Event:
+def hold_the_first_append(manager: DrivenManager) -> asyncio.Event:
     """Let the writer's next append wait for ever; the event says that it does."""
-    writer = replica._holdings[1].writer
+    writer = manager.get(1)._writer
     append = writer.append
     is_writing = asyncio.Event()
 

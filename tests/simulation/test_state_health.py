@@ -5,8 +5,8 @@ import pytest
 from dwcp.node.links import obstacle
 from streams import topics
 from streams.federation.peers import LEFT, Peer, Peers
-from streams.gossip.io.status import directory_json
-from streams.state.io.transaction_monitor import TransactionMonitor
+from streams.state.gossip.status import directory_json
+from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.web.metrics import _open_transactions
 from tests.harness.simulated.topology import Federation, converged, simulated
 from tests.harness.statuses import health
@@ -17,7 +17,7 @@ PARTITION = (topics.STATE, 1)
 async def monitored():
     federation = await converged(["ab"])
     node = federation["a"].node
-    monitor = TransactionMonitor("a", node.log, lambda: node.replica.held)
+    monitor = TransactionMonitor("a", node.log, lambda: node.manager.active)
     node.spawn(monitor.run())
     return federation, federation["a"].cluster, monitor
 
@@ -108,7 +108,7 @@ async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
     await line.sleep(40)
     assert [line[name].origin("a")["state"] for name in "bc"] == ["up", "up"]
 
-    line["a"].node.replica.is_marking = False  # what readers see of an open transaction
+    line["a"].node.manager.is_leaving = True  # what readers see of an open transaction
     await line.sleep(18)
     for name in "bc":
         row = line[name].origin("a")
@@ -116,7 +116,7 @@ async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
         assert "an open transaction may hold back" in health(origins=[row])["links"][1]
         assert "see `dwcp status` in a" in obstacle(line[name].node.exchange, None, "a", 0)
 
-    line["a"].node.replica.is_marking = True
+    line["a"].node.manager.is_leaving = False
     await line.sleep(3)
     assert [line[name].origin("a")["state"] for name in "bc"] == ["up", "up"]
 
@@ -126,7 +126,7 @@ async def test_a_release_that_writes_no_marks_may_be_silent():
     pair = Federation(["ab"])
     pair["a"].is_legacy = True
     pair.start()
-    pair["a"].node.replica.is_marking = False
+    pair["a"].node.manager.is_leaving = True
     await pair.sleep(30)
 
     assert pair["b"].origin("a")["state"] == "up"

@@ -9,8 +9,9 @@ from tests.harness.statuses import health
 
 @pytest.mark.parametrize(("origin", "is_busy"), [("a", True), ("b", False)])
 @simulated
-async def test_peers_restore_the_entities_and_health_says_so(origin, is_busy):
+async def test_older_peers_restore_the_entities_and_health_says_so(origin, is_busy):
     pair = Federation(["ab"], partition_count=1)
+    pair["b"].is_legacy = True  # a newer one has the partition stopped: `test_restored_region`
     pair.start()
     await pair.write_everywhere()
     await pair.converge()

@@ -15,8 +15,7 @@ from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams import topics
 from streams.ownership.assignment import Owner
-from streams.state.io.operators import dead_letters, replay_letter, skip_record
-from streams.state.io.replica import Replica
+from streams.state.admin.operators import dead_letters, replay_letter, skip_record
 from streams.web.server.forwarding import Neighbours
 from tests.harness.events import batch, event, patch, put
 from tests.harness.loopback import loopback
@@ -25,6 +24,7 @@ from tests.harness.memory_region import (
     new_cluster,
     wall_ms,
 )
+from tests.harness.partitions import DrivenManager
 from tests.harness.web_node import WebNode
 
 __all__ = ["loopback"]  # the fixture
@@ -64,8 +64,8 @@ async def test_a_producer_learns_where_it_is_and_all_it_writes_is_accepted(
 
     assert {dot.region for dot in dots} == {"ams"}
     assert len({dot.partition for dot in dots}) == PARTITION_COUNT
-    assert site.replica.letters.written == {}
-    assert site.replica.store.digest().entity_count == 200
+    assert site.manager.letters.written == {}
+    assert site.manager.view.store.digest().entity_count == 200
 
 
 async def test_a_producer_of_another_region_is_refused(site: MemoryRegion) -> None:
@@ -101,7 +101,7 @@ async def test_no_record_can_block_its_partition(site: MemoryRegion) -> None:
     await site.fold()
 
     assert site.shown("e") == {"a": 1}
-    assert site.replica.letters.written == {"MalformedEvent": 1, "WrongRegion": 1}
+    assert site.manager.letters.written == {"MalformedEvent": 1, "WrongRegion": 1}
 
 
 async def test_a_mended_change_is_replayed_at_its_own_time(site: MemoryRegion) -> None:
@@ -169,18 +169,18 @@ async def test_a_newer_schema_pauses_its_partition_until_all_regions_skip_it(
 
     assert site.shown("e") == {"n": 1}
     assert site.shown("vm-17") == {}
-    assert f"--offset {offset}" in str(site.replica.pauses[partition])
-    assert site.replica.letters.written == {}
+    assert f"--offset {offset}" in str(site.manager.pauses[partition])
+    assert site.manager.letters.written == {}
 
     await skip_record(site.log, partition, offset)
     await site.fold()
     assert site.shown("e") == {"n": 2}
-    assert site.replica.pauses == {}
-    assert site.replica.letters.written == {"UnknownSchema": 1}
+    assert site.manager.pauses == {}
+    assert site.manager.letters.written == {"UnknownSchema": 1}
 
-    again = Replica("ams", PARTITION_COUNT, site.log)
-    await again.restore()
-    assert again.store.digest() == site.replica.store.digest()
+    again = DrivenManager("ams", PARTITION_COUNT, site.log)
+    await again.recover_all()
+    assert again.view.store.digest() == site.manager.view.store.digest()
 
 
 async def test_an_upgraded_node_loses_nothing_of_what_waited(
@@ -195,14 +195,14 @@ async def test_an_upgraded_node_loses_nothing_of_what_waited(
     append(site, newer)
     append(site, event(put("e", "{}")))
     await site.fold()
-    await site.replica.snapshot()
+    await site.manager.snapshot_all()
     assert site.shown("e") is None
 
     monkeypatch.undo()
-    upgraded = Replica("ams", PARTITION_COUNT, site.log)
-    await upgraded.restore()
+    upgraded = DrivenManager("ams", PARTITION_COUNT, site.log)
+    await upgraded.recover_all()
 
-    entity = upgraded.store.get("e")
+    entity = upgraded.view.store.get("e")
     assert entity is not None
     assert entity.materialise() == {"n": 1}
 
@@ -224,7 +224,7 @@ async def five_nodes(site):
         for number in range(5):
             name, region = f"node-{number}", MemoryRegion("ams", site.cluster)
             mine = range(number, PARTITION_COUNT, 5)
-            await region.replica.restore(mine)
+            await region.manager.recover_all(mine)
             neighbours = Neighbours(name, lambda: owners)
             node = WebNode(region, neighbours, is_folding=False, name=name, settings=settings)
             clients.append((await stack.enter_async_context(node)).client)
@@ -247,7 +247,7 @@ async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents(
             stored = (await answer.json())["stored"]
     await site.fold()
 
-    assert site.replica.letters.written == {}
+    assert site.manager.letters.written == {}
     assert site.shown("e") == {"text": text, "n": 29}
     assert [one["partition"] for one in stored] == [
         partition_of(f"vm-{n}", PARTITION_COUNT) for n in range(20)

@@ -12,7 +12,7 @@ import sys
 import pytest
 from confluent_kafka import KafkaError
 
-from connectors.kafka.access import Access
+from connectors.kafka.admin.access import Access
 from tests.harness.acl_table import documented_access
 from tests.harness.markdown import fenced
 from tests.harness.mirror_run import WAIT_S, TwoClusters

@@ -165,6 +165,19 @@ def test_bulk_data_is_sent_a_second_time_at_the_tail_only() -> None:
     assert made.take(2, 201 * MS) is first
 
 
+def test_a_report_that_waited_does_not_put_off_the_copy_of_a_later_frame() -> None:
+    made = scheduler(1, 2, overdue_ms=100)
+    submit(made, b"a", b"b", b"c")
+    taken(made, 1)
+    taken(made, 1, 250 * MS)
+    made.on_report(FLOW, 2, (), 260 * MS)
+    piece = taken(made, 1, 300 * MS)
+
+    made.poll(400 * MS)
+
+    assert made.take(2, 400 * MS) is piece
+
+
 def test_with_one_stream_nothing_is_sent_twice() -> None:
     made = scheduler(1, overdue_ms=100)
     submit(made, b"a")

@@ -8,9 +8,9 @@ import pytest
 
 from connectors.log import LogRecord, RecordRange
 from schemas.errors import BadUnitError, LogUnavailableError
-from streams.gossip.io.replica_writer import GROUP_BYTES, ReplicaWriter, joined
-from streams.replication import encode_batch
-from streams.state.io.replica import Replica
+from streams.state.gossip.receiving.replica_writer import GROUP_BYTES, ReplicaWriter, joined
+from streams.state.partitions.manager import PartitionManager
+from streams.state.records.replication import encode_batch
 from tests.harness.sessions import established, ship, tell
 from tests.harness.waiting import until
 from transport.session.events import Acked, Rewound, Unit
@@ -28,7 +28,10 @@ class HeldReplica:
         self.came = asyncio.Event()
         self.failure: Exception | None = None
 
-    async def take_in(self, _origin: str, part: RecordRange) -> int:
+    def get(self, _partition: int) -> "HeldReplica":
+        return self
+
+    async def append_replica(self, _origin: str, part: RecordRange) -> int:
         self.came.set()
         await self.gate.wait()
         if self.failure is not None:
@@ -50,7 +53,7 @@ class Bench:
         self.out, self.into = established(credit_bytes=64 << 20)
         self.replica = HeldReplica()
         self.heard: list[Any] = []
-        self.appending = ReplicaWriter(self.into, cast(Replica, self.replica), self._flush)
+        self.appending = ReplicaWriter(self.into, cast(PartitionManager, self.replica), self._flush)
 
     def _flush(self) -> None:
         self.heard += tell(self.into, self.out)
@@ -105,7 +108,7 @@ async def test_while_one_group_is_appended_the_next_gathers() -> None:
 async def test_units_share_an_ack_until_they_hold_much_credit(
     monkeypatch, value_bytes, sequences
 ) -> None:
-    monkeypatch.setattr("streams.gossip.io.replica_writer.ACK_INTERVAL_S", 3_600)
+    monkeypatch.setattr("streams.state.gossip.receiving.replica_writer.ACK_INTERVAL_S", 3_600)
     bench = Bench()
     for at in range(6):
         bench.put(part(0, at, at + 1, bytes(value_bytes)))

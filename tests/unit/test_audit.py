@@ -10,7 +10,7 @@ import pytest
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
-from streams.audit import Act, AuditError, hash_of, read_acts, verify, write_act
+from streams.security.audit import Act, AuditError, hash_of, read_acts, verify, write_act
 from streams.topics import TopicSettings, topic_specs
 
 

@@ -8,13 +8,13 @@ from types import SimpleNamespace
 import pytest
 from aiokafka import errors
 
+from connectors.batches.record_batch import build_batch
 from connectors.errors import LogDivergedError, TopicIdChangedError
-from connectors.kafka.batch_reader import KafkaBatchReader
-from connectors.kafka.capabilities import Capabilities
-from connectors.kafka.fetch import Fetch, FetchResponse, PartitionData
-from connectors.kafka.protocol import ListOffsets, OffsetForLeaderEpoch
+from connectors.kafka.consumer.batch_reader import KafkaBatchReader
+from connectors.kafka.protocol.capabilities import Capabilities
+from connectors.kafka.protocol.fetch import Fetch, FetchResponse, PartitionData
+from connectors.kafka.protocol.requests import ListOffsets, OffsetForLeaderEpoch
 from connectors.log import NewRecord
-from connectors.record_batch import build_batch
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogUnavailableError
 from tests.harness.waiting import pause_s

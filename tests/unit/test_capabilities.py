@@ -2,9 +2,9 @@
 
 import pytest
 
-from connectors.kafka.access import Access, lacking
-from connectors.kafka.capabilities import Capabilities
-from connectors.kafka.topic_ids import NOT_REPORTED
+from connectors.kafka.admin.access import Access, lacking
+from connectors.kafka.protocol.capabilities import Capabilities
+from connectors.kafka.protocol.topic_ids import NOT_REPORTED
 from tests.harness.faults import api_versions
 
 

@@ -5,9 +5,9 @@ import struct
 import pytest
 from aiokafka.record.util import calc_crc32c
 
-from connectors.kafka import claims
+from connectors.batches.record_batch import HEADER_BYTES, build_batch
+from connectors.kafka.producer import claims
 from connectors.log import NewRecord, claim_record
-from connectors.record_batch import HEADER_BYTES, build_batch
 from schemas.errors import LogUnavailableError
 
 OWN, OTHER = 1, 2

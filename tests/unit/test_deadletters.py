@@ -3,7 +3,7 @@
 from connectors.log import LogRecord
 from schemas.errors import WrongPartitionError
 from schemas.registry import decode_event
-from streams.state.dead_letters import Place, dead_letter, read_dead_letter
+from streams.state.records.dead_letters import Place, dead_letter, read_dead_letter
 
 PLACE = Place("dwcp.state", 3, 99, 2)
 ERROR = WrongPartitionError("entity 'e' belongs to partition 0, not 3")

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from connectors.differ import Differ
+from connectors.producing.differ import Differ
 from schemas.changes import StateChange, dump_document
 from schemas.patching import diff_texts, patched_text
 from tests.harness.events import APPENDED_MS, delete, patch, put

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from benchmarks.forecast.replay import replay
+from connectors.batches.record_batch import build_batch
 from connectors.log import LogRecord
-from connectors.record_batch import build_batch
 from dwcp.config.region import parse_config
 from dwcp.demo.generator import generate
 from dwcp.node.link_settings import session_settings
@@ -207,9 +207,9 @@ def test_standing_queue_in_the_send_buffer_is_saturation(busy_share, is_saturate
 @pytest.mark.parametrize(
     ("settings", "modes"),
     [
-        ({}, "window-3 window-9 delta-3"),
-        ({"hde": {"compression_level": 3}}, "window-3 delta-3"),
-        ({"preset": "default"}, "window-6 delta-6"),
+        ({}, "keyed-3 keyed-9 delta-3"),
+        ({"hde": {"compression_level": 3}}, "keyed-3 delta-3"),
+        ({"preset": "default"}, "keyed-6 delta-6"),
         ({"hde": {"bandwidth_threshold": 0}}, "delta-3"),
         ({"hde": {"bandwidth_threshold": 1}}, "window-3"),
         ({"hde": {"enabled": False}}, "raw"),
@@ -218,14 +218,26 @@ def test_standing_queue_in_the_send_buffer_is_saturation(busy_share, is_saturate
 def test_explicit_settings_limit_the_choice(settings, modes):
     written = parse_config({"region": "ams", "link": {"plain": True}, **settings})
     for config in (written, parse_config(written.model_dump(mode="json"))):
-        assert " ".join(map(str, session_settings(config.link, config.hde).flow.modes)) == modes
+        flow = session_settings(config.link, config.hde).flow
+        assert " ".join(map(str, flow.keyed_modes)) == modes
+        assert " ".join(map(str, flow.modes)) == modes.replace("keyed", "window")
+
+
+@pytest.mark.parametrize(("keyed_size", "last"), [(0.15, "delta-3"), (0.01, "keyed-9")])
+def test_a_full_link_tries_delta_only_where_keyed_leaves_much(keyed_size, last):
+    keyed, strong, delta = SETTINGS.keyed_modes
+    costs = {keyed: Cost(keyed_size, 4), strong: Cost(keyed_size, 6), delta: Cost(0.007, 80)}
+
+    result = run([30] * 60, costs=costs)
+
+    assert str(result.modes[-1]) == last
 
 
 def test_state_units_decode_across_any_change_of_mode():
     encoder, decoder, choices = FlowEncoder(SETTINGS), FlowDecoder(1 << 24), random.Random(1)
-    level = None
+    level, encoder.granted_bytes = None, decoder.grant()
     for raw in ChangeDice(1).units(60, changes_max=3):
-        mode = choices.choice(SETTINGS.modes)
+        mode = choices.choice([*SETTINGS.modes, *SETTINGS.keyed_modes])
         unit = encoder.encode(raw, mode=mode)
 
         assert decoder.decode(unit) == raw

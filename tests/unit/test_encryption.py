@@ -12,8 +12,8 @@ import pytest
 from joserfc import jwe
 from joserfc.jwk import OctKey
 
+from connectors.ciphertext.jwe import Key
 from connectors.encryption import DESTROYED, KEYS_TOPIC, Encryption
-from connectors.jwe import Key
 from connectors.log import Log, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.producer import StateProducer
@@ -21,8 +21,8 @@ from connectors.records import records_until
 from dwcp.config.encryption import add_master_key, read_master_keys
 from schemas.errors import DecryptionError, InvalidChangeError
 from streams import topics
-from streams.state.io.replica import Replica
 from streams.topics import TopicSettings, topic_specs
+from tests.harness.partitions import DrivenManager
 from tests.harness.waiting import pause_s, until
 
 MASTER = Key("m1", b"m" * 32)
@@ -79,15 +79,15 @@ async def test_registers_merge_as_ciphertext_and_only_readers_with_keys_see_them
         assert b"open" in b"".join(filter(None, values))
         assert not any(word in b"".join(filter(None, values)) for word in (b"Ann", b"secret"))
 
-        replica = Replica("eu", 1, log)
-        await replica.restore()
-        entity = replica.store.get("patients/1")
+        manager = DrivenManager("eu", 1, log)
+        await manager.recover_all()
+        entity = manager.view.store.get("patients/1")
         assert entity is not None
-        blind = replica.document(entity)
+        blind = manager.view.document(entity)
         assert blind is not None
         assert set(blind) == {"jwe", "a", "note"}
-        replica.opened = keys.open_value
-        assert replica.document(entity) == {"name": "Ann", "a": {"b": 2}, "note": "secret"}
+        manager.view.opened = keys.open_value
+        assert manager.view.document(entity) == {"name": "Ann", "a": {"b": 2}, "note": "secret"}
         await states.put("patients/1", {"jwe": blind["jwe"]})  # by a reader without keys
         await states.flush()
 

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 import pytest
 from faust.exceptions import ValueDecodeError
 from faust.serializers import codecs
-from faust.types import TP
 
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.faust import App, Change, MergedEntity
@@ -93,6 +92,9 @@ async def test_a_change_is_written_where_and_as_nodes_read_it(app, change, opera
     "change",
     [
         Change("a"),
+        Change("a", delete="no"),
+        Change("a", delete=1),
+        Change("a", document={}, delete=""),
         Change("", delete=True),
         Change("a", document={}, delete=True),
         Change("a", add={"/n": 1}, delete=True),
@@ -111,17 +113,3 @@ async def test_a_topic_has_one_exactly_once_function(app):
     for topic in (app.topic("refunds", "orders"), app.topic(pattern="o.*")):
         with pytest.raises(ConfigError, match="each to one function"):
             app.exactly_once(topic)
-
-
-async def test_no_event_is_fetched_before_faust_has_emptied_the_agents_queues(app):
-    consumer, partition = app.consumer, TP("orders", 0)
-    consumer._thread.thread_loop.close()  # it never runs
-    consumer._set_active_tps({partition, TP("other", 0)})
-    app.rebalancing = True
-    consumer.pause_partitions({partition})
-
-    consumer.resume_partitions({partition})
-    assert partition not in consumer._get_active_partitions()
-
-    consumer.resume_flow()
-    assert partition in consumer._get_active_partitions()

@@ -2,8 +2,8 @@
 
 import pytest
 
-from connectors.kafka.fetch import FetchResponse, PartitionData, PartitionFetch
-from connectors.kafka.fetch_session import FetchSession
+from connectors.kafka.consumer.fetch_session import FetchSession
+from connectors.kafka.protocol.fetch import FetchResponse, PartitionData, PartitionFetch
 from connectors.topic_ids import NO_TOPIC_ID
 
 TOPIC_ID = "ab" * 16

@@ -8,8 +8,8 @@ import pytest
 from schemas.changes import FieldDelta, StateChange, remove_field, set_field
 from schemas.clocks import pack_stamp
 from schemas.field_writes import add_to_field, discard_member, insert_member, write_concurrent
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
 from tests.harness.events import APPENDED_MS, delete, event, patch, put
 
 Write = tuple[str, int, StateChange]  # region, offset in its log, change

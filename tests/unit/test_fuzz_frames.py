@@ -16,7 +16,7 @@ def test_hostile_frames_are_refused_by_name_and_nothing_else_happens() -> None:
     assert report.wrong == []
     assert report.frames == 15_000
     expected = {"BadFrame", "FrameTooLarge", "Checksum", "UnexpectedMessage", "CreditExceeded"}
-    assert report.refused.keys() >= expected
+    assert report.refused.keys() >= {*expected, "MalformedMessage"}
 
 
 def test_the_fuzzer_notices_what_is_no_error_of_ours(monkeypatch: pytest.MonkeyPatch) -> None:

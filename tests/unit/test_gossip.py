@@ -5,8 +5,8 @@ import itertools
 import pytest
 
 from dwcp.topology import linked_pairs
-from streams.gossip.directory import Directory, RegionEntry, Update
-from streams.gossip.routes import Kind, Offer, Route
+from streams.state.gossip.directory import Directory, RegionEntry, Update
+from streams.state.gossip.routes import Kind, Offer, Route
 
 OURS = 10
 LINK = Offer(Kind.LINK, "a", OURS, ("a",))

@@ -5,7 +5,7 @@ import random
 import numpy as np
 import pytest
 
-from streams.histogram import BOUNDS_MS, Histogram
+from streams.monitoring.histogram import BOUNDS_MS, Histogram
 
 
 def of(*samples_ms: float) -> Histogram:

@@ -12,9 +12,9 @@ from aiokafka.protocol.metadata import MetadataRequest
 
 import dwcp.faust
 from connectors.kafka.clients import Connection, Consumer, Producer
-from connectors.kafka.error_codes import CORRECTED, explain
 from connectors.kafka.errors import is_refusal, is_too_large
-from streams.faust_driver import PromptTransport
+from connectors.kafka.protocol.error_codes import CORRECTED, explain
+from streams.worker.faust_driver import PromptTransport
 
 FENCED_LEADER_EPOCH, INVALID_RECORD = 74, 87
 
@@ -100,6 +100,7 @@ async def test_faust_gets_our_clients_and_error_codes(build):
     await consumer.stop()
     await producer.stop()
 
-    assert (type(consumer), type(producer)) == (Consumer, Producer)
+    assert isinstance(consumer, Consumer)
+    assert type(producer) is Producer
     assert consumer._isolation_level == "read_committed"
     assert errors.for_code(FENCED_LEADER_EPOCH).retriable

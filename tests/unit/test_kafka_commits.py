@@ -5,13 +5,14 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from connectors.batches import opening
+from connectors.batches.record_batch import ZSTD, expanded, read_header, rebuilt
 from connectors.kafka import log as kafka_log
+from connectors.kafka.admin.groups import KafkaGroups
 from connectors.kafka.cluster import Leader
-from connectors.kafka.fetch import Fetch, FetchResponse, PartitionData
-from connectors.kafka.groups import KafkaGroups
-from connectors.kafka.offsets import check_positions
+from connectors.kafka.consumer.offsets import check_positions
+from connectors.kafka.protocol.fetch import Fetch, FetchResponse, PartitionData
 from connectors.log import EpochOffset, FetchedBatches, LogRecord
-from connectors.record_batch import ZSTD, read_header, read_records, rebuilt
 
 TP, TOPIC_ID = ("copy", 0), "ab" * 16
 BATCH = rebuilt([LogRecord(9, 0, None, b"last", ())], 10)
@@ -68,7 +69,7 @@ async def test_a_tail_does_not_decompress_a_whole_fetch_at_once(monkeypatch):
     reader = Mock(read=AsyncMock(side_effect=[[fetched]]), close=AsyncMock())
     monkeypatch.setattr(kafka_log, "KafkaBatchReader", lambda *_: reader)
     monkeypatch.setattr(kafka_log.KafkaLog, "_partitions", AsyncMock())
-    monkeypatch.setattr(kafka_log, "read_records", opening := Mock(side_effect=read_records))
+    monkeypatch.setattr(opening, "expanded", expanding := Mock(side_effect=expanded))
     tail = kafka_log.KafkaLog({"bootstrap_servers": "127.0.0.1:1"}).tail("copy", {0: 0})
     position, offsets = 0, []
     while position < 31:
@@ -76,6 +77,6 @@ async def test_a_tail_does_not_decompress_a_whole_fetch_at_once(monkeypatch):
         assert part.from_offset == position
         position = part.to_offset
         offsets += (record.offset for record in part.records)
-        assert opening.call_count - len(offsets) < 10
+        assert 0 <= expanding.call_count - len(offsets) < 10
     await tail.aclose()
     assert offsets == [*range(30)]

@@ -13,7 +13,7 @@ from connectors.kafka.errors import our_error
 from dwcp.config.region import parse_config
 from dwcp.node.access import kafka_client
 from schemas.errors import ConfigError
-from streams.faust_credentials import use_credentials
+from streams.worker.faust_credentials import use_credentials
 from tests.harness.certs import Certificates
 
 SECRET = "never a real one"  # noqa: S105 - of this test only

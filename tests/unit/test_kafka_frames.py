@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from connectors.kafka.frames import FrameReceiver
+from connectors.kafka.protocol.frames import FrameReceiver
 
 FRAMES = [b"a", bytes(range(256)) * 40, b"last"]
 

@@ -6,9 +6,9 @@ from fnmatch import fnmatchcase
 import pytest
 from click.testing import CliRunner
 
-from connectors.kafka.access import Access, named
+from connectors.kafka.admin.access import Access, named
 from dwcp.cli import main
-from streams.kafka_access import node_access, producer_access
+from streams.security.kafka_access import node_access, producer_access
 from streams.topics import TopicSettings, log_specs, topic_specs
 from tests.harness.acl_table import documented_access
 

@@ -7,7 +7,7 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-import streams.app  # noqa: F401 - importing Faust starts a process, which no unit test may do
+import streams.worker.app  # noqa: F401 - importing Faust starts a process, which no unit test may do
 from dwcp.cli import main
 from dwcp.config.limits import LIMITS, limits_table
 from dwcp.config.region import load_config

@@ -1,7 +1,6 @@
 """From samples in one topic to forecasts in another, whatever stands or happens there."""
 
 import asyncio
-import contextlib
 from collections.abc import Collection, Sequence
 from typing import Any
 
@@ -12,7 +11,7 @@ from connectors.memory import MemoryCluster, MemoryLog
 from schemas.errors import LogError, LogUnavailableError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.forecast.agent import learn, new_samples, restore
+from streams.forecast.agent import follow_samples, learn, restore
 from streams.forecast.links import LinkForecasts
 from tests.harness.forecasts import link_sample
 from tests.harness.waiting import until
@@ -127,13 +126,11 @@ async def test_a_log_that_is_away_for_a_moment_costs_only_that_moment() -> None:
     log.failures = [LogUnavailableError("no broker")]
     came: list[Record] = []
 
-    async def read() -> None:
-        async with contextlib.aclosing(new_samples(one, log, retry_s=0.01)) as samples:
-            async for sample in samples:
-                came.append(sample)
-                await learn(one, sample, log)
+    async def on_sample(sample: Record) -> None:
+        came.append(sample)
+        await learn(one, sample, log)
 
-    reading = asyncio.ensure_future(read())
+    reading = asyncio.ensure_future(follow_samples(one, log, on_sample))
 
     async def has_learnt(count: int) -> bool:
         value = encode_event("LinkSample", link_sample(len(came), 80.0))

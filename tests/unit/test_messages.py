@@ -49,7 +49,7 @@ RECORDS: dict[FrameType, Record] = {
         "error": "",
     },
     FrameType.BUCKET: {"partition": 3, "bucket": 63},
-    FrameType.ACK: {"sequence": 3, "cursors": [], "credit_bytes": 9},
+    FrameType.ACK: {"sequence": 3, "cursors": [], "credit_bytes": 9, "cache_bytes": 0},
     FrameType.NACK: {"epoch": 1, "reason": "r", "cursors": [], "credit_bytes": 9},
     FrameType.HEARTBEAT: {
         "sent_ms": 1,

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from connectors.batches.record_batch import build_batch
 from connectors.log import NewRecord, TopicInfo
-from connectors.record_batch import build_batch
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.source_topic import SourceTopic
 from streams.mirror.positions.decision import Decision

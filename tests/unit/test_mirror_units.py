@@ -5,8 +5,7 @@ import random
 
 import pytest
 
-from connectors.log import LogRecord
-from connectors.record_batch import (
+from connectors.batches.record_batch import (
     HEADER_BYTES,
     build_batch,
     compressed,
@@ -15,6 +14,7 @@ from connectors.record_batch import (
     read_records,
     rebuilt,
 )
+from connectors.log import LogRecord
 from streams.mirror.protocol.units import Range, UnitReader, UnitWriter
 
 ZSTD = 4

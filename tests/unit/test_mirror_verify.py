@@ -9,7 +9,8 @@ from click.testing import CliRunner
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
-from dwcp.cli import main, mirror_verify
+from dwcp.cli import main
+from dwcp.cli.mirror import verify as mirror_verify
 from streams.mirror.inspection.checksums import checksum
 
 FIRST, SECOND = (NewRecord(b"k", value, (("h", b"1"),), 5) for value in (b"a", None))

@@ -1,16 +1,15 @@
 """What a node knows of itself and hears from its peers."""
 
 from schemas.registry import Record
-from streams.node import Contradiction, Gossip, digest_json
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
-from streams.state.store import Digest, PartitionDigest, StateStore
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.store import Digest, PartitionDigest, StateStore
+from streams.state.repair.digests import Contradiction, Gossip, digest_json
 from tests.harness.events import APPENDED_MS, event, put
 
 
 def store(document: str = "{}", records: int = 1) -> StateStore:
-    made = StateStore("ams", 1)
-    made.partitions[0] = PartitionState(0, 1)
+    made = StateStore("ams", 1, {0: PartitionState(0, 1)})
     for offset in range(records):
         made.partitions[0].apply(event(put("e", document)), Position("ams", offset, APPENDED_MS))
     return made

@@ -14,9 +14,10 @@ from aiokafka.cluster import ClusterMetadata
 from aiokafka.conn import AIOKafkaConnection
 from aiokafka.consumer.fetcher import Fetcher, PartitionRecords
 from aiokafka.consumer.group_coordinator import GroupCoordinator
-from aiokafka.producer.message_accumulator import MessageAccumulator, MessageBatch
+from aiokafka.producer.message_accumulator import BatchBuilder, MessageAccumulator, MessageBatch
 from aiokafka.producer.sender import Sender, SendProduceReqHandler
 from aiokafka.protocol.metadata import MetadataRequest
+from faust.assignor import PartitionAssignor
 from faust.transport.conductor import Conductor
 from faust.transport.drivers import aiokafka as driver
 
@@ -36,19 +37,24 @@ THEIRS = {
     Sender: "_send_produce_req",
     SendProduceReqHandler: "handle_response",
     MessageAccumulator: "_batches _pending_batches",
+    BatchBuilder: "_buffer _closed _relative_offset _set_producer_state",
     MessageBatch: "_drain_waiter",
     AIOKafkaConsumer: "start _coordinator _isolation_level _fetch_max_wait_ms"
-    " _partition_assignment_strategy",
-    Fetcher: "_prefetch_backoff",
-    PartitionRecords: "next_fetch_offset _tp _unpack_records",
-    GroupCoordinator: "_performed_join_prepare _send_req",
+    " _partition_assignment_strategy _subscription _max_poll_records _fetcher _client",
+    Fetcher: "_prefetch_backoff _proc_fetch_request",
+    PartitionRecords: "next_fetch_offset _tp _unpack_records _contains_abort_marker _records"
+    " _aborted_transactions",
+    GroupCoordinator: "_performed_join_prepare _send_req request_rejoin",
     driver.AIOKafkaConsumerThread: "_create_consumer _create_worker_consumer"
-    " _create_client_consumer _ensure_consumer",
-    driver.Consumer: "wait_first pause_partitions resume_partitions resume_flow _thread _getmany"
-    " _new_consumer_thread _is_changelog_tp",
+    " _create_client_consumer _ensure_consumer _fetch_records",
+    driver.Consumer: "wait_first resume_flow perform_seek getmany ack _thread _to_message _commit"
+    " _new_consumer_thread _is_changelog_tp _active_partitions _read_offset _committed_offset"
+    " _acked _acked_index _filter_tps_with_pending_acks _filter_committable_offsets"
+    " _commit_offsets",
     driver.Producer: "create_threaded_producer _producer_type",
     driver.ThreadedProducer: "_new_producer",
     driver.Transport: "_really_create_topic",
+    PartitionAssignor: "_perform_assignment",
     Conductor: "_tp_to_callback_lock",
     faust.App: "_create_directories _new_transport",
     faust.Table: "_serializer_from_type",
@@ -56,10 +62,18 @@ THEIRS = {
 # The files that reach into them, each with its own private names.
 OURS = {
     "connectors/kafka/clients.py": "_replace_at_s _send_in_parts _versions_of",
-    "connectors/kafka/faust_transport.py": "",
-    "connectors/kafka/producers.py": "_give_up _end_waiting",
-    "streams/faust_driver.py": "_has_room _unpack_or_mark",
-    "dwcp/faust/driver.py": "_deferred",
+    "connectors/kafka/faust_transport.py": "_is_abort_marker",
+    "connectors/kafka/producer/batches.py": "_compressed _replace",
+    "connectors/kafka/producer/producers.py": "_give_up _end_waiting",
+    "streams/ownership/io/rejoin.py": "",
+    "streams/worker/faust_driver.py": "_has_room _create_batch_consumer",
+    "streams/worker/batch_delivery.py": "",
+    "dwcp/faust/driver.py": "_unstored _refusal _settle",
+    "dwcp/faust/consumer.py": "_cluster _checking _identify _check_topics _watch_topics"
+    " _is_drain_over",
+    "dwcp/faust/rebalancing.py": "_assign_existing",
+    "connectors/kafka/faust_consumer.py": "_progress _committing _sought_in _opened_in _deliver"
+    " _collect_acks",
 }
 
 
@@ -72,7 +86,9 @@ def test_the_library_has_the_name(owner):
         for name in re.findall(r"self\.(\w+)(?::.*)? = ", inspect.getsource(constructor))
     }
 
-    assert not set(THEIRS[owner].split()) - assigned - set(dir(owner))
+    declared = {name for base in owner.__mro__ for name in inspect.get_annotations(base)}
+
+    assert not set(THEIRS[owner].split()) - assigned - declared - set(dir(owner))
 
 
 @pytest.mark.parametrize("file", OURS)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dwcp.cli.mirror_readiness import _show
+from dwcp.cli.mirror.readiness import _show
 from dwcp.cli.output import console
 from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.mirror.status.readiness import readiness, region_view

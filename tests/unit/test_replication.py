@@ -4,7 +4,7 @@ import pytest
 
 from connectors.log import LogRecord, NewRecord, RecordRange
 from schemas.errors import BadUnitError, MalformedMessageError, MissingOriginError
-from streams.replication import (
+from streams.state.records.replication import (
     Origin,
     decode_batch,
     encode_batch,

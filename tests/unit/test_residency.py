@@ -10,10 +10,10 @@ from connectors.memory import MemoryCluster, MemoryLog
 from streams.mirror.rules.rules import Rules
 from streams.mirror.source.session import MirrorSource, SourceSettings
 from streams.mirror.topics.mark_store import MarkStore
-from streams.residency import Residency
+from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
 from tests.harness.events import APPENDED_MS, batch, event, put
 from tests.harness.waiting import until
 

@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 
 import pytest
 
+from connectors.batches.record_batch import ZSTD, build_batch, read_header, read_records
 from connectors.log import NewRecord
-from connectors.record_batch import ZSTD, build_batch, read_header, read_records
 from schemas.registry import Record
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_ids import OpenedBatch, SchemaId, without_id

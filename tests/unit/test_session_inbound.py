@@ -16,6 +16,7 @@ from transport.session.events import (
     Reported,
     Urgent,
 )
+from transport.session.inbound import PROMPT_REPORT_BYTES
 
 
 def test_units_come_out_whole_and_decoded() -> None:
@@ -113,9 +114,23 @@ def test_reports_say_what_need_not_be_sent_again() -> None:
     assert tell(into, out) == []
     reports = (FlowReport(1, 7, ((9, 10), (12, 15))), FlowReport(16, 0, ()))
 
-    into.report(reports)
+    into.report(reports, PROMPT_REPORT_BYTES)
 
     assert tell(into, out) == [Reported(reports)]
+
+
+def test_reports_of_few_bytes_wait_for_the_next_message_and_only_the_last_is_sent() -> None:
+    out, into = established()
+    unit = ship(out, into, b"raw")
+    into.report([FlowReport(1, 1, ()), FlowReport(3, 5, ())], 100)
+    into.report([FlowReport(1, 2, ())], 100)
+    assert tell(into, out) == []
+
+    into.acknowledge([unit], {})
+
+    reports = (FlowReport(1, 2, ()), FlowReport(3, 5, ()))
+    assert tell(into, out) == [Acked(1, {}), Reported(reports)]
+    assert not into.has_waiting_reports
 
 
 def test_a_small_frame_may_come_on_the_control_connection() -> None:

@@ -1,13 +1,15 @@
 """Entities: whatever the order of arrival, the greatest version of each register wins."""
 
 import itertools
+import json
 from typing import Any
 
 import pytest
 
 from schemas.changes import JsonValue, Scalar, StateChange
 from schemas.ids import Version
-from streams.state.entity import Entity
+from streams.state.crdt.entity import Entity
+from streams.state.merged.records import document_text
 from tests.harness.events import delete, patch, put
 
 V1, V2, V3, V4 = (Version(stamp, "ams", 0, 0) for stamp in (1, 2, 3, 4))
@@ -203,3 +205,12 @@ def test_version_and_entity_are_part_of_the_hash() -> None:
     }
 
     assert len(hashes) == 4
+
+
+@pytest.mark.parametrize(
+    "value", ["18446744073709551616", "-9223372036854775809", "1e-07", "-0.0", '"é\\u0000"']
+)
+def test_a_patch_changes_no_other_value_of_the_merged_text(value):
+    entity = fold((put("e", f'{{"a":{value}}}'), V1), (to("/b", 1), V2))
+
+    assert repr(json.loads(document_text(entity, {}))) == repr({"a": json.loads(value), "b": 1})

@@ -7,8 +7,8 @@ from schemas.clocks import pack_stamp
 from schemas.errors import EventError, UnknownSchemaError
 from schemas.partitioning import partition_of
 from schemas.registry import encode_bare, encode_event
-from streams.state.outcomes import Outcome, Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.outcomes import Outcome, Position
+from streams.state.crdt.partition import PartitionState
 from tests.harness.events import APPENDED_MS, batch, delete, event, patch, put
 
 

@@ -1,13 +1,17 @@
 """Snapshots: taken in pieces, joined in any mixture, complete before they count."""
 
+from pathlib import Path
+
 import pytest
 
+from schemas.amendments import SWITCH
 from schemas.ids import Version
 from schemas.registry import decode_event
-from streams.state.entity import Entity
-from streams.state.outcomes import Position
-from streams.state.partition import BUCKET_COUNT, PartitionState
-from streams.state.snapshot import (
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.entity_records import entity_record
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import BUCKET_COUNT, PartitionState, bucket_of
+from streams.state.snapshots.format import (
     CHUNK_BYTES,
     MANIFEST_KEY,
     SnapshotReader,
@@ -15,6 +19,7 @@ from streams.state.snapshot import (
     chunk_numbers,
     encode_bucket,
     encode_manifest,
+    load_chunk,
     take_dirty,
 )
 from tests.harness.events import APPENDED_MS, delete, event, patch, put
@@ -49,7 +54,7 @@ def records_of(state: PartitionState, replica_offset: int = 77) -> list[tuple[by
     records: list[tuple[bytes, bytes | None]] = [
         (bucket_key(bucket, number), chunk)
         for bucket in take_dirty(state)
-        for number, chunk in enumerate(encode_bucket(state, bucket))
+        for number, chunk in enumerate(encode_bucket(state, bucket, is_stored=True))
     ]
     return [*records, (MANIFEST_KEY, manifest)]
 
@@ -80,6 +85,40 @@ def test_a_restored_state_is_the_same() -> None:
     assert again.fingerprint == state.fingerprint
     assert again.visible_count == state.visible_count
     assert reader.replica_offset == 77
+
+
+def test_plain_entities_are_stored_packed_after_a_switch_and_come_back_whole():
+    state, resident = filled(), frozenset({"eu"})
+    state.apply(SWITCH, Position("ams", 303, APPENDED_MS))
+    for offset, name in enumerate(("eu/vm", "untyped", "untyped", "rack"), 304):
+        written = put(name, '{"é":1}', entity_type="")
+        state.apply(event(written), Position("ams", offset, APPENDED_MS + offset))
+    state.set_resident(resident)
+    records = records_of(state)
+    again = PartitionState(0, 1, resident)
+    reader = SnapshotReader(again)
+    for key, value in records:
+        reader.feed(key, value)
+
+    assert reader.finish() == len(state.entities) == sum(map(len, again.buckets))
+    chunks = [decode_event(value)[1] for _, value in records[:-1]]
+    packed = {name for chunk in chunks for part in chunk["plain"] for name in part["entity_ids"]}
+    assert packed == {*NAMES[100:], "eu/vm", "untyped"}
+    assert (again.fingerprint, again.visible_count) == (state.fingerprint, state.visible_count)
+    for name, entity in state.entities.items():
+        assert entity_record(again.entities[name], {}) == entity_record(entity, {})
+        assert again.entities[name].bucket == entity.bucket
+
+
+def test_packed_entities_frozen_long_ago_still_load():
+    state = PartitionState(0, 1)
+    golden = Path(__file__).parent / "formats" / "golden" / "SnapshotBucket.4.hex"
+
+    load_chunk(state, decode_event(bytes.fromhex(golden.read_text()))[1])
+
+    entity = state.entities["vm-17"]
+    assert (entity.version, entity.places) == (Version(7 << 16, "ams", 8, 1), (5, 6))
+    assert (entity.bucket, entity.hash) == (bucket_of("vm-17"), entity.rehashed())
 
 
 def test_a_restored_state_is_clean() -> None:

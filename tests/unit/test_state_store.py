@@ -5,18 +5,17 @@ import pytest
 from schemas.errors import PartitionNotHeldError
 from schemas.partitioning import partition_of
 from schemas.registry import decode_bare, encode_bare
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
-from streams.state.store import Digest, PartitionDigest, StateStore
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.store import Digest, PartitionDigest, StateStore
 from tests.harness.events import APPENDED_MS, delete, event, put
 
 NAMES = [f"vm-{i}" for i in range(20)]
 
 
 def empty(partition_count: int) -> StateStore:
-    made = StateStore("ams", partition_count)
-    made.partitions.update((p, PartitionState(p, partition_count)) for p in range(partition_count))
-    return made
+    states = {p: PartitionState(p, partition_count) for p in range(partition_count)}
+    return StateStore("ams", partition_count, states)
 
 
 def store(partition_count: int = 4) -> StateStore:

@@ -6,12 +6,12 @@ import pytest
 from click.testing import CliRunner
 
 from dwcp.cli import main
-from dwcp.cli.mirror_status import show_rows
+from dwcp.cli.mirror.status import show_rows
 from dwcp.cli.output import console
 from streams.mirror.offset_sync.reports import move_report
 from streams.web.console.merging import join_nodes, join_regions
 from streams.web.console.recorder import Recorder
-from streams.web.mirror_metrics import mirror_metrics
+from streams.web.mirror.metrics import mirror_metrics
 from tests.harness.console import status
 from tests.harness.statuses import STATUS, health
 
@@ -155,13 +155,13 @@ WAY = {"from": "west", "to": "east", "reason": "the\nreason"}
 )
 def test_mirror_status_fails_a_check_only_when_asked(monkeypatch, answer, exit_code):
     answer = {"topics": [UP], "residency": {"east": {"topics": {}, "key_spaces": {}}}} | answer
-    plain = run(monkeypatch, "mirror", answer, "mirror", "status")
+    plain = run(monkeypatch, "mirror.commands", answer, "mirror", "status")
 
     assert plain.exit_code == 0
     assert ("the\\nreason" in plain.output) == bool({"left_out", "groups_not_synced"} & {*answer})
     assert "a\nb" not in plain.output
     for options in (["--check"], ["--check", "--json"]):
-        checked = run(monkeypatch, "mirror", answer, "mirror", "status", *options)
+        checked = run(monkeypatch, "mirror.commands", answer, "mirror", "status", *options)
         assert checked.exit_code == exit_code
 
 
@@ -171,7 +171,9 @@ def test_both_status_commands_name_the_batch_kernel(monkeypatch):
     mirror = {"topics": [UP], "residency": residency, "batch_kernel": {"east": "python"}}
 
     assert "batch kernel: python" in run(monkeypatch, "status", node, "status").output
-    assert "in east: python" in run(monkeypatch, "mirror", mirror, "mirror", "status").output
+    assert (
+        "in east: python" in run(monkeypatch, "mirror.commands", mirror, "mirror", "status").output
+    )
 
 
 @pytest.mark.parametrize(
@@ -193,7 +195,7 @@ def test_status_fails_a_check_only_when_asked(monkeypatch, answer, exit_code):
 @pytest.mark.parametrize(("group", "printed"), [("^a --regex --exclude b", "a"), ("a\nb", "a\\nb")])
 def test_failover_prints_a_group_s_plain_name_on_one_line(monkeypatch, group, printed):
     report = move_report([], group, "east", "west") | {"moved": False}
-    monkeypatch.setattr("dwcp.cli.mirror_groups.post_json", AsyncMock(return_value=report))
+    monkeypatch.setattr("dwcp.cli.mirror.groups.post_json", AsyncMock(return_value=report))
     words = ["mirror", "failover", "a", "--to=west", "--dry-run", "--url=http://127.0.0.1:1"]
 
     problem, outcome = CliRunner().invoke(main, words).stdout.splitlines()

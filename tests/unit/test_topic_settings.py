@@ -2,7 +2,7 @@
 
 import pytest
 
-from connectors.kafka.topic_settings import negotiate, negotiate_creation
+from connectors.kafka.admin.topic_settings import negotiate, negotiate_creation
 from connectors.log import MANAGED_BYTES_MAX
 
 WANTED = {"a.x": "1", "b.x": "1", "c.x": "1", "d.x": "1"}

@@ -6,11 +6,11 @@ import os
 import pytest
 from aiokafka import errors
 
-from connectors.kafka.error_codes import broker_error, explain
-from connectors.kafka.fetch import FetchResponse, PartitionData
+from connectors.batches.record_batch import build_batch
+from connectors.kafka.protocol.error_codes import broker_error, explain
+from connectors.kafka.protocol.fetch import FetchResponse, PartitionData
 from connectors.log import Append, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster
-from connectors.record_batch import build_batch
 from schemas.errors import (
     LogError,
     LogUnavailableError,

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from connectors.batches.record_batch import build_batch
 from connectors.log import Append, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
-from connectors.record_batch import build_batch
 from schemas.errors import WriterFencedError
 from tests.harness.simulated.broker import FakeBroker
 from tests.harness.waiting import pause_s

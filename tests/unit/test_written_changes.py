@@ -6,8 +6,8 @@ import pytest
 
 from schemas.errors import MalformedEventError
 from schemas.written_changes import read_written
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
 
 
 def applied(*values: object) -> PartitionState:

@@ -21,7 +21,7 @@ class Reloaded(Generic[T]):
 
     Args:
         name: What it is, for the log.
-        paths: The files.
+        paths: The files, or a function that lists them at each look.
         load: Makes it; raises `ConfigError` when the files cannot be used.
 
     Attributes:
@@ -29,9 +29,11 @@ class Reloaded(Generic[T]):
         error: Why the newest files are not in use, empty when they are.
     """
 
-    def __init__(self, name: str, paths: Sequence[Path], load: Callable[[], T]) -> None:
+    def __init__(
+        self, name: str, paths: Sequence[Path] | Callable[[], Sequence[Path]], load: Callable[[], T]
+    ) -> None:
         self._name = name
-        self._paths = paths
+        self._paths = paths if callable(paths) else lambda: paths
         self._load = load
         self.reloads = 0
         self.error = ""
@@ -56,7 +58,7 @@ class Reloaded(Generic[T]):
         return self._loaded
 
     def _stamps(self) -> list[tuple[int, int, int]]:
-        return [_stamp(path) for path in self._paths]
+        return [_stamp(path) for path in self._paths()]
 
 
 def _stamp(path: Path) -> tuple[int, int, int]:

@@ -21,6 +21,8 @@ from transport.amst.piece import Buffer, Piece
 from transport.amst.reassembly import FlowReport
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
+from transport.compact import CompactFrames, fits_compact
+from transport.frame import Frame
 
 JOINED_BYTES_MAX: Final = 16_384  # of a payload that goes out in one piece with its header
 RECORD_BYTES: Final = 16_384  # of TLS, at most: a header alone would cost one of its own
@@ -66,6 +68,7 @@ class SendStreams:
     Attributes:
         scheduler: Counters and queues; read under no lock, changed by methods here only.
         streams: Those that are open, by number.
+        is_compact: Whether the peer reads compact frames; known after the handshake.
     """
 
     def __init__(
@@ -76,6 +79,7 @@ class SendStreams:
     ) -> None:
         self.scheduler = scheduler
         self.streams: dict[int, SendStream] = {}
+        self.is_compact = False
         self._pacer = Pacer()
         self._ended_bytes = 0
         self._options = options
@@ -136,18 +140,25 @@ class SendStreams:
                 self.scheduler.on_report(report.flow, report.before, report.ranges, now_ns)
             self._changed.notify_all()
 
-    def urgent_to_send(self) -> bytes:
-        """Return frames for the control connection: small ones of the first class."""
-        frames: list[Buffer] = []
+    def take_urgent(self, queue: Callable[[Frame], int]) -> int:
+        """Hand the control connection small frames of the first class.
+
+        Args:
+            queue: Takes one, and returns its size with the header.
+
+        Returns:
+            The sum of those sizes.
+        """
+        taken_bytes = 0
         with self._changed:
             now_ns = time.monotonic_ns()
             while self._pacer.wait_s(now_ns) < URGENT_AHEAD_S:
                 if (piece := self.scheduler.take_urgent(now_ns)) is None:
                     break
-                header = piece.header()
-                self._pacer.book(len(header) + len(piece), now_ns)
-                frames += (header, piece.payload)
-        return b"".join(frames)
+                size_bytes = queue(piece.frame())
+                self._pacer.book(size_bytes, now_ns)
+                taken_bytes += size_bytes
+        return taken_bytes
 
     def retire(self, number: int) -> None:
         """Give a stream nothing more, and close it when all that it took is reported."""
@@ -199,9 +210,13 @@ class SendStreams:
 
     def _run(self, stream: SendStream) -> None:
         is_plain = not isinstance(stream.connection, ssl.SSLSocket)
+        compact = CompactFrames(is_hashed=is_plain)
         try:
             while (piece := self._next(stream)) is not None:
-                header = piece.header(is_hashed=is_plain)
+                if self.is_compact and fits_compact(piece.flags, piece.flow, len(piece)):
+                    header = compact.header(piece.frame())
+                else:
+                    header = piece.header(is_hashed=is_plain)
                 if self.bytes_per_s is None:
                     stream.sent_bytes += send_frame(stream.connection, header, piece.payload)
                 else:

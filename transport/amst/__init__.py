@@ -1,4 +1,4 @@
-"""One flow striped over many connections: pure cores.
+"""AMST, Adaptive Multi-Stream Transport: stripes one flow over many TCP connections. Pure.
 
 ::
 

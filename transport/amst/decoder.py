@@ -9,7 +9,8 @@ from typing import Final
 
 import numpy as np
 
-from transport.frame import HEADER_BYTES, Header, check_payload, decode_header
+from transport.compact import CompactFrames
+from transport.frame import COMPACT_MARK, HEADER_BYTES, Header, check_payload, decode_header
 
 STAGING_BYTES: Final = 65_536
 _DIRECT_BYTES: Final = 16_384  # from here on, a payload is not copied
@@ -26,6 +27,7 @@ class StreamDecoder:
 
     def __init__(self, *, is_hashed: bool = True) -> None:
         self._is_hashed = is_hashed
+        self._compact_frames = CompactFrames(is_hashed=is_hashed)
         self._staging = memoryview(bytearray(STAGING_BYTES))
         self._start = 0
         self._end = 0
@@ -37,7 +39,7 @@ class StreamDecoder:
     @property
     def is_exact(self) -> bool:
         """Tell whether all of `buffer()` belongs to what is read now: it may be waited for."""
-        return self._header is not None or self._wants_header
+        return self._header is not None
 
     def buffer(self) -> memoryview:
         """Return where the next bytes are to be read into; never empty."""
@@ -88,6 +90,8 @@ class StreamDecoder:
 
         Returns False when what is there is no whole frame.
         """
+        if self._staging[self._start] & COMPACT_MARK:
+            return self._parse_compact(frames)
         payload_at = self._start + HEADER_BYTES
         if payload_at > self._end:
             return False
@@ -104,6 +108,14 @@ class StreamDecoder:
         self._start = end
         self._is_after_large = False
         return True
+
+    def _parse_compact(self, frames: list[tuple[Header, Payload]]) -> bool:
+        self._is_after_large = False
+        parsed = self._compact_frames.read(self._staging[: self._end], self._start)
+        if parsed is not None:
+            frame, self._start = parsed
+            frames.append((frame.header(), frame.payload))
+        return parsed is not None
 
     def _finish_large(self, frames: list[tuple[Header, Payload]]) -> bool:
         header = self._header

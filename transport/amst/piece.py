@@ -5,7 +5,7 @@ from typing import Final
 import xxhash
 
 from transport.amst.traffic import Traffic
-from transport.frame import FrameType, Header, encode_header
+from transport.frame import Frame, FrameType, Header, encode_header
 
 Buffer = bytes | bytearray | memoryview
 
@@ -63,6 +63,10 @@ class Piece:
         size = len(self.payload)
         header = Header(FrameType.UNIT, self.flags, self.flow, size, self.sequence, digest)
         return encode_header(header)
+
+    def frame(self) -> Frame:
+        """Return it with a copy of the payload, so only where that is small."""
+        return Frame(FrameType.UNIT, bytes(self.payload), self.flow, self.sequence, self.flags)
 
     def _hash(self) -> int:
         if self._digest == _UNKNOWN:

@@ -166,7 +166,12 @@ class SendScheduler:
                     f"flow {flow}: received [{start}, {end}), it has {state.next_sequence}"
                 )
         held = RangeSet([(0, before), *ranges])
-        for piece in [p for p in state.out.values() if held.covers(p.sequence, p.sequence + 1)]:
+        pieces = [p for p in state.out.values() if held.covers(p.sequence, p.sequence + 1)]
+        for piece in pieces:
+            # The report of small frames may have waited; only for the last one is that short.
+            if piece.takes == 1 and (piece is pieces[-1] or len(piece) > URGENT_BYTES_MAX):
+                error_ns = now_ns - piece.sent_ns - self.delivery_ns
+                self.delivery_ns += error_ns // (_SMOOTHING if self.delivery_ns else 1)
             state.early[piece.sequence] = len(piece)
             state.early_bytes += len(piece)
             self._on_reported(piece, now_ns)
@@ -252,9 +257,6 @@ class SendScheduler:
     def _on_reported(self, piece: Piece, now_ns: int) -> None:
         for stream in piece.holders:
             self._streams[stream].heard_ns = now_ns
-        if piece.takes == 1:
-            error_ns = now_ns - piece.sent_ns - self.delivery_ns
-            self.delivery_ns += error_ns // (_SMOOTHING if self.delivery_ns else 1)
         self.counters.reported[piece.traffic] += len(piece)
         piece.is_reported = True
         if piece.is_queued:

@@ -14,6 +14,7 @@ import fastavro
 import orjson
 
 from schemas.errors import EventError
+from schemas.input_forms import CHANGE_EVENTS
 from schemas.registry import (
     DECODE_ERRORS,
     HEADER_BYTES,
@@ -103,12 +104,12 @@ def _rows(batch: Record) -> list[Row]:
 def _event(value: bytes | None, time_ms: int) -> tuple[str | None, Any, list[Row]]:
     """Return an event's schema, what it says besides its changes, and these.
 
-    What is no event of a schema that we know has the schema "" and stands as it is.
+    What is no change or batch of a schema that we know has the schema "" and stands as it is.
     """
     if value is None:
         return None, None, []
     header = value[:HEADER_BYTES]
-    if header not in written():
+    if header not in written() or written()[header][0] not in CHANGE_EVENTS:
         return "", value.decode(_BYTES), []
     event: Any = fastavro.schemaless_reader(BytesIO(value[HEADER_BYTES:]), written()[header][1])
     changes = event.pop("changes", None)

@@ -26,6 +26,8 @@ _DEMAND_SAMPLES: Final = 5
 _MEASURED_BYTES_MIN: Final = 4_096  # a sample; heartbeats say nothing about the data
 _RAW_QUEUE_S: Final = 2.0
 _RAW_QUEUE_BYTES_MIN: Final = 1 << 19
+# Where `keyed` leaves less, `delta` is not tried: it would first send every entity whole again.
+_KEYED_SIZE_GOOD: Final = 1 / 50
 _COST_GAIN: Final = 0.2
 _COST_MAX_AGE_S: Final = 600.0
 
@@ -62,6 +64,8 @@ def _typical_cost(mode: Mode) -> Cost:
     if mode.encoding is Encoding.RAW:
         return Cost(1.0, 0.5)
     window = Cost(0.5 * 0.96**mode.level, 2.0 * 1.25**mode.level)
+    if mode.encoding is Encoding.KEYED:
+        return Cost(0.5 * window.size, window.cpu_ns)
     return window if mode.encoding is Encoding.WINDOW else Cost(0.4 * window.size, 150.0)
 
 
@@ -190,8 +194,11 @@ class EncodingController:
         references = similar or [known for known in self._measured if known != RAW]
         if mode == RAW or not references:
             return typical
-        scale = self._cost(references[0]).size / _typical_cost(references[0]).size
-        return Cost(scale * typical.size, typical.cpu_ns)
+        tried_size = self._cost(references[0]).size
+        is_keyed = references[0].encoding is Encoding.KEYED
+        if mode.encoding is Encoding.DELTA and is_keyed and tried_size < _KEYED_SIZE_GOOD:
+            return Cost(tried_size, typical.cpu_ns)
+        return Cost(tried_size / _typical_cost(references[0]).size * typical.size, typical.cpu_ns)
 
     def _close_sample(self, elapsed_s: float) -> None:
         self._now_s += elapsed_s

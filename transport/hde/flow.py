@@ -5,7 +5,6 @@ begins with a key unit and ends by `reset`, which the session does when the peer
 unit. See docs/internals/encoding.md for the encodings and the rule that chooses.
 """
 
-import weakref
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
@@ -15,7 +14,8 @@ import zstandard
 from schemas.errors import BadUnitError
 from transport.hde.controller import RAW, Mode, window_modes
 from transport.hde.delta import DeltaDecoder, DeltaEncoder
-from transport.hde.memory import MEMORY_BYTES, Memory
+from transport.hde.keyed import KeyedDecoder, KeyedEncoder, content_bytes_max
+from transport.hde.node_memory import NodeMemory as NodeMemory  # noqa: PLC0414
 from transport.hde.unit import (
     EPOCH_MASK,
     FLAG_KEY,
@@ -32,6 +32,9 @@ from transport.hde.unit import (
 from transport.hde.window import LEVEL, WINDOW_LOG, WindowReader, WindowWriter
 
 _REFUSED_MAX: Final = 2  # epochs with delta units; then the peer may not know them
+_KEYED_REFUSED_MAX: Final = 4  # epochs in a row; then the window alone has to do
+_PROVEN_UNITS: Final = 1_000  # an epoch that got so far was not refused for its encoding
+_BASELINE_REACH: Final = 4  # times its size; after that, templates do more for new entities
 _SHRINKS: Final = 1.05  # below this ratio a unit counts as one that does not shrink
 _UNSHRUNK_MAX: Final = 2
 _PROBE_BYTES: Final = 65_536
@@ -39,29 +42,6 @@ _PROBED_BYTES_MIN: Final = 1_024  # smaller units say nothing about what shrinks
 _SIZES_BYTES: Final = 8  # of a delta body: what goes through the window, before and after it
 
 Find = Callable[[int], bytes | None]
-
-
-class NodeMemory:
-    """What the delta encoding remembers for all flows of a node together; used by many threads.
-
-    Args:
-        size_bytes_max: About how much; a flow that needs more goes on with the window alone.
-    """
-
-    def __init__(self, size_bytes_max: int = 4 * MEMORY_BYTES) -> None:
-        self._size_bytes_max = size_bytes_max
-        self._memories: dict[int, weakref.ref[Memory]] = {}
-
-    def add(self, memory: Memory) -> None:
-        """Count a flow's memory, for as long as the flow lives."""
-        key = id(memory)
-        self._memories[key] = weakref.ref(memory, lambda _: self._memories.pop(key, None))
-
-    @property
-    def is_full(self) -> bool:
-        """Tell whether flows remember too much."""
-        memories = [one() for one in list(self._memories.values())]
-        return sum(one.size_bytes for one in memories if one) > self._size_bytes_max
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +52,9 @@ class FlowSettings:
         level: zstd level; 0 sends raw.
         window_log: Window size as a power of two; that of the decoding end has to be no smaller.
         bandwidth_threshold: Share of the link's capacity above which a stronger mode is used.
-            0: always `delta`, 1: never.
+            0: always `delta`, 1: neither `delta` nor `keyed`.
         memory: Of the node.
-        adapts_level: Whether the controller may raise the level of `window`.
+        adapts_level: Whether the controller may raise the level of `window` or `keyed`.
     """
 
     level: int = LEVEL
@@ -85,7 +65,7 @@ class FlowSettings:
 
     @property
     def modes(self) -> list[Mode]:
-        """What the controller may choose from, cheapest first."""
+        """What the controller may choose from, cheapest first, for a peer without `keyed`."""
         if not self.level:
             return [RAW]
         delta = Mode(Encoding.DELTA, self.level)
@@ -94,6 +74,16 @@ class FlowSettings:
         if self.bandwidth_threshold >= 1:
             return window_modes(self.level)
         return [*window_modes(self.level, adapts=self.adapts_level), delta]
+
+    @property
+    def keyed_modes(self) -> list[Mode]:
+        """The same for a peer that reads `keyed`."""
+        if self.bandwidth_threshold >= 1:
+            return self.modes
+        return [
+            Mode(Encoding.KEYED, mode.level) if mode.encoding is Encoding.WINDOW else mode
+            for mode in self.modes
+        ]
 
 
 class FlowEncoder:
@@ -106,6 +96,7 @@ class FlowEncoder:
 
     Attributes:
         epoch: Number of the epoch, modulo 65,536.
+        granted_bytes: The receiver's last `FlowDecoder.grant`; without one, no unit is `keyed`.
     """
 
     def __init__(self, settings: FlowSettings | None = None, baseline: bytes = b"") -> None:
@@ -113,16 +104,23 @@ class FlowEncoder:
         self._delta: DeltaEncoder | None = None
         self._is_delta = False
         self._level = self._settings.level
-        self._refused = 0
+        self._keyed = KeyedEncoder(self._settings.memory)
+        self.granted_bytes: int | None = None
+        self._refused = self._keyed_refused = 0
         self._unshrunk = 0
         self.epoch = 0
         self._begin(baseline)
 
     def reset(self) -> None:
         """Begin a new epoch, for the peer refused the last one: the next unit is a key unit."""
-        self._refused += self._delta is not None
-        self.epoch = (self.epoch + 1) & EPOCH_MASK
-        self._begin()
+        if self._number >= _PROVEN_UNITS:
+            self._keyed_refused = 0
+        self._keyed_refused += self._keyed.has_cache
+        self._start_over()
+
+    def close(self) -> None:
+        """Give the cache's memory back now, for the next session will want it."""
+        self._keyed.forget()
 
     def encode(self, raw: bytes, limited_share: float = 0.0, mode: Mode | None = None) -> bytes:
         """Encode one unit; heavy, and zstd releases the GIL while it works.
@@ -130,7 +128,7 @@ class FlowEncoder:
         Args:
             raw: The unit.
             limited_share: Without a `mode`, the load that is compared with the threshold.
-            mode: One of `FlowSettings.modes`, as the flow's controller chose it.
+            mode: One of `FlowSettings.modes` or `keyed_modes`, as the flow's controller chose it.
         """
         mode = mode or self._mode_for(limited_share)
         if mode.level != self._level:  # a zstd stream keeps the level that it began with
@@ -139,16 +137,22 @@ class FlowEncoder:
             self._begin(b"" if self._number else self._baseline)
         encoding, body = self._body(raw, mode)
         if len(body) > body_bytes_max(len(raw)):  # what both ends remember is no longer alike
-            self.reset()
+            self._start_over()
             encoding, body = Encoding.RAW, raw
         flags, base = (0, 0) if self._number else (FLAG_KEY, self._base)
         place = (encoding, flags, self.epoch, self._number)
         self._number += 1
         return pack_unit(place, Named.of(raw), body, base)
 
+    def _start_over(self) -> None:
+        self._refused += self._delta is not None
+        self._keyed.forget()
+        self.epoch = (self.epoch + 1) & EPOCH_MASK
+        self._begin()
+
     def _begin(self, baseline: bytes = b"") -> None:
         one = self._settings
-        self._number = 0
+        self._number = self._keyed_bytes = 0
         self._baseline = baseline
         self._base = content_hash(baseline) if baseline else 0
         self._window = WindowWriter(max(self._level, 1), one.window_log, baseline)
@@ -167,16 +171,25 @@ class FlowEncoder:
                 packed = self._window.write(content)
                 sizes = len(content).to_bytes(4, "big") + len(packed).to_bytes(4, "big")
                 return Encoding.DELTA, b"".join((sizes, packed, beside))
-        body = self._window.write(raw)
+        edits = None if mode.encoding is Encoding.WINDOW else self._edits(raw)
+        body = self._window.write(raw if edits is None else edits)
         if len(raw) >= _PROBED_BYTES_MIN:
             has_shrunk = len(body) * _SHRINKS < len(raw)
             self._unshrunk = 0 if has_shrunk else self._unshrunk + 1
-        return Encoding.WINDOW, body
+        return Encoding.WINDOW if edits is None else Encoding.KEYED, body
+
+    def _edits(self, raw: bytes) -> bytes | None:
+        if self.granted_bytes is None or self._keyed_refused >= _KEYED_REFUSED_MAX:
+            return None
+        has_baseline = self._keyed_bytes < _BASELINE_REACH * len(self._baseline)
+        self._keyed_bytes += len(raw)
+        return self._keyed.encode(raw, self.granted_bytes, has_baseline=has_baseline)
 
     def _mode_for(self, limited_share: float) -> Mode:
         threshold = self._settings.bandwidth_threshold
         self._is_delta = limited_share > (threshold / 2 if self._is_delta else threshold)
-        return self._settings.modes[-1 if self._is_delta else 0]
+        modes = self._settings.modes if self.granted_bytes is None else self._settings.keyed_modes
+        return modes[-1 if self._is_delta else 0]
 
     def _may_use_delta(self) -> bool:
         return self._refused < _REFUSED_MAX and not self._settings.memory.is_full
@@ -210,7 +223,16 @@ class FlowDecoder:
         self._raw_bytes_max = raw_bytes_max
         self._settings = settings or FlowSettings()
         self._find = find
+        self._keyed = KeyedDecoder(self._settings.memory)
         self.epoch = -1
+
+    def grant(self) -> int:
+        """Return how much `keyed` may remember here; tell the sender, and ask again often."""
+        return self._keyed.grant()
+
+    def close(self) -> None:
+        """Give the cache's memory back now, for the next session will want it."""
+        self._keyed.forget()
 
     def decode(self, unit: bytes) -> bytes:
         """Decode one unit.
@@ -248,6 +270,9 @@ class FlowDecoder:
                 return body
             case Encoding.WINDOW:
                 return self._window.read(body, header.raw_bytes)
+            case Encoding.KEYED:
+                edits = self._window.read(body, content_bytes_max(header.raw_bytes))
+                return self._keyed.decode(edits, header.raw_bytes)
             case Encoding.DELTA:
                 return self._read_delta(body, header.raw_bytes)
         raise BadUnitError(f"codec {header.codec} is not known here")

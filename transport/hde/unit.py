@@ -16,6 +16,9 @@ offset  bytes  meaning
 The name is `content_hash`: whoever needs it for other things, to hold the content by it or to name
 it as a base, hashes the content once. The XOR binds the header to the result: whichever bit is
 flipped, that field does not fit.
+
+`compact_unit` writes a header without flags in about 14 bytes: the codec plus 128; epoch, number
+and raw length as varints; then the same 8 bytes of the name.
 """
 
 import enum
@@ -25,6 +28,7 @@ from typing import Final, NamedTuple
 import xxhash
 
 from schemas.errors import BadUnitError
+from transport.varint import read_varint, write_varint
 
 HEADER: Final = struct.Struct("!BBHIIQ")
 _BOUND: Final = struct.Struct("!BBHIIQQ")  # the last is 0: nodes of before had a second name
@@ -33,6 +37,7 @@ EPOCH_MASK: Final = 0xFFFF
 
 FLAG_KEY: Final = 1
 FLAG_BASE: Final = 2
+_COMPACT: Final = 0x80  # in the byte of the codec
 HEADER_BYTES_MAX: Final = HEADER.size + _NAME.size
 _GROWTH_BYTES: Final = 512  # the first unit of a flow with `delta` brings up to 300
 
@@ -46,6 +51,7 @@ class Encoding(enum.IntEnum):
     PAGES = 5  # blobs: XOR of dirty pages
     SAME = 6  # blobs: nothing changed against the base
     DELTA = 7  # typed differences, inside the flow's window
+    KEYED = 8  # edits of each entity's last text, inside the flow's window
 
 
 class UnitHeader(NamedTuple):
@@ -118,12 +124,34 @@ def pack_unit(
     return b"".join((head, _NAME.pack(base) if base else b"", body))
 
 
+def compact_unit(unit: bytes) -> bytes:
+    """Shorten the header of a unit that `pack_unit` made, for a peer that can read that."""
+    codec, flags, *numbers, raw_hash = HEADER.unpack_from(unit)
+    head = b"".join((bytes([codec | _COMPACT]), *map(write_varint, numbers), _NAME.pack(raw_hash)))
+    return unit if flags or len(head) >= HEADER.size else head + memoryview(unit)[HEADER.size :]
+
+
+def _read_compact_header(unit: bytes) -> UnitHeader:
+    try:
+        epoch, end = read_varint(unit, 1)
+        number, end = read_varint(unit, end)
+        raw_bytes, end = read_varint(unit, end)
+        (raw_hash,) = _NAME.unpack_from(unit, end)
+        HEADER.pack(0, 0, epoch, number, raw_bytes, 0)  # refuses what the full form cannot hold
+    except (IndexError, OverflowError, struct.error) as error:
+        raise BadUnitError(f"unit header [{unit[: HEADER.size].hex(' ')}] is damaged") from error
+    codec = unit[0] & ~_COMPACT
+    return UnitHeader(codec, 0, epoch, number, raw_bytes, raw_hash, 0, end + _NAME.size)
+
+
 def read_unit_header(unit: bytes) -> UnitHeader:
-    """Read a unit's header.
+    """Read a unit's header, of either form.
 
     Raises:
         BadUnitError: The unit is shorter than that.
     """
+    if unit and unit[0] & _COMPACT:
+        return _read_compact_header(unit)
     if len(unit) < HEADER.size:
         raise BadUnitError(f"a unit of {len(unit)} bytes, its header alone has {HEADER.size}")
     codec, flags, epoch, number, raw_bytes, raw_hash = HEADER.unpack_from(unit)

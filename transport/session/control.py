@@ -1,7 +1,7 @@
 """What both ends of a session share: control frames, heartbeats, silence."""
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 from typing import Final
 
@@ -13,16 +13,24 @@ from schemas.errors import (
 )
 from schemas.registry import Record, decode_bare, encode_bare
 from transport.amst.traffic import Traffic
+from transport.compact import CompactFrames, fits_compact
 from transport.frame import (
     FLAG_LAST,
-    HEADER_BYTES,
     PAYLOAD_BYTES_MAX,
     Frame,
     FrameDecoder,
     FrameType,
     encode_frame,
 )
-from transport.messages import PROTOCOL_MIN, message_frame, read_message
+from transport.messages import (
+    COMPACT_FRAMES,
+    PROTOCOL_MIN,
+    deflated,
+    inflated,
+    message_frame,
+    read_message,
+)
+from transport.session.differences import Differences
 from transport.session.events import (
     Event,
     HeartbeatDue,
@@ -61,20 +69,25 @@ class ControlConnection:
 
     Attributes:
         long_schemas: Of messages that may take several frames: the one we send, the one we get.
-        long_bytes: What these took so far, both ways.
+        long_bytes: Their payloads so far, both ways.
         protocol: The highest version that both ends speak; known after the handshake.
         capabilities: What both ends announced; empty before the handshake.
     """
 
     long_schemas: Mapping[FrameType, tuple[str, str]] = MappingProxyType({})
 
-    def __init__(self, identity: Identity, settings: LinkSettings, now_ns: int) -> None:
+    def __init__(
+        self, identity: Identity, settings: LinkSettings, now_ns: int, *, is_encrypted: bool = False
+    ) -> None:
         self.identity = identity
         self.settings = settings
         self.is_established = False
         self.protocol = PROTOCOL_MIN
         self.capabilities: frozenset[str] = frozenset()
-        self._decoder = FrameDecoder()
+        # Read from the start: compact frames may come in one piece with WELCOME.
+        self._decoder = FrameDecoder(read_compact=CompactFrames(is_hashed=not is_encrypted).read)
+        self._compact = CompactFrames(is_hashed=not is_encrypted)
+        self._sent, self._received = Differences(), Differences()
         self._out: list[bytes] = []
         self.long_bytes: Counter[FrameType] = Counter()
         self._long_parts = dict.fromkeys(self.long_schemas, b"")
@@ -82,6 +95,11 @@ class ControlConnection:
         self._beat_ns = now_ns
         self._peer_sent_ms = -1
         self._peer_heard_ns = now_ns
+
+    @property
+    def is_compact(self) -> bool:
+        """Tell whether the handshake is over, and both ends know the compact forms."""
+        return self.is_established and COMPACT_FRAMES in self.capabilities
 
     def control_to_send(self) -> bytes:
         """Hand over what the control connection has to send, once."""
@@ -135,16 +153,23 @@ class ControlConnection:
         for start in range(0, len(payload), PAYLOAD_BYTES_MAX):
             end = start + PAYLOAD_BYTES_MAX
             flags = FLAG_LAST if end >= len(payload) else 0
-            frame = Frame(kind, payload[start:end], flags=flags)
+            self._queue_message(Frame(kind, payload[start:end], flags=flags))
+        self.long_bytes[kind] += len(payload)
+
+    def queue_frame(self, frame: Frame) -> int:
+        """Queue a frame as it is, and return its size with the header."""
+        if self.is_compact and fits_compact(frame.flags, frame.flow, len(frame.payload)):
+            self._out.append(self._compact.header(frame) + frame.payload)
+        else:
             self._out.append(encode_frame(frame))
-            self.long_bytes[kind] += HEADER_BYTES + len(frame.payload)
+        return len(self._out[-1])
 
     def _on_long(self, frame: Frame) -> LongMessage:
         """Put a message together; an empty one is returned until it is whole."""
         kind, payload = frame.type, self._long_parts[frame.type] + frame.payload
         if len(payload) > LONG_MESSAGE_BYTES_MAX:
             raise MalformedMessageError(f"{kind.name}: more than {LONG_MESSAGE_BYTES_MAX:,} bytes")
-        self.long_bytes[kind] += HEADER_BYTES + len(frame.payload)
+        self.long_bytes[kind] += len(frame.payload)
         is_whole = frame.flags & FLAG_LAST
         self._long_parts[kind] = b"" if is_whole else payload
         name = self.long_schemas[kind][1]
@@ -155,15 +180,25 @@ class ControlConnection:
         return _LONG.get(kind, LongMessage)(record, kind)
 
     def _send(self, kind: FrameType, record: Record) -> None:
-        self._out.append(encode_frame(message_frame(kind, record, self.capabilities)))
+        self._queue_message(message_frame(kind, record, self.capabilities))
+
+    def _queue_message(self, frame: Frame) -> None:
+        forms = [deflated(frame, self.capabilities)]
+        if self.is_compact:
+            forms.append(self._sent.shorten(frame))
+        self.queue_frame(min(forms, key=lambda form: len(form.payload)))
 
     def _read(self, frame: Frame) -> Record:
         return read_message(frame, self.capabilities)
 
-    def _control_frames(self, data: bytes, now_ns: int) -> list[Frame]:
+    def _control_frames(self, data: bytes, now_ns: int) -> Iterator[Frame]:
+        """Yield whole frames one by one: the handshake among them decides how to read the next."""
         frames = self._decoder.feed(data)
         self._heard_ns = now_ns
-        return frames
+        for frame in frames:
+            whole = inflated(frame, self.capabilities)
+            is_remembered = self.is_compact and frame.type is not FrameType.UNIT
+            yield self._received.restore(whole) if is_remembered else whole
 
     def _on_heartbeat(self, record: Record, now_ns: int, wall_ms: int) -> HeartbeatReceived:
         self._peer_sent_ms = record["sent_ms"]

@@ -8,7 +8,13 @@ from schemas.registry import Record
 from transport.amst.reassembly import FlowReport
 from transport.frame import FrameType, Header
 from transport.hde.flow import FlowSettings
-from transport.messages import supported_capabilities
+from transport.hde.keyed import IS_COMPILED
+from transport.messages import KEYED_DELTAS, supported_capabilities
+
+
+def _announced() -> frozenset[str]:
+    """In Python, `keyed` would double what a change costs a node, whichever way it travels."""
+    return supported_capabilities() - (frozenset() if IS_COMPILED else {KEYED_DELTAS})
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,7 +25,7 @@ class Identity:
         partitions: Partitions that this node holds, ascending; None for all.
         left: Regions that left the federation and may not come in.
         log_id: Tells our log from an earlier one of the same region; empty while not known.
-        capabilities: What this node announces; by default all that the release supports.
+        capabilities: What this node announces; by default all that it runs at full speed.
     """
 
     cluster_id: str
@@ -31,7 +37,7 @@ class Identity:
     partitions: tuple[int, ...] | None = None
     left: frozenset[str] = frozenset()
     log_id: str = ""
-    capabilities: frozenset[str] = field(default_factory=supported_capabilities)
+    capabilities: frozenset[str] = field(default_factory=_announced)
 
     @property
     def held(self) -> frozenset[int]:

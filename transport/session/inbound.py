@@ -2,16 +2,16 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
-from typing import NoReturn
+from typing import Final, NoReturn
 
 from schemas.errors import CreditExceededError, PeerRefusedError
 from schemas.registry import Record
 from transport.amst.decoder import Payload
 from transport.amst.reassembly import FlowLimits, FlowReport
-from transport.frame import Frame, FrameType, Header
+from transport.frame import Frame, FrameType
 from transport.hde.flow import Find, FlowDecoder
 from transport.hde.unit import FLAG_KEY, read_unit_header, unit_bytes_max
-from transport.messages import LONG_SCHEMAS, PROTOCOL_MAX, positions, ranges
+from transport.messages import KEYED_DELTAS, LONG_SCHEMAS, PROTOCOL_MAX, positions, ranges
 from transport.session.control import (
     BASELINE_FLOW,
     BASELINE_UNIT_BYTES_MAX,
@@ -36,6 +36,8 @@ from transport.session.events import (
     Urgent,
 )
 from transport.session.handshake import broken_rule, read_hello
+
+PROMPT_REPORT_BYTES: Final = 16_384  # a report in a TLS record of its own adds 0.2 % to these
 
 
 class InboundSession(ControlConnection):
@@ -63,7 +65,7 @@ class InboundSession(ControlConnection):
         now_ns: int,
         certified: CertifiedPeer | None = None,
     ) -> None:
-        super().__init__(identity, settings, now_ns)
+        super().__init__(identity, settings, now_ns, is_encrypted=certified is not None)
         self._certified = certified
         self.peer_region = ""
         self.peer_node = ""
@@ -76,6 +78,9 @@ class InboundSession(ControlConnection):
         self._received_bytes = 0
         self._credit_bytes = settings.credit_bytes
         self._dead_epoch: int | None = None
+        self._is_hurried = False
+        self._waiting_reports: dict[int, FlowReport] = {}
+        self._unreported_bytes = 0
         self._flow = FlowDecoder(settings.unit_bytes_max, settings.flow)
 
     def receive_control(self, data: bytes, now_ns: int, wall_ms: int) -> list[Event]:
@@ -90,6 +95,9 @@ class InboundSession(ControlConnection):
             if frame.type is FrameType.HELLO and not self._has_hello:
                 self._has_hello = True
                 events.append(self._on_hello(read_hello(frame)))
+            elif frame.type is FrameType.RECEIVED and self.is_compact:  # see `hurry_reports`
+                self._is_hurried = True
+                self.send_reports()
             else:
                 events.append(self._step(frame, now_ns, wall_ms))
         return events
@@ -101,7 +109,6 @@ class InboundSession(ControlConnection):
     def welcome(self, cursors: Mapping[int, int]) -> None:
         """Let the peer in; `cursors` say from where its log is wanted."""
         assert cursors.keys() <= self.partitions, "cursors of partitions that are not shared"
-        self.is_established = True
         record = {
             "protocol": self.protocol,
             "region": self.identity.region,
@@ -114,6 +121,13 @@ class InboundSession(ControlConnection):
             "capabilities": sorted(self.capabilities),
         }
         self._send(FrameType.WELCOME, record)
+        self.is_established = True
+        if KEYED_DELTAS in self.capabilities:
+            self._send_ack(0, {})
+
+    def end_flow(self) -> None:
+        """Free what the state flow remembers; nothing is decoded afterwards."""
+        self._flow.close()
 
     def refuse(self, code: str, text: str) -> NoReturn:
         """Queue a refusal, and raise it as `PeerRefusedError`."""
@@ -141,12 +155,37 @@ class InboundSession(ControlConnection):
         self._received_bytes += header.raw_bytes
         return Unit(self._sequence, payload, header.raw_bytes, header.epoch)
 
-    def report(self, reports: Iterable[FlowReport]) -> None:
-        """Say what was received and need not be sent again."""
+    @property
+    def has_waiting_reports(self) -> bool:
+        """Tell whether `send_reports` has to be called, unless another message is sent soon."""
+        return bool(self._waiting_reports)
+
+    def control_to_send(self) -> bytes:
+        """See `ControlConnection`; reports that wait go along with any other message."""
+        if self._out:
+            self.send_reports()
+        return super().control_to_send()
+
+    def report(self, reports: Iterable[FlowReport], size_bytes: int = 0) -> None:
+        """Say what was received and need not be sent again; for few bytes, that can wait.
+
+        Args:
+            reports: Of the flows that changed.
+            size_bytes: What data streams brought since the last call.
+        """
+        self._waiting_reports.update((report.flow, report) for report in reports)
+        self._unreported_bytes += size_bytes
+        if self._unreported_bytes >= PROMPT_REPORT_BYTES or self._is_hurried or not self.is_compact:
+            self.send_reports()
+
+    def send_reports(self) -> None:
+        """Queue the reports that wait."""
         flows = [
             {"flow": report.flow, "before": report.before, "ranges": ranges(report.ranges)}
-            for report in reports
+            for report in self._waiting_reports.values()
         ]
+        self._waiting_reports.clear()
+        self._unreported_bytes = 0
         if flows:
             self._send(FrameType.RECEIVED, {"flows": flows})
 
@@ -178,10 +217,14 @@ class InboundSession(ControlConnection):
     def acknowledge(self, units: Sequence[Unit], cursors: Mapping[int, int]) -> None:
         """Say that units, one or more, are durable up to `cursors`; grant their bytes anew."""
         self._credit_bytes += sum(unit.raw_bytes for unit in units)
+        self._send_ack(units[-1].sequence, cursors)
+
+    def _send_ack(self, sequence: int, cursors: Mapping[int, int]) -> None:
         record = {
-            "sequence": units[-1].sequence,
+            "sequence": sequence,
             "cursors": positions(cursors),
             "credit_bytes": self._credit_bytes,
+            "cache_bytes": self._flow.grant() if KEYED_DELTAS in self.capabilities else 0,
         }
         self._send(FrameType.ACK, record)
 
@@ -214,9 +257,7 @@ class InboundSession(ControlConnection):
 
     def _step(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
         if frame.type is FrameType.UNIT and self.is_established:
-            size = len(frame.payload)
-            header = Header(frame.type, frame.flags, frame.flow, size, frame.sequence, 0)
-            return Urgent(header, frame.payload)
+            return Urgent(frame.header(), frame.payload)
         return self._common(frame, now_ns, wall_ms)
 
 

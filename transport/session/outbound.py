@@ -9,7 +9,9 @@ from transport.amst.reassembly import FlowReport
 from transport.frame import Frame, FrameType, encode_frame
 from transport.hde.controller import Mode
 from transport.hde.flow import FlowEncoder
+from transport.hde.unit import compact_unit
 from transport.messages import (
+    KEYED_DELTAS,
     LONG_SCHEMAS,
     PROTOCOL_MAX,
     PROTOCOL_MIN,
@@ -41,6 +43,7 @@ class OutboundSession(ControlConnection):
         target_region: Whom we mean to reach.
         settings: Limits and timers.
         now_ns: Monotonic time.
+        is_encrypted: Whether the link has TLS.
 
     Attributes:
         token: What data connections attach with, once established.
@@ -51,9 +54,15 @@ class OutboundSession(ControlConnection):
     long_schemas = MappingProxyType({kind: names[::-1] for kind, names in LONG_SCHEMAS.items()})
 
     def __init__(
-        self, identity: Identity, target_region: str, settings: LinkSettings, now_ns: int
+        self,
+        identity: Identity,
+        target_region: str,
+        settings: LinkSettings,
+        now_ns: int,
+        *,
+        is_encrypted: bool = False,
     ) -> None:
-        super().__init__(identity, settings, now_ns)
+        super().__init__(identity, settings, now_ns, is_encrypted=is_encrypted)
         self.target_region = target_region
         self.token = b""
         self.raw_bytes = 0
@@ -83,6 +92,12 @@ class OutboundSession(ControlConnection):
         """Tell whether a unit may be sent now; one unit may reach over the edge."""
         return self.is_established and self.raw_bytes < self._credit_bytes
 
+    @property
+    def modes(self) -> list[Mode]:
+        """What the state flow may choose from with this peer, cheapest first."""
+        flow = self.settings.flow
+        return flow.keyed_modes if KEYED_DELTAS in self.capabilities else flow.modes
+
     def receive_control(self, data: bytes, now_ns: int, wall_ms: int) -> list[Event]:
         """Take bytes of the control connection.
 
@@ -90,12 +105,18 @@ class OutboundSession(ControlConnection):
             ProtocolError: The peer broke the protocol.
             PeerRefusedError: The peer does not want us.
         """
-        return [self._step(f, now_ns, wall_ms) for f in self._control_frames(data, now_ns)]
+        events = [self._step(f, now_ns, wall_ms) for f in self._control_frames(data, now_ns)]
+        return [event for event in events if not isinstance(event, Acked) or event.sequence]
 
     def attach(self, stream: int) -> bytes:
         """Return what a data connection begins with; `check_attached` reads the answer."""
         record = {"session_token": self.token, "stream": stream}
         return encode_frame(message_frame(FrameType.ATTACH, record))
+
+    def hurry_reports(self) -> None:
+        """Ask the peer to let no report wait any more: the session is about to end."""
+        if self.is_compact:
+            self._send(FrameType.RECEIVED, {"flows": []})
 
     def encode_unit(
         self, raw: bytes, limited_share: float = 0.0, mode: Mode | None = None
@@ -113,6 +134,8 @@ class OutboundSession(ControlConnection):
         assert self.has_credit, "no credit"
         assert len(raw) <= self.settings.unit_bytes_max, f"a unit of {len(raw):,} bytes"
         unit = self._encoder.encode(raw, limited_share, mode)
+        if self.is_compact:
+            unit = compact_unit(unit)
         self.raw_bytes += len(raw)
         self.encoded_bytes += len(unit)
         return unit
@@ -120,11 +143,17 @@ class OutboundSession(ControlConnection):
     def use_baseline(self, baseline: bytes) -> None:
         """Begin the flow with what the peer holds by name; only before its first unit."""
         assert not self.raw_bytes, "the flow has begun"
+        granted_bytes = self._encoder.granted_bytes
         self._encoder = FlowEncoder(self.settings.flow, baseline)
+        self._encoder.granted_bytes = granted_bytes
 
     def begin_epoch(self) -> None:
         """Forget the window; the next unit is a key unit. Not while `encode_unit` runs."""
         self._encoder.reset()
+
+    def end_flow(self) -> None:
+        """Free what the state flow remembers; nothing is encoded afterwards."""
+        self._encoder.close()
 
     def _step(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
         if frame.type is FrameType.WELCOME and not self.is_established:
@@ -135,6 +164,8 @@ class OutboundSession(ControlConnection):
         if frame.type is FrameType.ACK and self.is_established:
             record = self._read(frame)
             self._credit_bytes = max(self._credit_bytes, record["credit_bytes"])
+            if KEYED_DELTAS in self.capabilities:
+                self._encoder.granted_bytes = max(0, record["cache_bytes"])
             return Acked(record["sequence"], read_positions(record["cursors"]))
         if frame.type is FrameType.NACK and self.is_established:
             record = self._read(frame)

@@ -13,6 +13,7 @@ from typing import Any, Literal, NamedTuple, Self
 from urllib.parse import quote
 
 import aiohttp
+from yarl import URL
 
 Document = dict[str, Any]
 OnStale = Literal["serve", "wait", "forward", "fail"]
@@ -26,7 +27,8 @@ class DwcpError(Exception):
 
     Attributes:
         reason: What kind of error, in one word.
-        status: HTTP status; 0 if no answer came.
+        status: HTTP status; 0 if no answer came. A write with 409 does not fit its entity, and
+            repeating it does not help.
         details: The whole answer, such as `last_index` of a log that refused entries.
     """
 
@@ -164,7 +166,9 @@ class Client:
         token: str | None = None,
     ) -> str:
         """Set some fields of a document, and remove others; by JSON Pointer, like `/cpu/mhz`."""
-        change = {"entity": entity, "patch": dict(fields), "remove": list(remove)}
+        change: dict[str, Any] = {"entity": entity, "remove": list(remove)}
+        if fields:
+            change["patch"] = dict(fields)
         return await self._write(change, token)
 
     async def add(
@@ -219,7 +223,7 @@ class Client:
         query["versions"] = versions or None
         params = {name: str(value) for name, value in query.items() if value is not None}
         try:
-            found = await self._ask("GET", f"/state/{quote(entity, safe='')}", params=params)
+            found = await self._ask("GET", f"/state/{_segment(entity)}", params=params)
         except DwcpError as error:
             if error.reason == "NotFound":
                 return None
@@ -296,7 +300,7 @@ class Client:
         """
         params = {"regions": ",".join(regions), "wait_s": str(wait_s)}
         timeout = aiohttp.ClientTimeout(total=wait_s + self._timeout_s)
-        path = f"/federation/sync/{quote(entity)}"
+        path = f"/federation/sync/{_segment(entity)}"
         found = await self._ask("GET", path, params=params, timeout=timeout)
         synced: list[str] = found["regions"]
         return synced
@@ -354,7 +358,7 @@ class Client:
         }
         given = {name: value for name, value in body.items() if value is not None}
         timeout = aiohttp.ClientTimeout(total=wait_s + self._timeout_s)
-        return await self._post_patiently(f"/logs/{quote(log, safe='')}", given, timeout=timeout)
+        return await self._post_patiently(f"/logs/{_segment(log)}", given, timeout=timeout)
 
     async def read_log(
         self, log: str, from_index: int = 0, *, origin: str = ""
@@ -367,7 +371,7 @@ class Client:
         last_term = None
         while True:
             params = {"from": from_index, "origin": origin}
-            page = await self._ask("GET", f"/logs/{quote(log, safe='')}", params=params)
+            page = await self._ask("GET", f"/logs/{_segment(log)}", params=params)
             if last_term not in (None, page["previous_term"]):
                 raise DwcpError("Overwritten", f"entry {from_index - 1} was replaced: read again")
             for entry in page["entries"]:
@@ -416,7 +420,7 @@ class Client:
 
     async def account(self, region: str, kind: str) -> dict[str, Any]:
         """Return what a region has `offered`, `granted` and `free`, and its `grants`."""
-        return await self._ask("GET", f"/federation/accounts/{region}/{quote(kind, safe='')}")
+        return await self._ask("GET", f"/federation/accounts/{_segment(region)}/{_segment(kind)}")
 
     async def copy(self, topic: str, source: str, *, priority: str = "bulk") -> str:
         """Copy a topic of another region to the node's region; return what it is called there.
@@ -453,8 +457,10 @@ class Client:
     async def _ask(self, method: str, path: str, **options: Any) -> dict[str, Any]:
         headers = self._read_headers if method == "GET" else self._write_headers
         try:
+            # As it is: aiohttp would resolve the names `.` and `..`.
+            url = URL(str(URL(self._url)).rstrip("/") + path, encoded=True)
             async with self._open().request(
-                method, self._url + path, headers=headers, ssl=self._ssl, **options
+                method, url, headers=headers, ssl=self._ssl, **options
             ) as answer:
                 body: dict[str, Any] = json.loads(await answer.text())
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
@@ -487,6 +493,13 @@ class Client:
         if self._session is None:
             raise RuntimeError("use the client in `async with`")
         return self._session
+
+
+def _segment(name: str) -> str:
+    try:
+        return quote(name, safe="")
+    except UnicodeEncodeError as error:
+        raise DwcpError("InvalidChange", f"name = {name!r}: give valid Unicode") from error
 
 
 def _bearer(token: str | None) -> dict[str, str]:

@@ -3,7 +3,7 @@
 
 from dwcp.config.region import RegionConfig
 from dwcp.node.module import Module, Node
-from streams.kafka_access import group_of
+from streams.security.kafka_access import group_of
 
 
 def is_mirror_only(config: RegionConfig) -> bool:

@@ -23,10 +23,6 @@ from schemas.errors import ConfigError
 from schemas.registry import Record
 from streams import topics
 from streams.federation.io.senders import PeerSenders
-from streams.gossip.io.exchange import Exchange
-from streams.gossip.io.kafka_fallback import FallbackSettings
-from streams.gossip.io.remote import RemoteState
-from streams.gossip.io.status import directory_json, origins_json
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
@@ -34,10 +30,16 @@ from streams.links.io.stream_count import LinkSteering, Steered
 from streams.links.status import SenderStatus
 from streams.mirror.mirror import Mirror
 from streams.move.io.mover import Mover
-from streams.node import Gossip
-from streams.verify.io.verifier import Verifier
-from streams.web import federation, shaping, verify
-from streams.web.synchronising import SyncRoutes
+from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.remote import RemoteState
+from streams.state.gossip.rules_switch import RulesSwitch
+from streams.state.gossip.status import directory_json, origins_json
+from streams.state.repair.digests import Gossip
+from streams.state.repair.verifier import Verifier
+from streams.web import federation, shaping
+from streams.web.state import verify
+from streams.web.state.synchronising import SyncRoutes
+from streams.worker.app import follow_assignment
 from transport.amst.capacity import Capacity
 from transport.session.events import Identity
 
@@ -55,16 +57,16 @@ class LinksModule(Module):
     topics = (topics.LINKS, topics.BASELINES)
 
     def __init__(self, node: Node, state: StateModule, mover: Mover, mirror: Mirror | None) -> None:
-        config, replica = node.config, state.replica
+        config, view = node.config, state.view
         self.regions = [config.region]
         self.forecast: Callable[[str], Capacity | None] = lambda _: None
         self._node = node
         self._state = state
         self._steerings: list[LinkSteering] = []
-        self._gossip = Gossip(replica.store)
+        self._gossip = Gossip(view.store)
         self._limits = session_settings(config.link, config.hde)
         self._verifier = Verifier(
-            replica, config.state.verify_interval_s, is_shared=config.state.replicated
+            view, config.state.verify_interval_s, is_shared=config.state.replicated
         )
         self._tls = link_tls(config)
         self.senders = PeerSenders(
@@ -74,17 +76,18 @@ class LinksModule(Module):
         self.exchange = exchange = Exchange(
             exchange_settings(config),
             node.peers,
-            replica,
+            state.partitions,
             node.log,
             self._gossip.digest,
             self._hear,
         )
-        replica.progress.obstacle = partial(obstacle, exchange, state.transactions)
+        view.progress.explain_with(partial(obstacle, exchange, state.transactions))
         state.on_moved = partial(exchange.restart, "partitions moved")
         if state.encryption is not None:
             state.encryption.evicted = exchange.evicted
         if mirror is not None:
             mirror.federation = exchange.residencies
+        self._switch = RulesSwitch(exchange, config.state.merge_rules)
         self._remote = RemoteState(exchange, self._verifier)
         self._channels = link_channels(exchange, self._verifier, mover, mirror)
         self._listener = LinkListener(
@@ -98,8 +101,7 @@ class LinksModule(Module):
             )
         )
         exchange.reconnect = self._listener.end_all
-        fallback = FallbackSettings(config.fallback.after_s, exchange, replica)
-        self._fallbacks = Fallbacks(config, fallback, mirror)
+        self._fallbacks = Fallbacks(config, exchange, mirror)
 
     async def load(self) -> None:
         """Learn who the peers are, and the directory of regions."""
@@ -114,13 +116,15 @@ class LinksModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        node, replica, forwarder = self._node, self._state.replica, server.forwarder
+        node, view, forwarder = self._node, self._state.view, server.forwarder
         add_task(server.app, self.senders.run, node.fail)
+        follow_assignment(server.app, self._switch.assign)
+        add_task(server.app, self._switch.run, node.fail)
         add_baselines(node, server, self._baselines)
         shaping.add_samples_route(server.web, self._steerings)
         shaping.add_routes(server.web, self.senders.links)
         sync = SyncRoutes(
-            replica, node.log, self._gossip, node.peers, forwarder, server.console.status
+            view, node.log, self._gossip, node.peers, forwarder, server.console.status
         )
         sync.remote = self._remote
         sync.add_to(server.web)
@@ -132,7 +136,7 @@ class LinksModule(Module):
             can_link=node.config.is_linked,
             directory=partial(directory_json, self.exchange),
         )
-        verify.add_routes(server.web, replica, self._verifier, forwarder, self._remote)
+        verify.add_routes(server.web, view, self._verifier, forwarder, self._remote)
         server.console.digests = self._gossip.peers
         server.console.steerings = self._steerings
 
@@ -152,6 +156,7 @@ class LinksModule(Module):
             "links_out": [sender.status.to_json() for sender in self.senders.senders],
             "former_links": self.senders.former.to_json(),
             "origins": origins_json(self.exchange),
+            "merge_rules": self._switch.to_json(),
             "fallbacks": self._fallbacks.to_json(),
             "links_in": [link.to_json() for _, link in sorted(self._listener.status.items())],
         }
@@ -202,9 +207,9 @@ class LinksModule(Module):
             config.node_name,
             config.shared_hash,
             config.state.partition_count,
-            partitions=tuple(sorted(self._state.steward.holds)),
+            partitions=tuple(sorted(self._state.partitions.announced)),
             left=self._node.peers.left,
-            log_id=self._state.replica.log_id,
+            log_id=self._state.partitions.log_id,
         )
 
     def _on_peers(self) -> None:

@@ -1,18 +1,27 @@
 """The module that mirrors topics and consumer group offsets."""
 
+import asyncio
 from contextlib import AsyncExitStack
+from functools import partial
+from typing import Final
 
 from connectors.kafka.log import KafkaLog
 from dwcp.config.region import KafkaConfig
-from dwcp.node.access import kafka_client
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.source_check import RETRY_S, SourceCheck
 from dwcp.node.tasks import add_task, running
-from streams.app import follow_assignment
-from streams.audit import avoid_transactions
 from streams.mirror.routes.direct import DirectSource
-from streams.ownership.assignment import MIRROR, Member
-from streams.web.mirror import add_routes
+from streams.mirror.rules.naming import is_internal
+from streams.mirror.rules.rules import match_rules
+from streams.mirror.sharing.selection import Selection
+from streams.ownership.assignment import MIRROR, UNVERIFIED, VERIFIED, Member
+from streams.ownership.io.rejoin import request_rejoin
+from streams.security.audit import avoid_transactions
+from streams.web.mirror.routes import add_routes
+from streams.worker.app import follow_assignment
+
+FIRST_CHECK_S: Final = 5.0  # how long a silent source may delay the start
 
 
 class MirrorModule(Module):
@@ -32,25 +41,45 @@ class MirrorModule(Module):
         self._roles = {MIRROR, str(self.mirror.label)}  # the label says what our file selects
         self._source_logs: dict[str, KafkaLog] = {}
         self._sources: list[DirectSource] = []
+        self._checks: dict[str, SourceCheck] = {}
+        self._rules_digest = Selection(rules.configured, {}).digest
+        self._has_announced_verified = False
         for name, source in config.mirror.sources.items():
             kafka = KafkaConfig(bootstrap=source.bootstrap, client=source.client)
-            log = self._source_logs[name] = KafkaLog(kafka_client(kafka, f"mirror.sources.{name}"))
+            selected = partial(self._selected, name)
+            self._checks[name] = SourceCheck(name, config.node_name, kafka, node.log, selected)
+            log = self._source_logs[name] = KafkaLog(self._checks[name].client)
             prefix = f"{config.region}." if source.reverse_prefix is None else source.reverse_prefix
             self._sources.append(DirectSource(self.mirror, name, log, prefix))
 
     async def load(self) -> None:
         """Learn the replication factor, before a link can offer a topic."""
         self.mirror.replication_factor = self._node.replication_factor
+        # Before the node joins its group, which spares a second rebalance.
+        await asyncio.gather(*(check.check(FIRST_CHECK_S) for check in self._checks.values()))
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Serve the sources that have no node."""
         for log in self._source_logs.values():
             stack.push_async_callback(log.close)
-        jobs = (source.run() for source in self._sources)
+        jobs = [source.run() for source in self._sources]
+        jobs += [check.run() for check in self._checks.values()]
         await stack.enter_async_context(running(jobs, self._node.fail))
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
+
+        async def announce_verified() -> None:
+            while self._checks:
+                await asyncio.sleep(RETRY_S)
+                if self._has_announced_verified:
+                    return
+                for name, check in self._checks.items():
+                    check.is_verified |= self.mirror.is_linked(name)  # then it is only a fallback
+                if not self.unverified_sources():
+                    request_rejoin(server.app)
+
+        add_task(server.app, announce_verified, self._node.fail)
         follow_assignment(server.app, self.mirror.assign)
         add_task(server.app, self.mirror.run, self._node.fail)
         add_routes(
@@ -60,7 +89,15 @@ class MirrorModule(Module):
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""
-        return member._replace(roles=member.roles | self._roles)
+        roles = member.roles | self._roles
+        if self._checks:
+            is_verified = self._has_announced_verified = not self.unverified_sources()
+            roles |= {(VERIFIED if is_verified else UNVERIFIED) + self._rules_digest}
+        return member._replace(roles=roles)
+
+    def unverified_sources(self) -> list[str]:
+        """See `Module`."""
+        return [name for name, check in self._checks.items() if not check.is_verified]
 
     def status(self) -> Json:
         """See `Module`."""
@@ -73,11 +110,17 @@ class MirrorModule(Module):
 
     def troubles(self) -> Json:
         """See `Module`."""
-        return {"unwritten_topics": self.mirror.unwritten_topics()}
+        return {
+            "unwritten_topics": self.mirror.unwritten_topics(),
+            "unverified_sources": {n: self._checks[n].trouble for n in self.unverified_sources()},
+        }
 
     async def hand_over(self) -> None:
         """Save the offset maps before a successor fences our writers."""
         self.mirror.hold(frozenset())
+
+    def _selected(self, source: str, topics: list[str]) -> list[str]:
+        return [t for t in match_rules(self.mirror.rules.of(source), topics) if not is_internal(t)]
 
     def _kafka_limits(self) -> dict[str, list[str]]:
         limits = {name: log.limits(is_target=False) for name, log in self._source_logs.items()}

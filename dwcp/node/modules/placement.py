@@ -19,8 +19,8 @@ class PlacementModule(Module):
         self._placing = Placing(
             links.regions,
             node.log,
-            state.replica.letters,
-            lambda: 0 in state.steward.holds,
+            state.partitions.context.letters,
+            lambda: 0 in state.partitions.announced,
             node.fail,
             settings.interval_s,
             settings.rebalance_above,

@@ -1,15 +1,15 @@
 """The module of the calls that span regions: resources, the erasure search and service logs."""
 
 from dwcp.node.mirror import make_mirror
-from dwcp.node.module import Module, Node, Server
+from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from dwcp.node.region_queries import RegionQueries
 from dwcp.node.tasks import add_task
 from streams.clear_text.io.search import RemainsSearch
-from streams.gossip.io.exchange import Exchange
 from streams.mirror.mirror import Mirror
 from streams.resources.io.lending import Lending
 from streams.service_logs.io.replicator import Replicator
+from streams.state.gossip.exchange import Exchange
 from streams.web import remains, resources
 from streams.web.consensus import KeyRoutes
 from streams.web.own_keys import OwnKeys
@@ -52,6 +52,11 @@ class ServicesModule(Module):
             )
             ServiceLogRoutes(replicator).add_to(server.web)
             add_task(server.app, replicator.run, node.fail)
+
+    def troubles(self) -> Json:
+        """See `Module`."""
+        encryption = self._state.encryption
+        return {"key_troubles": encryption.troubles()} if encryption else {}
 
     def _others(self) -> list[str]:
         exchange = self._exchange

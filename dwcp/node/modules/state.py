@@ -1,7 +1,6 @@
 """The module that holds the region's entities."""
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from typing import Final
@@ -9,28 +8,29 @@ from typing import Final
 import structlog
 
 from connectors.producer import ProducerSettings, StateProducer
+from dwcp.node.heap import Heap
 from dwcp.node.merges import load_merges
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.registry_login import registry_of
 from dwcp.node.tasks import add_task
 from streams import topics
-from streams.app import follow_assignment
 from streams.clear_text.io.monitor import ClearTextMonitor
-from streams.node import digest_json, staleness_s
-from streams.ownership.assignment import MERGED_TOPIC, STATE, Member, Owner
-from streams.state.io.agents import SnapshotTimes, add_agents
-from streams.state.io.merged_topic import MergedTopic
-from streams.state.io.ownership import PartitionOwnership
-from streams.state.io.replica import Replica
-from streams.state.io.schema_ids import SchemaIds
-from streams.state.io.transaction_monitor import TransactionMonitor
-from streams.state.snapshot_pacing import max_snapshot_delay_s
+from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, STATE, Member, Owner
+from streams.state.agents import SnapshotTimes, add_agents
+from streams.state.merged.records import encode_value
+from streams.state.merged.topic import MergedTopic
+from streams.state.partitions.manager import PartitionManager, StateSettings
+from streams.state.partitions.transaction_monitor import TransactionMonitor
+from streams.state.records.schema_ids import SchemaIds
+from streams.state.repair.digests import digest_json
+from streams.state.snapshots.pacing import max_snapshot_delay_s
 from streams.web import keys
 from streams.web.console.deadletters import add_dead_letters
 from streams.web.console.entities import add_entities
 from streams.web.state.global_keys import GlobalKeys
 from streams.web.state.resuming import ResumableWatches
 from streams.web.state.routes import StateRoutes
+from streams.worker.app import follow_assignment
 
 log = structlog.get_logger(__name__)
 
@@ -46,26 +46,25 @@ class StateModule(Module):
         on_moved: Told whenever the partitions that are held have changed.
     """
 
-    topics = (*topics.FOLDED, topics.SNAPSHOTS, topics.DEADLETTER, topics.WANTED, topics.KEYS)
+    topics = (*topics.APPLIED, topics.SNAPSHOTS, topics.DEADLETTER, topics.WANTED, topics.KEYS)
 
     def __init__(self, node: Node) -> None:
         config = node.config
-        self.replica = replica = Replica(config.region, config.state.partition_count, node.log)
-        replica.merges = load_merges(config.state.merges)
-        replica.store.resident = frozenset(
-            {*config.residency.key_spaces, *config.encryption.withheld}
-        )
-        self._clear_text = ClearTextMonitor(replica, config.encryption.key_spaces)
         self.encryption = config.encryption.open(node.log)
-        if self.encryption is not None:
-            replica.opened = self.encryption.open_value
-        self.steward = PartitionOwnership(replica, self._on_moved, node.fail)
-        self._merged = MergedTopic(replica, node.log, node.fail)
-        if registry := registry_of(config.state.schema_registry):
-            ids = replica.conversions.ids = SchemaIds(registry)
-            if config.state.merged_framing == "confluent":
-                self._merged.encode = ids.frame_merged
-        self.transactions = TransactionMonitor(config.region, node.log, lambda: replica.held)
+        registry = registry_of(config.state.schema_registry)
+        self._schema_ids = ids = SchemaIds(registry) if registry else None
+        merges = load_merges(config.state.merges)
+        count = config.state.partition_count
+        settings = StateSettings(config.region, count, merges, self.encryption, ids)
+        self.partitions = manager = PartitionManager(settings, node.log, self._on_moved, node.fail)
+        self.view = manager.view
+        resident = {*config.residency.key_spaces, *config.encryption.withheld}
+        self.view.store.set_resident(frozenset(resident))
+        self._clear_text = ClearTextMonitor(self.view, config.encryption.key_spaces)
+        is_framed = config.state.merged_framing == "confluent"
+        encode = ids.frame_merged if ids and is_framed else encode_value
+        self._merged = MergedTopic(manager, node.fail, encode)
+        self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.active)
         self.producer: StateProducer
         self.global_keys: GlobalKeys
         self.on_moved: Callable[[], None] = lambda: None
@@ -83,9 +82,10 @@ class StateModule(Module):
             name=f"{config.node_name}/http",
             settings=ProducerSettings(diff_bytes=config.web.diff_mib << 20),
             encryption=self.encryption,
+            clock_of=self.view.staleness.clock,
         )
         self.producer = await stack.enter_async_context(producer)
-        stack.push_async_callback(self.steward.close)
+        stack.push_async_callback(self.partitions.close)
         state = config.state
         if state.merged_topic and state.enabled:  # its trouble stops nothing else
             settings = topics.TopicSettings(
@@ -96,27 +96,28 @@ class StateModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        node, replica, state = self._node, self.replica, self._node.config.state
+        node, view, state = self._node, self.view, self._node.config.state
         app, forwarder = server.app, server.forwarder
         self._owners = server.neighbours.owners
         max_delay_s = max_snapshot_delay_s(state.retention_hours * 3_600)
         snapshots = SnapshotTimes(state.snapshot_interval_s, max_delay_s)
-        add_agents(app, replica, self.steward, snapshots, node.fail)
+        add_agents(app, self.partitions, snapshots, node.fail)
         follow_assignment(app, self._merged.assign)
-        if ids := replica.conversions.ids:
+        if ids := self._schema_ids:
             add_task(app, ids.run, node.fail)
         add_task(app, self.transactions.run, node.fail)
         add_task(app, self._clear_text.run, node.fail)
+        add_task(app, Heap().run, node.fail)
 
-        routes = StateRoutes(replica, self.producer, forwarder)
+        routes = StateRoutes(self.partitions, self.producer, forwarder)
         if state.merged_topic:
-            routes.resumable = ResumableWatches(node.log, replica, forwarder, self._merged.to_json)
+            routes.resumable = ResumableWatches(node.log, view, forwarder, self._merged.to_json)
         routes.add_to(server.web)
-        self.global_keys = GlobalKeys(replica, self.producer, forwarder)
+        self.global_keys = GlobalKeys(self.partitions, self.producer, forwarder)
         keys.add_routes(server.web, self.encryption, node.log, state.retention_hours)
-        add_entities(server.web, replica, server.neighbours)
+        add_entities(server.web, view, server.neighbours)
         add_dead_letters(server.web, node.config.region, node.log)
-        server.console.watchers = replica.watchers
+        server.console.watchers = view.watchers
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""
@@ -125,25 +126,27 @@ class StateModule(Module):
             member = member._replace(roles=member.roles | {STATE})
         if state.merged_topic:
             member = member._replace(capabilities=member.capabilities | {MERGED_TOPIC})
-        return member._replace(holds=self.steward.holds)
+        capabilities = member.capabilities | {MERGE_RULES[state.merge_rules]}
+        return member._replace(holds=self.partitions.announced, capabilities=capabilities)
 
     @property
     def is_ready(self) -> bool:
         """See `Module`."""
-        return self.steward.is_settled
+        return self.partitions.is_settled
 
     def status(self) -> Json:
         """See `Module`."""
-        replica, now_ms = self.replica, time.time_ns() // 1_000_000
+        view, context, held = self.view, self.partitions.context, [*self.view.store.partitions]
         return {
-            **digest_json(replica.store.digest()),
+            **digest_json(view.store.digest()),
             "ownership": self._ownership_json(),
-            "changes_folded": dict(replica.changes_folded),
-            "duplicates": dict(replica.duplicates),
-            "deadletters": dict(replica.letters.written),
+            "changes_folded": dict(context.changes),
+            "duplicates": dict(context.duplicates),
+            "deadletters": dict(context.letters.written),
             "open_transactions": self.transactions.to_json(),
-            "staleness_s": staleness_s(replica.store, replica.regions, now_ms),
-            "visible_ms": replica.visible.to_json(),
+            "staleness_s": view.staleness.by_region(held, view.regions),
+            "clocks": view.staleness.clocks_json(held, view.regions),
+            "visible_ms": context.visible_ms.to_json(),
             "restored": self._restore_costs(),
             "clear_text": self._clear_text.to_json(),
             "merged_topic": self._merged.to_json(),
@@ -151,39 +154,39 @@ class StateModule(Module):
 
     def troubles(self) -> Json:
         """See `Module`."""
-        ids = self.replica.conversions.ids
+        ids = self._schema_ids
         return {"registry_trouble": ids.trouble} if ids else {}
 
     async def hand_over(self) -> None:
         """Write last snapshots, so that a successor has nothing to replay."""
         try:
             async with asyncio.timeout(HAND_OVER_S):
-                await self.steward.hand_over()
+                await self.partitions.hand_over()
         except TimeoutError:
             log.warning("handover.late", seconds=HAND_OVER_S)
 
     def _ownership_json(self) -> Json:
-        steward = self.steward
+        manager = self.partitions
         return {
-            "assigned": sorted(steward.assigned),
-            "holds": sorted(steward.holds),
+            "assigned": sorted(manager.assigned),
+            "holds": sorted(manager.announced),
             "owners": {str(p): owner._asdict() for p, owner in sorted(self._owners().items())},
             "troubles": {
                 str(p): {"reason": error.reason, "message": str(error)}
-                for p, error in sorted({**steward.pauses, **steward.troubles}.items())
+                for p, error in sorted({**manager.pauses, **manager.troubles}.items())
             },
         }
 
     def _restore_costs(self) -> dict[str, float]:
         total: dict[str, float] = {}
-        for costs in self.replica.restored.values():
+        for costs in self.partitions.recovery_costs.values():
             for name, value in costs.items():
                 total[name] = round(total.get(name, 0) + value, 3)
         return total
 
     def _on_moved(self) -> None:
-        holds = self.steward.holds
+        holds = self.partitions.announced
         log.info("partitions.held", region=self._node.config.region, holds=sorted(holds))
         self._node.rebalances.happened()
-        self._merged.hold(holds)
+        self._merged.follow_partitions()
         self.on_moved()

@@ -9,7 +9,6 @@ from aiohttp import web
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.preparation import prepare_topics
 from streams import topics
-from streams.app import subscribe_without_reading
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
 from streams.service_logs.io.replicator import Replicator
@@ -17,6 +16,7 @@ from streams.web import keys, remains
 from streams.web.modules import add_stateless_routes
 from streams.web.server.access import Handler
 from streams.web.service_logs import ServiceLogRoutes
+from streams.worker.app import subscribe_without_reading
 
 
 class StatelessModule(Module):
@@ -54,7 +54,7 @@ class StatelessModule(Module):
                 node, state = self._node, StateModule(self._node)
                 await prepare_topics(node.config, node.log, {*state.topics, topics.MIRROR})
                 await state.start(self._late_stack)
-                writer = StateWriter(state.replica, state.producer, server.forwarder)
+                writer = StateWriter(state.partitions, state.producer, server.forwarder)
                 self._write_state = writer.post
         return await self._write_state(request)
 

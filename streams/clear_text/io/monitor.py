@@ -6,15 +6,15 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 
-from connectors.clear_text import is_clear_change, may_name
+from connectors.ciphertext.clear_text import is_clear_change, may_name
 from connectors.log import LogRecord
 from schemas.errors import EventError
 from schemas.partitioning import key_space_of
 from schemas.state_records import changes_of
 from streams.clear_text.entities import holds_clear_text
-from streams.state.entity import Entity
-from streams.state.io.folding import Folding
-from streams.state.partition import PartitionState
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.view import StateView
 
 LOOK_S: Final = 1.0
 SWEEP_S: Final = 60.0  # for entities that came by a repair or a state transfer
@@ -24,16 +24,16 @@ RECENT_S: Final = 300.0  # a change degrades health for so long, even if it is o
 class ClearTextMonitor:
     """Watches the partitions that a node holds."""
 
-    def __init__(self, replica: Folding, key_spaces: Collection[str]) -> None:
-        self._store = replica.store
+    def __init__(self, view: StateView, key_spaces: Collection[str]) -> None:
+        self._store = view.store
         self._changes = dict.fromkeys(key_spaces, 0)
         self._prefixes = tuple(f"{space}/" for space in key_spaces)
         self._last: dict[str, tuple[float, str]] = {}  # time and writer, by key-space
         self._entities: dict[int, set[str]] = {}  # ids, by partition
         self._swept: dict[int, tuple[PartitionState, float]] = {}
         if key_spaces:
-            replica.watchers.add(self._on_entities)
-            replica.on_record = self._on_record
+            view.watchers.add(self._on_entities)
+            view.record_watchers.add(self._on_record)
 
     async def run(self) -> None:
         """Look through each partition when it is loaded, and again from time to time."""

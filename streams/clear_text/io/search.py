@@ -11,7 +11,7 @@ from schemas.partitioning import key_space_of
 from streams.clear_text.remains import OWN_TOPICS, is_readable
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Json, Queries
-from streams.residency import is_merged
+from streams.security.residency import is_merged
 
 QUERY: Final = "remains"
 REPLY_S: Final = 10.0  # for another region's answer, after its time to search

@@ -77,14 +77,6 @@ class Baselines:
         self._making = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def load(self) -> dict[int, int]:
-        """Hold what stands in the topic; returns where that ends."""
-        starts = await self._log.start_offsets(topics.BASELINES)
-        ends = await self._log.end_offsets(topics.BASELINES)
-        async for _, record in records_until(self._log, topics.BASELINES, starts, ends):
-            self.on_record(record.key or b"", record.value)
-        return ends
-
     def on_record(self, key: bytes, value: bytes | None) -> None:
         """Learn what stands in the topic: of us, of other nodes of our region, of peers."""
         if value is None:

@@ -43,6 +43,7 @@ from transport.session.inbound import InboundSession, flow_limits
 log = structlog.get_logger(__name__)
 
 STREAMS_MAX: Final = 32  # of one session: 16, and as many that retire
+REPORT_WAIT_S: Final = 0.45  # for another message to go with; ACKs of state come more often
 
 T = TypeVar("T")
 
@@ -95,6 +96,7 @@ class InboundLink:
         self.status = ReceiverStatus("")
         self._channels = Channels()
         self._received_noted = 0
+        self._report_timer: asyncio.TimerHandle | None = None
         self._ending = asyncio.Event()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._streams = ReceiveStreams(
@@ -136,7 +138,9 @@ class InboundLink:
             self.status.state = "down"
             self._listener.forget(self)
             self._channels.close()
+            self.session.end_flow()
             self.ended.set()
+            self._stop_report_timer()
             if not self._failed.cancel() and not self._failed.cancelled():
                 self._failed.exception()  # else asyncio says that nobody looked
             await self._streams.close()
@@ -218,10 +222,23 @@ class InboundLink:
 
     def _on_reports(self, reports: list[FlowReport]) -> None:
         self.session.hear(time.monotonic_ns())
-        self.session.report(reports)
-        received = self._streams.received_bytes
-        self.status.wire_bytes += received - self._received_noted
-        self._received_noted = received
+        new_bytes = self._streams.received_bytes - self._received_noted
+        self._received_noted += new_bytes
+        self.status.wire_bytes += new_bytes
+        if not self.session.has_waiting_reports:
+            self._stop_report_timer()
+            loop = asyncio.get_running_loop()
+            self._report_timer = loop.call_later(REPORT_WAIT_S, self._send_reports)
+        self.session.report(reports, new_bytes)
+
+    def _send_reports(self) -> None:
+        self.session.send_reports()
+        with contextlib.suppress(LinkError):  # the pump ends the session
+            self.flush()
+
+    def _stop_report_timer(self) -> None:
+        if self._report_timer is not None:
+            self._report_timer.cancel()
 
     def _on_stream_end(self, stream: ReceiveStream) -> None:
         if stream.error is None or self.ended.is_set():

@@ -59,7 +59,11 @@ class OutboundLink:
         self.status = outgoing.status
         self._control: Wire | None = None
         self.session = OutboundSession(
-            outgoing.identity(), outgoing.status.peer, outgoing.settings, time.monotonic_ns()
+            outgoing.identity(),
+            outgoing.status.peer,
+            outgoing.settings,
+            time.monotonic_ns(),
+            is_encrypted=outgoing.tls is not None,
         )
         self.session.use_baseline(outgoing.baseline(outgoing))
         scheduler = SendScheduler(outgoing.streams.limits)
@@ -126,6 +130,7 @@ class OutboundLink:
         finally:
             outgoing.links.remove(self)
             self._channels.close()
+            self.session.end_flow()
             self.ended.set()
             self.session.say_goodbye(self._is_stopping or "the session starts over")
             if self._control is not None:
@@ -168,11 +173,8 @@ class OutboundLink:
     def flush(self) -> None:
         """See `Port`."""
         if self._control is not None and not self._control.is_closing:
+            self.status.wire_bytes += self._streams.take_urgent(self.session.queue_frame)
             flush_control(self.session, self._control)
-            urgent = self._streams.urgent_to_send()
-            if urgent:
-                self._control.write(urgent)
-                self.status.wire_bytes += len(urgent)
 
     async def _handle(self, event: Event) -> None:
         match event:
@@ -200,6 +202,7 @@ class OutboundLink:
         status = self.status
         assert self._control is not None, "an answer on a connection"
         self.peer_node, self.partitions = event.node, frozenset(event.cursors)
+        self._streams.is_compact = self.session.is_compact
         self._channels.extend(make(self) for make in self._outgoing.channels)
         for channel in self._channels:
             await channel.admit(event.log_id)
@@ -221,6 +224,9 @@ class OutboundLink:
 
     async def _drain(self) -> None:
         """Wait until what is under way has arrived, within bounds."""
+        if not self._streams.scheduler.is_drained:
+            self.session.hurry_reports()
+            self.flush()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self.drain_s):
                 while not self._streams.scheduler.is_drained:

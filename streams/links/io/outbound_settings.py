@@ -9,7 +9,7 @@ from streams.links.channel import OutboundFactory
 from streams.links.shaping import Shape
 from streams.links.status import SenderStatus
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.residency import Residency
+from streams.security.residency import Residency
 from transport.aio.stream_pool import StreamPool, StreamSettings
 from transport.aio.tls import LinkTls
 from transport.session.events import Identity, LinkSettings

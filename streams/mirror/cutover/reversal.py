@@ -11,9 +11,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from connectors.batches.record_batch import read_header
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
-from connectors.record_batch import read_header
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError, ResidencyError
 from streams.mirror.inspection.inspector import LogRange

@@ -5,8 +5,8 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from connectors.batches.record_batch import read_records
 from connectors.log import LogRecord, PartitionOffsets, TopicPartition
-from connectors.record_batch import read_records
 from streams.mirror.doctor.comparison import (
     CopyComparison,
     Counts,

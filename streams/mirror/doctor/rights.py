@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from connectors.kafka.access import Access, Operation
+from connectors.kafka.admin.access import Access, Operation
 from streams.mirror.doctor.preview import Flow
 from streams.mirror.doctor.report import FlowReport
 from streams.mirror.topics.topic import MirroredTopic

@@ -15,7 +15,6 @@ from typing import Final
 from connectors.log import ConsumerGroups, GroupCommits, ListedGroup, Log, TopicDescription
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, LogUnavailableError
-from streams.kafka_access import group_of
 from streams.mirror.groups.home_positions import OWN, HomeGroup, HomePosition
 from streams.mirror.groups.homes import Homes, matches
 from streams.mirror.groups.internal_topics import Commits, InternalTopic, InternalTopics
@@ -27,6 +26,7 @@ from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.queries import Json
 from streams.mirror.translation.translator import Topics, Translator, described, is_compacted
 from streams.ownership.assignment import Share
+from streams.security.kafka_access import group_of
 
 REPORTS_MAX: Final = 64  # kept so that a peer gets only the changes since the one it has
 UNSHARED_S: Final = 30.0  # polling is not shared for so long after a look at whole slots

@@ -8,8 +8,8 @@ import contextlib
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
+from connectors.batches.record_batch import read_header, read_records
 from connectors.log import Log, PartitionOffsets, TopicDescription, TopicPartition
-from connectors.record_batch import read_header, read_records
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
 from streams.mirror.inspection.alignment import Digest, Window
 from streams.mirror.inspection.checksums import checksum, digest

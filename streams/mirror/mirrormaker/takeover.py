@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from connectors.batches.record_batch import read_records
 from connectors.log import Log, PartitionOffsets
-from connectors.record_batch import read_records
 from connectors.records import records_until
 from streams.mirror.inspection.alignment import Digest
 from streams.mirror.inspection.checksums import digest

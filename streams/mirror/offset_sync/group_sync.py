@@ -10,7 +10,6 @@ import structlog
 
 from connectors.log import ConsumerGroups, GroupCommits, Log
 from schemas.errors import LogError
-from streams.kafka_access import group_of
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup, IsMirrored
 from streams.mirror.groups.homes import matches, spelled_group
@@ -28,6 +27,7 @@ from streams.mirror.offset_sync.reports import sync_state, unmatched_rules
 from streams.mirror.offset_sync.results import GroupResult
 from streams.mirror.offset_sync.stored_groups import StoredGroups
 from streams.mirror.translation.translator import Translator
+from streams.security.kafka_access import group_of
 
 log = structlog.get_logger(__name__)
 

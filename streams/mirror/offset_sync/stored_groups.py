@@ -12,7 +12,6 @@ from connectors.log import ConsumerGroups, GroupCommit, GroupCommits, Log, Topic
 from connectors.records import records_until
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
-from streams.kafka_access import group_of
 from streams.mirror.groups.home_positions import HomePosition, IsMirrored
 from streams.mirror.groups.homes import Homes, matches
 from streams.mirror.groups.internal_topics import Commits, InternalTopics
@@ -34,6 +33,7 @@ from streams.mirror.translation.translator import (
     Translator,
     described,
 )
+from streams.security.kafka_access import group_of
 
 CHECKPOINTS_S: Final = 60.0  # between reads that nobody asked for: Kafka logs each denial
 

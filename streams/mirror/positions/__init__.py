@@ -8,7 +8,7 @@ of `dwcp.mirror`, its slot. Each record is mirrored exactly once because of thes
 2. A writer commits to a slot only under a claim, which fences all earlier writers but those of its
    own group generation, whose partitions are other ones. Otherwise the old and the new owner of a
    partition both write it. `PositionStore._claim`. Compaction may remove the later claim, so
-   another writer's record under one of our keys fences us too. `connectors.kafka.claims`
+   another writer's record under one of our keys fences us too. `connectors.kafka.producer.claims`
 3. Positions are read up to the claim's own offset, not to the end that a broker tells: an open
    transaction or a replaced leader can make that too low. Otherwise the predecessor's last commit
    is missed and repeated. `PositionStore.claim`

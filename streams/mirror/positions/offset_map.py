@@ -16,7 +16,7 @@ from itertools import pairwise
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from connectors.record_batch import BatchHeader
+from connectors.batches.record_batch import BatchHeader
 
 SPANS_MAX: Final = 256  # of one partition; of older ones every second, fourth, ... is kept
 INCREMENTS_MAX: Final = 16  # then a map is stored whole again

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from connectors.batches.record_batch import read_header
 from connectors.log import LogRecord, NewRecord, TopicPartition, Written
-from connectors.record_batch import read_header
 from connectors.topic_ids import may_be_same
 from streams.mirror.positions.offset_map import OffsetMap, spans_of
 from streams.mirror.positions.records import (

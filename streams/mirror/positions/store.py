@@ -18,7 +18,6 @@ from connectors.errors import NoTransactionsError
 from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicPartition, Written
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
-from streams.kafka_access import group_of
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.timing import now_s
 from streams.mirror.positions.offset_map import OffsetMap, Span
@@ -28,6 +27,7 @@ from streams.mirror.positions.slot_contents import Change, PendingWrite, SlotCon
 from streams.mirror.sharing.workload import Duty, Workload
 from streams.ownership.assignment import Confirm
 from streams.ownership.io.membership import Membership
+from streams.security.kafka_access import group_of
 
 log = structlog.get_logger(__name__)
 

@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
-from connectors.batch_queue import compress_joining
+from connectors.batches.batch_queue import compress_joining
+from connectors.batches.record_batch import expanded, pieces, read_header
 from connectors.errors import UnreadableBatchError
-from connectors.record_batch import expanded, pieces, read_header
 from schemas.errors import EventError, LogError, MalformedMessageError
 from schemas.registry import decode_bare, encode_bare
 from transport.hde.controller import RAW, Mode, window_modes

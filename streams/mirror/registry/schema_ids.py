@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from connectors.record_batch import compressed, expanded, header_values, payloads, sealed
+from connectors.batches.record_batch import compressed, expanded, header_values, payloads, sealed
 
 NO_NUMBER: Final = -1  # beside a GUID
 

@@ -12,7 +12,7 @@ from typing import Final
 
 import structlog
 
-from connectors.decompression import OPEN_BYTES
+from connectors.batches.decompression import OPEN_BYTES
 from connectors.errors import UnreadableBatchError
 from schemas.errors import SchemaRegistryError
 from schemas.registry import Record

@@ -13,6 +13,7 @@ from typing import Any, Final
 import structlog
 
 from connectors.log import Log, TopicDescription
+from connectors.regions import visible_partition_count
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError
 from streams import topics
@@ -150,12 +151,14 @@ class DirectSource:
         description: TopicDescription | LogError | None = None
         while True:
             with contextlib.suppress(LogError):  # the catalog reports an unreachable source
-                description = (await self._log.inspect_topics([topics.MIRROR])).get(topics.MIRROR)
+                found = (await self._log.inspect_topics([topics.MIRROR])).get(topics.MIRROR)
+                if isinstance(found, TopicDescription):
+                    self._slot_count = await visible_partition_count(self._log, topics.MIRROR)
+                description = found
             self._is_denied = isinstance(description, KafkaAccessError)
             if isinstance(description, TopicDescription):
                 break
             await self._retry.sleep(DENIED_RETRY_S if self._is_denied else RETRY_S)
-        self._slot_count = description.info.partition_count
         # Its rules may be in a file, but it marks each same-named copy in Kafka.
         any_copy = Rule(self._target, "*", same_name=True)
         self._source_rules.change(any_copy.key, any_copy)

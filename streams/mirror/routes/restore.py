@@ -13,9 +13,9 @@ import structlog
 
 from connectors.log import Log, PartitionOffsets, TopicDescription
 from connectors.topic_ids import may_be_same
-from streams.kafka_access import group_of, sources_of_group
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import now_s
+from streams.security.kafka_access import group_of, sources_of_group
 
 log = structlog.get_logger(__name__)
 

@@ -8,13 +8,13 @@ import structlog
 
 from connectors.log import Log
 from schemas.errors import InvalidChangeError, LogUnavailableError
-from streams.audit import find_last_act
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.sharing.selection import Copiers, Label, Selection, Worker, find_copiers
 from streams.ownership.assignment import Colleague
+from streams.security.audit import find_last_act
 from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)

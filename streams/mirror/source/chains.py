@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 
 from connectors.encryption import KEYS_TOPIC
 from streams.mirror.rules.naming import is_internal
-from streams.residency import Residency, is_merged
+from streams.security.residency import Residency, is_merged
 
 Federation = Mapping[str, Residency | None]
 """All other regions that are known, each with its residency rules if it has announced them."""

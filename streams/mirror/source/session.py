@@ -34,7 +34,7 @@ from streams.mirror.source.lag import Lag
 from streams.mirror.source.lag_reporter import LagReporter
 from streams.mirror.source.shipper import Flight, Outlet, Shipper, Shipping
 from streams.mirror.topics.mark_store import MarkStore
-from streams.residency import Residency
+from streams.security.residency import Residency
 from transport.amst.traffic import Traffic
 
 REPORT_S: Final = 1.0

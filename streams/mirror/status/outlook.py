@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from connectors.batches.record_batch import read_header
 from connectors.log import BatchReader, FetchedBatches, Log, TopicDescription
-from connectors.record_batch import read_header
 from schemas.errors import DwcpError, OffsetOutOfRangeError
 from streams.forecast.catch_up import CatchUp, Outlook, Trend
 from streams.forecast.retention import Headroom, RetentionTrend, headroom

@@ -8,11 +8,10 @@ from typing import Final
 
 import structlog
 
+from connectors.batches.record_batch import read_records
 from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdChangedError
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition
-from connectors.record_batch import read_records
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
-from streams.kafka_access import group_of
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
@@ -20,6 +19,7 @@ from streams.mirror.positions.store import PositionStores
 from streams.mirror.target.evidence import BeyondPosition, EndCheck, Scanned, foreign_records
 from streams.mirror.target.partition import Partition, Phase
 from streams.mirror.target.start_finder import StartFinder
+from streams.security.kafka_access import group_of
 
 log = structlog.get_logger(__name__)
 

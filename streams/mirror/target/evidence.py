@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from connectors.batches.record_batch import read_header
 from connectors.log import EpochOffset, PartitionOffsets, TopicPartition, Written
-from connectors.record_batch import read_header
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.units import Range

@@ -8,7 +8,8 @@ IDLE             FINDING_START         `find_start`: it may not begin at the ear
 FINDING_START    IDLE                  `begin_at`, `continue_at`: the search has ended
 COPYING          WAITING_FOR_REGISTRY  `wait_for_registry`: a range cannot be translated
 all but STOPPED  IDLE                  `rewind`: its route or rule changed, the registry is back
-all but STOPPED  IDLE                  `fail`: it is retried, or passes an overrun (`overruns`)
+all but STOPPED  IDLE                  `fail`: it is retried, or passes an overrun (`overruns`),
+                                       or copies `dwcp.keys` again
 all but STOPPED  STOPPED               `fail` with a problem that needs an operator's decision
 any              IDLE                  `restart`: `resume`, a new mirror topic, a position that
                                        another node moved, or a rule that lets an overrun pass
@@ -25,10 +26,11 @@ from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final
 
+from connectors.encryption import KEYS_TOPIC
 from connectors.log import EpochOffset, TopicPartition, Written
 from connectors.topic_ids import NO_TOPIC_ID, may_be_same
 from schemas.errors import MalformedMessageError
-from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.problems import POSITION_LOST, Cause, Problem
 from streams.mirror.model.seams import Seam
 from streams.mirror.positions.decision import Decision, decide, skip_warning
 from streams.mirror.positions.overruns import read_loss, with_gap
@@ -42,6 +44,7 @@ from streams.mirror.topics.topic import MirroredTopic
 
 RETRY_S: Final = (1.0, 2.0, 5.0, 10.0)  # by the number of failures in a row
 SAVE_MS: Final = 60_000  # least time between commits that only store `caught_up_ms`
+_KEYS_COPIED_AGAIN: Final = POSITION_LOST - {Cause.UNKNOWN_POSITION}  # that copy may not be ours
 
 
 class Phase(Enum):
@@ -241,6 +244,8 @@ class Partition:
             problem = problem._replace(text=f"{problem.text}; {text}, so only you can decide")
         self._enter(Phase.STOPPED if problem.needs_decision else Phase.IDLE)
         self.problem = problem
+        if self.topic.name == KEYS_TOPIC and problem.cause in _KEYS_COPIED_AGAIN:
+            self.resume("earliest", now_s)  # duplicates do no harm, and erasures must not wait
         self.retry_s = now_s + RETRY_S[min(self._failures, len(RETRY_S) - 1)]
         self._failures += 1
 

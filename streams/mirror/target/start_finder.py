@@ -14,8 +14,8 @@ from weakref import WeakKeyDictionary
 
 import structlog
 
+from connectors.batches.record_batch import read_header
 from connectors.log import EpochOffset, PartitionOffsets
-from connectors.record_batch import read_header
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.inspection.inspector import LogRange

@@ -8,9 +8,9 @@ import structlog
 from connectors.log import Log
 from schemas.changes import dump_text
 from schemas.errors import LogError
-from streams.audit import CONTENT_MAX, write_act
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.topics.plan import Change
+from streams.security.audit import CONTENT_MAX, write_act
 
 log = structlog.get_logger(__name__)
 

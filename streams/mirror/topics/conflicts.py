@@ -8,12 +8,12 @@ import structlog
 
 from connectors.log import Log
 from schemas.errors import LogError
-from streams.kafka_access import sources_of_group
 from streams.mirror.model.timing import now_s
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.topics.topic import MirroredTopic
+from streams.security.kafka_access import sources_of_group
 
 log = structlog.get_logger(__name__)
 

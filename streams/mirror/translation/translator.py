@@ -4,8 +4,8 @@ import contextlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping
 from typing import Final, NamedTuple
 
+from connectors.batches.record_batch import BatchHeader, read_header, read_records
 from connectors.log import TopicDescription, TopicPartition
-from connectors.record_batch import BatchHeader, read_header, read_records
 from connectors.topic_ids import NO_TOPIC_ID, may_be_same
 from schemas.errors import LogError
 from streams.mirror.inspection import pairing

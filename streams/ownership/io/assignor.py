@@ -24,6 +24,7 @@ from streams.ownership.assignment import (
     decode_nodes,
     decode_owners,
     encode_owners,
+    with_standbys,
 )
 from streams.topics import REPLICA, STATE
 
@@ -63,6 +64,7 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         """Share out, as the group's leader."""
         del cluster  # a topic that is deleted, and perhaps made again, is for its holders to notice
         known = {one: Member.decode(said.user_data, one) for one, said in members.items()}
+        known = with_standbys(known)
         state = assign_state(known, self._partition_count)
         return {
             id_: ConsumerProtocolMemberAssignment(

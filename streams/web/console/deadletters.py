@@ -19,11 +19,12 @@ from typing import Any, Final
 from aiohttp import web
 
 from connectors.log import Log, LogRecord
+from connectors.regions import state_partition_count
 from schemas.errors import EventError
 from schemas.registry import Record, decode_event
 from streams import topics
-from streams.state.dead_letters import read_dead_letter, replayed
-from streams.state.io.operators import replay_letter
+from streams.state.admin.operators import replay_letter
+from streams.state.records.dead_letters import read_dead_letter, replayed
 from streams.web.server.body import is_dry_run
 from streams.web.server.paging import LIMIT, whole_number
 
@@ -62,7 +63,7 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
         found = await _find(log, request)
         letter = _read(found)
         if is_dry_run(request):
-            count = len(await log.end_offsets(topics.STATE))
+            count = await state_partition_count(log)
             changes = len(replayed(letter, region, count, time.time_ns() // 1_000_000))
             return web.json_response({"changes": changes, "is_dry_run": True})
         changes = await replay_letter(log, (found.key or b"").decode(), letter)

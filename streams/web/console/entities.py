@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from streams.state.entity import Entity
-from streams.state.io.replica import Replica
+from streams.state.crdt.entity import Entity
+from streams.state.partitions.view import StateView
 from streams.web.console.federation import Federation
 from streams.web.server.forwarding import Neighbours
 from streams.web.server.paging import LIMIT, LIMIT_MAX, page_of, whole_number
@@ -21,14 +21,12 @@ from streams.web.server.paging import LIMIT, LIMIT_MAX, page_of, whole_number
 _SUMMARY: Final = ("entity", "type", "region", "at_ms")
 
 
-def add_entities(app: web.Application, replica: Replica, neighbours: Neighbours) -> None:
+def add_entities(app: web.Application, view: StateView, neighbours: Neighbours) -> None:
     """Add the route."""
     federation = Federation(neighbours, {})
 
     async def search(request: web.Request) -> web.Response:
-        found = list(
-            _summaries(replica, request.query.get("search", ""), request.query.get("type"))
-        )
+        found = list(_summaries(view, request.query.get("search", ""), request.query.get("type")))
         if request.query.get("scope") != "node":
             one_more = whole_number(request, "limit", LIMIT, LIMIT_MAX) + 1  # tells of a next page
             query = {**request.query, "limit": one_more}
@@ -41,8 +39,8 @@ def add_entities(app: web.Application, replica: Replica, neighbours: Neighbours)
     app.on_cleanup.append(lambda _: federation.close())
 
 
-def _summaries(replica: Replica, text: str, kind: str | None) -> Iterator[dict[str, Any]]:
-    for entity in replica.store.entities():
+def _summaries(view: StateView, text: str, kind: str | None) -> Iterator[dict[str, Any]]:
+    for entity in view.store.entities():
         if text in entity.entity_id and kind in (None, "", entity.entity_type):
             summary = _summary(entity)
             if summary is not None:

@@ -61,6 +61,7 @@ class OutgoingLink:
         self._state, self._reason, self._since_ms = "connecting", "", now_ms
         self._behind: Behind = (0, 0.0)
         self._missed = 0
+        self._encoding = ""
 
     def observe(
         self, now_ms: int, seconds: float, links: Sequence[Json], sample: Json, behind: Behind
@@ -76,6 +77,7 @@ class OutgoingLink:
         """
         self._behind = behind
         is_up = any(one["state"] in ("up", "path") for one in links)
+        self._encoding = ", ".join(sorted({one.get("encoding", "") for one in links} - {""}))
         rtts_ms = [one["rtt_ms"] for one in links if one["rtt_ms"] is not None]
         counters = {
             "sent_bytes_s": float(sum(one["wire_bytes"] for one in links)),
@@ -112,6 +114,7 @@ class OutgoingLink:
             "sent_bytes": round(sum(sent)),
             "raw_bytes": round(sum(raw)),
             "rtt_ms": (self.series.column("rtt_ms", 1) or [None])[-1],
+            "encoding": self._encoding,
             "picture": thinned(sent, _PICTURE_POINTS),
         }
 

@@ -9,7 +9,7 @@ from streams.mirror.model.copy_status import Row, joined_rows
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.offset_sync.reports import unmatched_rules
 from streams.web.console.topic_history import TopicHistory
-from streams.web.groups import surveyed_groups
+from streams.web.mirror.groups import surveyed_groups
 from streams.web.server.forwarding import KNOWN_S, Forwarder
 
 WATCHED_S: Final = 2.0  # age up to which viewers share a sample

@@ -9,7 +9,7 @@ from streams.web.console.mirrors import brief_rows, state_changes
 from streams.web.console.series import Positions
 
 if TYPE_CHECKING:  # a node that only mirrors does not import state
-    from streams.state.store import Digest
+    from streams.state.crdt.store import Digest
 
 EVENTS_SHOWN: Final = 40
 
@@ -101,6 +101,7 @@ class Recorder:
             "entities": self._last["entities"],
             "has_state": bool(self._last["partitions"]),
             "retention_s": self._retention_s,
+            "merge_rules": self._last.get("merge_rules"),
             "deadletters": sum(self._last["deadletters"].values()),
             "contradictions": sum(self._last["contradictions"].values()),
             "equal_ms": self._equal_ms,

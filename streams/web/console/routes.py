@@ -37,8 +37,8 @@ from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.paging import page_of, whole_number
 
 if TYPE_CHECKING:  # a node that only mirrors does not import state
-    from streams.state.entity import Entity
-    from streams.state.store import Digest
+    from streams.state.crdt.entity import Entity
+    from streams.state.crdt.store import Digest
 
 log = structlog.get_logger(__name__)
 
@@ -139,7 +139,7 @@ class Console:
         app.router.add_get("/overview", self.get_overview)
         app.router.add_get("/history", self.get_history)
         app.router.add_get("/events", self.get_events)
-        app.router.add_get("/answers/{path:.+}", self.get_answers)
+        app.router.add_get(r"/answers/{path:[\s\S]+}", self.get_answers)
 
     async def get_overview(self, request: web.Request) -> web.Response:
         """Answer with what all nodes that can be asked see now."""

@@ -18,22 +18,15 @@ from aiohttp import web
 
 from connectors.log import Log
 from schemas.changes import dump_text
-from streams.audit import read_acts, write_act
+from streams.security.audit import read_acts, write_act
 from streams.web.server.access import READING
 from streams.web.server.body import is_dry_run, read_json
+from streams.web.server.demands import DRY_RUN_ROUTES
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
-_DATA: Final = re.compile(r"/state|/login|/federation/(grant|release)|/(kv|logs|sessions|demo)/.+")
-_CHECKS: Final = (  # routes that change nothing with `?dry_run=true`; all others ignore it
-    "/links/shape",
-    "/placements",
-    "/mirror/failover",
-    "/mirror/failback",
-    "/mirror/promote",
-    "/mirror/cutover",
-    "/mirror/fence",
-    "/deadletters/{number}/replay",
+_DATA: Final = re.compile(
+    r"/state|/login|/federation/(grant|release)|/(kv|logs|sessions|demo)/.+", re.DOTALL
 )
 _BAD: Final = 400
 
@@ -69,7 +62,7 @@ def add_audit(
             resource is None  # no such route
             or request.method in READING
             or _DATA.fullmatch(request.path)
-            or (is_dry_run(request) and resource.canonical in _CHECKS)
+            or (is_dry_run(request) and resource.canonical in DRY_RUN_ROUTES)
         ):
             return await handler(request)
         content = await read_json(request) if await request.read() else None

@@ -11,6 +11,7 @@ from streams.web.server.access import READING, Handler, json_error
 
 BODY_S: Final = 30.0
 _LONG_LIVED: Final = frozenset({"/watch"})  # has a limit of its own, as who waits for a key
+_PROBES: Final = frozenset({"/", "/ready"})  # a refusal would get a busy node restarted
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +47,7 @@ class Bounds:
 
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         is_waiting = request.path.startswith("/kv/") and "changed_from" in request.query
-        if is_waiting or request.path in _LONG_LIVED:
+        if is_waiting or request.path in _LONG_LIVED | _PROBES:
             return await handler(request)
         is_reading = request.method in READING
         limit = self._limits[is_reading]

@@ -18,36 +18,24 @@ import structlog
 from aiohttp import web
 
 from connectors.tracing import HEADER, traceparent
-from schemas.errors import (
-    ClockTooFarError,
-    DwcpError,
-    LogUnavailableError,
-    NodeError,
-    NotYetError,
-    OutcomeUnknownError,
-    PartitionNotHeldError,
-    RecordTooLargeError,
-)
+from connectors.urls import exact_url
+from schemas.errors import NodeError, NotYetError, OutcomeUnknownError, PartitionNotHeldError
 from streams.ownership.assignment import MIRROR, STATE, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.residency import Residency
+from streams.security.residency import Residency
+from streams.web.server.lines import begin_lines, error_line
 
 log = structlog.get_logger(__name__)
 
 FORWARDED: Final = "Dwcp-Forwarded"
 REGION: Final = "Dwcp-Region"  # of a node that asks in another region
+MET: Final = "Dwcp-Demands-Met"  # of a list; older releases ignore its token and bound
 PARTITIONS: Final = "partitions"
 CONNECT_S: Final = 3.0
 SILENCE_S: Final = 30.0  # watches say something every 15 s
 KNOWN_S: Final = 3.0  # for an answer that a node only has to look up
 LINE_BYTES_MAX: Final = 16 << 20  # a document stands on one line
 _UNWRITTEN: Final = frozenset({"PartitionNotHeld", "Unauthorized", "Forbidden", "TooManyRequests"})
-_ERRORS: Final[Mapping[str, type[DwcpError]]] = {
-    "ClockTooFar": ClockTooFarError,
-    "RecordTooLarge": RecordTooLargeError,
-    "LogUnavailable": LogUnavailableError,
-    "NotYet": NotYetError,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,28 +140,52 @@ class Forwarder:
         Raises:
             NotYetError: That region cannot be asked.
         """
-        url = self._neighbours.regions.get(region)
-        if url is None:
-            raise NotYetError(f"region {region} is ahead, and web.regions has no URL for it")
-        asked = request.rel_url.update_query(on_stale="wait")
         try:
-            async with self.request("GET", f"{url.rstrip('/')}{asked}", is_here=False) as answer:
+            async with self._ask_region(region, request) as answer:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise NotYetError(f"region {region} is ahead and cannot be asked: {error}") from error
         return web.Response(status=answer.status, body=body, content_type=answer.content_type)
+
+    async def lines_from(self, region: str, request: web.Request) -> web.StreamResponse:
+        """As `fetch_from`, for an answer of any number of lines."""
+        response = None
+        try:
+            async with self._ask_region(region, request) as answer:
+                if not answer.ok:
+                    body, kind = await answer.read(), answer.content_type
+                    return web.Response(status=answer.status, body=body, content_type=kind)
+                if MET not in answer.headers:
+                    raise NotYetError(f"region {region} is ahead, but too old to list: upgrade it")
+                response = await begin_lines(request)
+                async for line in answer.content:
+                    await response.write(line)
+        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+            failure = NotYetError(f"region {region} is ahead and cannot be asked: {error}")
+            if response is None:
+                raise failure from error
+            await response.write(error_line(failure.reason, str(failure)))
+        return response
+
+    def _ask_region(
+        self, region: str, request: web.Request
+    ) -> "aiohttp.client._RequestContextManager":
+        url = self._neighbours.regions.get(region)
+        if url is None:
+            raise NotYetError(f"region {region} is ahead, and web.regions has no URL for it")
+        asked = request.rel_url.update_query(on_stale="wait")
+        return self.request("GET", f"{url.rstrip('/')}{asked}", is_here=False)
 
     def owner_of(self, partition: int) -> str:
         """Return the address of the node that holds a partition; empty when we know no other."""
         owner = self._neighbours.owners().get(partition)
         return owner.url if owner is not None and owner.node != self._neighbours.node else ""
 
-    async def post(self, url: str, body: dict[str, Any]) -> dict[str, Any] | None:
-        """Let another node write changes; None when it has written none of them and never will.
+    async def post(self, url: str, body: dict[str, Any]) -> tuple[int, dict[str, Any]] | None:
+        """Return another node's answer to changes; None when it has written none and never will.
 
         Raises:
-            LogError: Its Kafka did not do its part, or its answer never came.
-            ClockTooFarError: As that node says.
+            OutcomeUnknownError: Its answer never came.
         """
         try:
             async with self.request("POST", f"{url}/state", json=body) as answer:
@@ -182,12 +194,8 @@ class Forwarder:
             return None
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise OutcomeUnknownError(f"{url}: {error}") from error
-        if answer.ok:
-            return found
-        reason, text = found["error"]["reason"], found["error"]["message"]
-        if reason in _UNWRITTEN:
-            return None
-        raise _ERRORS.get(reason, OutcomeUnknownError)(f"{url}: {text}")
+        is_unwritten = not answer.ok and found["error"]["reason"] in _UNWRITTEN
+        return None if is_unwritten else (answer.status, found)
 
     async def ask_others(
         self, path: str, method: str = "GET", *, within_s: float = SILENCE_S
@@ -265,7 +273,7 @@ class Forwarder:
             headers["Authorization"] = f"Bearer {token}"
         return self._session.request(
             method,
-            url,
+            exact_url(url),
             **content,
             headers=headers,
             ssl=context if context is not None else True,

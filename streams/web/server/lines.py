@@ -1,13 +1,16 @@
 """Answers that are one JSON object a line."""
 
 import json
+from collections.abc import Mapping
 
 from aiohttp import web
 
 
-async def begin_lines(request: web.Request) -> web.StreamResponse:
+async def begin_lines(
+    request: web.Request, headers: Mapping[str, str] | None = None
+) -> web.StreamResponse:
     """Begin an answer of JSON lines."""
-    response = web.StreamResponse()
+    response = web.StreamResponse(headers=headers)
     response.content_type = "application/x-ndjson"
     await response.prepare(request)
     return response

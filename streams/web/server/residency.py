@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from streams.residency import Residency
+from streams.security.residency import Residency
 from streams.web.server.access import json_error
 from streams.web.server.forwarding import REGION
 

@@ -4,16 +4,16 @@ import json
 from typing import Any, Final
 
 from schemas.patching import plain_value
-from streams.state.backup import typed_fields
-from streams.state.entity import Entity
-from streams.state.field_types import Merged
-from streams.state.io.folding import Folding
-from streams.state.io.last_writes import LastWrite
+from streams.state.admin.backup import typed_fields
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import CausalField
+from streams.state.partitions.view import StateView
+from streams.state.records.last_writes import LastWrite
 
-_EMPTY: Final[tuple[Any, ...]] = (0, [], [None])
+_EMPTY: Final[tuple[Any, ...]] = (0, [], [None], {}, None)
 
 
-def entity_json(entity: Entity, store: Folding, *, with_types: bool = True) -> str | None:
+def entity_json(entity: Entity, view: StateView, *, with_types: bool = True) -> str | None:
     """Return one line of a dump: entity, type and document; None when readers see nothing.
 
     The text of a document without field writes is passed on as it is, not parsed. `with_types`
@@ -21,8 +21,8 @@ def entity_json(entity: Entity, store: Folding, *, with_types: bool = True) -> s
     """
     if not entity.is_visible:
         return None
-    if entity.fields or entity.document is None or store.opened is not None:
-        shown = store.document(entity)
+    if entity.fields or entity.document is None or view.opened is not None:
+        shown = view.document(entity)
         document = json.dumps(shown, ensure_ascii=False, separators=(",", ":"))
     else:
         document = entity.document
@@ -41,24 +41,32 @@ def merged_json(entity: Entity) -> str | None:
     held = {
         path: value
         for (path, _), field in entity.fields.items()
-        if isinstance(field, Merged) and (value := field.show()) not in _EMPTY
+        if isinstance(field, CausalField) and (value := field.read()) not in _EMPTY
     }
-    return json.dumps({"entity": entity.entity_id, "merged": held}) if held else None
+    line = {"entity": entity.entity_id, "merged": held}
+    return json.dumps(line, default=float) if held else None  # a sum may be a Decimal
 
 
-def change_json(entity: Entity, store: Folding) -> str:
+def change_json(entity: Entity, view: StateView) -> str:
     """Return one line of a watch: as `entity_json`, document null when it was deleted."""
-    return entity_json(entity, store, with_types=False) or json.dumps(
+    return entity_json(entity, view, with_types=False) or json.dumps(
         {"entity": entity.entity_id, "type": entity.entity_type, "document": None}
     )
 
 
-def write_json(write: LastWrite, store: Folding) -> dict[str, Any]:
+def entity_or_tombstone_json(entity: Entity, view: StateView) -> str | None:
+    """Return one line of a dump that keeps deletions: their document is null."""
+    if entity.is_visible or entity.version is None:
+        return entity_json(entity, view)
+    return change_json(entity, view)
+
+
+def write_json(write: LastWrite, view: StateView) -> dict[str, Any]:
     """Return one of an entity's last writes: by whom, where, when, and what."""
     change = write.change
 
     def opened(value: Any) -> Any:
-        return value if store.opened is None else store.opened(change["entity_id"], value)
+        return value if view.opened is None else view.opened(change["entity_id"], value)
 
     shown: dict[str, Any] = {
         "region": write.region,
@@ -77,14 +85,14 @@ def write_json(write: LastWrite, store: Folding) -> dict[str, Any]:
     return shown
 
 
-def entity_detail(entity: Entity, store: Folding) -> dict[str, Any]:
+def entity_detail(entity: Entity, view: StateView) -> dict[str, Any]:
     """Return an entity with the version of its newest write, which may be a delete."""
     version = entity.newest
     assert version is not None, "an entity without a write"
     return {
         "entity": entity.entity_id,
         "type": entity.entity_type,
-        "document": store.document(entity),
+        "document": view.document(entity),
         "version": {
             "wall_ms": version.stamp >> 16,
             "count": version.stamp & 0xFFFF,

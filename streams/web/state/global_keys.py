@@ -3,14 +3,16 @@
 import json
 from http import HTTPStatus
 from typing import Any, Final
-from urllib.parse import quote
 
 from aiohttp import web
 
 from connectors.producer import StateProducer
+from connectors.urls import named_path
 from schemas.errors import InvalidChangeError, PartitionNotHeldError
-from streams.state.io.replica import Replica
+from schemas.written_changes import check_written
+from streams.state.partitions.manager import PartitionManager
 from streams.web.server.forwarding import Forwarder
+from streams.web.state.writing import StateWriter
 
 ENTITY_TYPE: Final = "key"
 # The same value once more is the same state, so sessions are of no use here and of no harm.
@@ -20,30 +22,28 @@ _HARMLESS: Final = ("value", "session", "sequence")
 class GlobalKeys:
     """Writable in every region at any time; of writes at the same time the later one wins.
 
-    Args:
-        replica: The entity store.
-        producer: Where writes go.
-        forwarder: Fetches what other nodes of the region hold.
-
     Attributes:
         region: Whose keys these are.
         forwarder: As given.
     """
 
-    def __init__(self, replica: Replica, producer: StateProducer, forwarder: Forwarder) -> None:
-        self.region = replica.region
-        self._replica = replica
-        self._producer = producer
+    def __init__(
+        self, partitions: PartitionManager, producer: StateProducer, forwarder: Forwarder
+    ) -> None:
+        view = partitions.view
+        self.region = view.region
+        self._view = view
+        self._writer = StateWriter(partitions, producer, forwarder)
         self.forwarder = forwarder
 
     async def get(self, request: web.Request, key: str) -> web.Response:
         """Answer with what this region knows."""
-        store = self._replica.store
+        store = self._view.store
         partition = store.partition_of(key)
         if partition not in store.partitions:
             return await self.forwarder.fetch(request, partition)
         entity = store.get(key)
-        document = self._replica.document(entity) if entity is not None else None
+        document = self._view.document(entity) if entity is not None else None
         return web.json_response(_shown(key, (document or {}).get("value")))
 
     async def document(self, entity_id: str) -> dict[str, Any] | None:
@@ -52,14 +52,14 @@ class GlobalKeys:
         Raises:
             PartitionNotHeldError: No node can tell just now.
         """
-        store = self._replica.store
+        store = self._view.store
         partition = store.partition_of(entity_id)
         if partition in store.partitions:
             entity = store.get(entity_id)
-            return None if entity is None else self._replica.document(entity)
+            return None if entity is None else self._view.document(entity)
         if not (url := self.forwarder.owner_of(partition)):
             raise PartitionNotHeldError(f"partition {partition} has no owner right now: try again")
-        status, body = await self.forwarder.ask(f"{url}/state/{quote(entity_id, safe='')}")
+        status, body = await self.forwarder.ask(url + named_path("/state", entity_id))
         if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
             raise PartitionNotHeldError(f"{url} cannot show {entity_id} just now: try again")
         found: dict[str, Any] | None = json.loads(body).get("document")
@@ -77,11 +77,11 @@ class GlobalKeys:
             remedy = "a global key-space is only eventually consistent: make it regional"
             raise InvalidChangeError(next(iter(more)), next(iter(more.values())), remedy)
         value = body["value"]
-        if value is None:
-            await (await self._producer.delete(key, entity_type=ENTITY_TYPE))
-        else:
-            await (await self._producer.put(key, {"value": value}, entity_type=ENTITY_TYPE))
-        return web.json_response(_shown(key, value))
+        document = None if value is None else {"value": value}
+        change = {"entity": key, "type": ENTITY_TYPE, "document": document}
+        check_written(change)
+        answer = await self._writer.write([change])
+        return web.json_response(_shown(key, value)) if answer.status == HTTPStatus.OK else answer
 
 
 def _shown(key: str, value: Any) -> dict[str, Any]:

@@ -14,7 +14,8 @@ from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
-from connectors.encrypted_parts import open_document
+from connectors.batches.record_batch import read_records
+from connectors.ciphertext.encrypted_parts import open_document
 from connectors.errors import TopicIdChangedError
 from connectors.log import (
     BatchReader,
@@ -24,11 +25,10 @@ from connectors.log import (
     PartitionOffsets,
     plain_headers,
 )
-from connectors.record_batch import read_records
 from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
 from schemas.framing import merged_entity
-from streams.state.io.folding import Folding
-from streams.state.merged import entity_id_of, version_of
+from streams.state.merged.records import entity_id_of, version_of
+from streams.state.partitions.view import StateView
 from streams.topics import MERGED
 from streams.web.server.access import json_error
 from streams.web.server.forwarding import KNOWN_S, Forwarder
@@ -64,7 +64,7 @@ class ResumableWatches:
 
     Args:
         log_: The region's log.
-        replica: Names the region, and decrypts.
+        view: Names the region, and decrypts.
         forwarder: Asks the region's other nodes.
         status: Returns this node's `merged_topic` of `/status`.
     """
@@ -72,12 +72,12 @@ class ResumableWatches:
     def __init__(
         self,
         log_: Log,
-        replica: Folding,
+        view: StateView,
         forwarder: Forwarder,
         status: Callable[[], dict[str, Any] | None],
     ) -> None:
         self.log = log_
-        self.replica = replica
+        self.view = view
         self._forwarder = forwarder
         self._status = status
         self._handlers: set[asyncio.Task[Any] | None] = set()
@@ -107,7 +107,7 @@ class ResumableWatches:
             PositionExpiredError: Changes since the position may be missing.
             LogError: Kafka cannot tell.
         """
-        region = self.replica.region
+        region = self.view.region
         given = None if start in (NOW, START) else Position.parse(start, region, prefix)
         ends = await self.ask_ends(was_filled=False)
         cursors = [
@@ -127,7 +127,7 @@ class ResumableWatches:
             others = await self._forwarder.ask_others("/status", within_s=KNOWN_S)
             statuses = filter(None, (self._status(), *(s.get("merged_topic") for s in others)))
             filled = {partition for status in statuses for partition in status["publishing"]}
-            was_filled = len(filled) == self.replica.store.partition_count
+            was_filled = len(filled) == self.view.store.partition_count
         return await _ask_kafka(self.log, is_filled=was_filled)
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
@@ -155,7 +155,7 @@ class TopicWatch:
         self, watches: ResumableWatches, prefix: str, position: Position, ends: TopicEnds
     ) -> None:
         self._watches = watches
-        self._opened = watches.replica.opened
+        self._opened = watches.view.opened
         self._prefix = prefix
         self._position = position
         self._goal = ends  # reaching it makes the position as young as it is
@@ -186,7 +186,7 @@ class TopicWatch:
                     with self._holding_back(reader, results):
                         for chunk in self._chunks_of(results):
                             yield chunk
-                            await asyncio.sleep(0)  # the fold shares this thread
+                            await asyncio.sleep(0)  # applying records shares this thread
                     if not self._is_reached and self._has_reached_goal(reader):
                         self._is_reached = True
                         self._position.complete_s = self._goal.asked_s

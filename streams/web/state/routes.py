@@ -8,28 +8,31 @@ GET  /state?prefix=&type=     all entities, one JSON object a line; with `merged
                               counters, sets and concurrent values, also of deleted ones
 POST /state                   one change or {"changes": [...]}, answered when durable;
                               with `?dry_run=true` only checked
-GET  /watch?prefix=           changes as they are folded, one JSON object a line; with `from=`
+GET  /watch?prefix=           changes as they are applied, one JSON object a line; with `from=`
                               they have versions and positions: `streams.web.state.resuming`
 ============================  ==========================================================
 
 A change is {"entity", "type", "document"} (document null deletes), or has some of "patch",
 "remove", "add", "insert", "discard" and "concurrent": `schemas.field_writes`. What a read may ask
-for is in `streams.web.state.reading`.
+for is in `streams.web.state.freshness`; a watch ends when its bound is no longer met.
 
 Any node of a region answers for all of them (`streams.web.server.forwarding`).
 """
 
+import functools
 from typing import Final
 
 from aiohttp import web
 
 from connectors.producer import StateProducer
 from schemas.errors import InvalidChangeError, NodeError
-from streams.state.io.replica import Replica
+from streams.state.partitions.manager import PartitionManager
 from streams.web.server.access import json_error
-from streams.web.server.forwarding import PARTITIONS, Forwarder
+from streams.web.server.body import is_dry_run
+from streams.web.server.forwarding import FORWARDED, MET, PARTITIONS, Forwarder
 from streams.web.server.lines import begin_lines, error_line
-from streams.web.state.documents import entity_json, merged_json
+from streams.web.state.documents import entity_json, entity_or_tombstone_json, merged_json
+from streams.web.state.freshness import Demands, Freshness
 from streams.web.state.positions import FROM
 from streams.web.state.reading import EntityReader
 from streams.web.state.resuming import ResumableWatches
@@ -43,25 +46,24 @@ _LINES_PER_CHUNK: Final = 200
 class StateRoutes:
     """The handlers.
 
-    Args:
-        replica: The entity store.
-        producer: Where posted changes go.
-        forwarder: Asks the region's other nodes.
-
     Attributes:
         resumable: Serves watches with `from`; set it before `add_to` where `dwcp.merged` is on.
     """
 
-    def __init__(self, replica: Replica, producer: StateProducer, forwarder: Forwarder) -> None:
+    def __init__(
+        self, partitions: PartitionManager, producer: StateProducer, forwarder: Forwarder
+    ) -> None:
+        view = partitions.view
         self.forwarder = forwarder
         self.resumable: ResumableWatches | None = None
-        self._replica = replica
-        self._reader = EntityReader(replica, forwarder)
-        self._writer = StateWriter(replica, producer, forwarder)
+        self._view = view
+        self._reader = EntityReader(view, forwarder)
+        self._freshness = Freshness(view, forwarder)
+        self._writer = StateWriter(partitions, producer, forwarder)
 
     def add_to(self, app: web.Application) -> None:
         """Add the routes."""
-        app.router.add_get("/state/{entity:.+}", self._reader.get)
+        app.router.add_get(r"/state/{entity:[\s\S]+}", self._reader.get)
         app.router.add_get("/state", self.get_state)
         app.router.add_post("/state", self._writer.post)
         app.router.add_get("/watch", self.watch)
@@ -69,19 +71,32 @@ class StateRoutes:
             app.on_shutdown.append(self.resumable.stop)
 
     async def get_state(self, request: web.Request) -> web.StreamResponse:
-        """Answer with all entities, without stopping the fold for long."""
+        """Answer with all entities, without holding up the agents for long."""
         prefix, kind = request.query.get("prefix", ""), request.query.get("type")
         here, elsewhere = self._split(request)
+        # Under rules of residency, another region's list might lack entities.
+        rules = self.forwarder.residency
+        may_forward = not (rules.key_spaces or rules.clear_text)
+        ahead = await self._freshness.meet_in_region(
+            request, here, elsewhere, may_forward=may_forward
+        )
+        if FORWARDED in request.headers and is_dry_run(request):
+            return web.json_response({"ahead": ahead})
+        if ahead:
+            return await self.forwarder.lines_from(ahead, request)
         chosen = [
             entity
-            for entity in self._replica.store.entities(here)
+            for entity in self._view.store.entities(here)
             if entity.entity_id.startswith(prefix) and kind in (None, entity.entity_type)
         ]
         is_merged = request.query.get("merged") == "true"
-        response = await begin_lines(request)
+        line_of = (
+            entity_or_tombstone_json if request.query.get("deleted") == "true" else entity_json
+        )
+        response = await begin_lines(request, {MET: "true"})
         for start in range(0, len(chosen), _LINES_PER_CHUNK):
             part = chosen[start : start + _LINES_PER_CHUNK]
-            lines = [merged_json(e) if is_merged else entity_json(e, self._replica) for e in part]
+            lines = [merged_json(e) if is_merged else line_of(e, self._view) for e in part]
             text = "".join(f"{line}\n" for line in lines if line is not None)
             await response.write(text.encode())
         try:
@@ -95,24 +110,31 @@ class StateRoutes:
 
     async def watch(self, request: web.Request) -> web.StreamResponse:
         """Send every entity that changes, for as long as the client reads."""
+        demands = Demands.of(request.query, self._view.store.partition_count)
         if FROM in request.query:
+            if demands.are_binding:
+                name = "token" if any(demands.positions.values()) else "max_staleness_s"
+                remedy = f"a watch with `{FROM}` cannot keep it: leave one of the two out"
+                raise InvalidChangeError(name, request.query[name], remedy)
             if self.resumable is None:
                 text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
                 return json_error(404, "ModuleOff", text)
             return await self.resumable.serve(request)
-        if len(self._replica.watchers) >= WATCHERS_MAX:
+        if len(self._view.watchers) >= WATCHERS_MAX:
             return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} watches are open: try later")
         here, elsewhere = self._split(request)
-        watching = Watching(request, here, self._replica)
-        self._replica.watchers.add(watching.note)
+        watching = Watching(request, here, self._view)
+        self._view.watchers.add(watching.note)
         try:
-            return await watching.run(self.forwarder, elsewhere)
+            await self._freshness.meet_in_region(request, here, elsewhere, may_forward=False)
+            keep_bound = functools.partial(self._freshness.keep_bound, here, demands)
+            return await watching.run(self.forwarder, elsewhere, keep_bound)
         finally:
-            self._replica.watchers.discard(watching.note)
+            self._view.watchers.discard(watching.note)
 
     def _split(self, request: web.Request) -> tuple[frozenset[int], dict[str, list[int]]]:
         """Return which of the wanted partitions are here, and where to fetch the others."""
-        store = self._replica.store
+        store = self._view.store
         given = request.query.get(PARTITIONS, "")
         try:
             named = frozenset(map(int, given.split(","))) if given else None

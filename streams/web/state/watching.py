@@ -3,15 +3,15 @@
 import asyncio
 import contextlib
 import json
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final
 
 from aiohttp import web
 
-from schemas.errors import NodeError
-from streams.state.entity import Entity
-from streams.state.io.replica import Replica
+from schemas.errors import DwcpError, NodeError
+from streams.state.crdt.entity import Entity
+from streams.state.partitions.view import StateView
 from streams.web.server.forwarding import Forwarder
 from streams.web.server.lines import begin_lines, error_line
 from streams.web.state.documents import change_json
@@ -23,19 +23,13 @@ KEEP_ALIVE_S: Final = 15.0
 
 
 class Watching:
-    """What one client has not read yet.
+    """What one client has not read yet."""
 
-    Args:
-        request: Its request.
-        here: Partitions to watch at this node.
-        replica: The entity store.
-    """
-
-    def __init__(self, request: web.Request, here: AbstractSet[int], replica: Replica) -> None:
+    def __init__(self, request: web.Request, here: AbstractSet[int], view: StateView) -> None:
         self._request = request
         self._here = here
-        self._partition_of = replica.store.partition_of
-        self._replica = replica
+        self._partition_of = view.store.partition_of
+        self._view = view
         self._prefix = request.query.get("prefix", "")
         self._pending: dict[str, Entity | bytes] = {}
         self._pending_bytes = 0
@@ -63,9 +57,12 @@ class Watching:
             self._finish("TooSlow", f"the watch is more than {limit} behind: dump and watch again")
 
     async def run(
-        self, forwarder: Forwarder, elsewhere: Mapping[str, list[int]]
+        self,
+        forwarder: Forwarder,
+        elsewhere: Mapping[str, list[int]],
+        keep_bound: Callable[[], Awaitable[None]],
     ) -> web.StreamResponse:
-        """Write lines until the client is too slow, partitions move, or another node ends."""
+        """Write lines until the client is too slow, partitions move, or something else fails."""
         response = await begin_lines(self._request)
         moved = asyncio.ensure_future(forwarder.moves.next().wait())
         moved.add_done_callback(lambda it: None if it.cancelled() else self._on_moved())
@@ -73,6 +70,7 @@ class Watching:
             asyncio.ensure_future(self._follow(forwarder, url, partitions))
             for url, partitions in elsewhere.items()
         ]
+        tasks.append(asyncio.ensure_future(self._end_with(keep_bound)))
         try:
             await self._write_all(response)
         finally:
@@ -90,7 +88,7 @@ class Watching:
             # An empty line when nothing came, so that a client that left is noticed.
             chunk = bytearray(b"" if changes else b"\n")
             for change in changes.values():
-                chunk += _line(change, self._replica)
+                chunk += _line(change, self._view)
                 if len(chunk) >= CHUNK_BYTES:
                     await response.write(bytes(chunk))
                     chunk.clear()
@@ -107,6 +105,12 @@ class Watching:
         except NodeError as error:
             self._finish(error.reason, f"{error}: dump and watch again")
 
+    async def _end_with(self, keep_bound: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await keep_bound()
+        except DwcpError as error:
+            self._finish(error.reason, str(error))
+
     def _on_moved(self) -> None:
         self._finish("PartitionsMoved", "partitions moved: dump and watch again")
 
@@ -119,5 +123,5 @@ def _held_bytes(change: Entity | bytes | None) -> int:
     return len(change) if isinstance(change, bytes) else 0
 
 
-def _line(one: Entity | bytes, replica: Replica) -> bytes:
-    return one if isinstance(one, bytes) else f"{change_json(one, replica)}\n".encode()
+def _line(one: Entity | bytes, view: StateView) -> bytes:
+    return one if isinstance(one, bytes) else f"{change_json(one, view)}\n".encode()

@@ -1,150 +1,263 @@
 """Answers `POST /state`: each change goes through the node that holds its entity.
 
-That node has applied all that a reader of this region may have seen, so its clock lets whoever
-overwrites what he read win, a discard removes what was shown, and documents of an entity follow
-each other in one producer. Where it cannot be reached, this node writes itself.
+That node has applied all that a reader of this region may have seen, so whoever overwrites what he
+read wins, a discard removes what was shown, and documents of an entity follow each other in one
+producer. Where it cannot be reached, this node writes itself.
+
+A node checks all its changes before it stores one (`checking`, `_prepare`). If a request has
+several owners, all of them check their changes first, so a refusal stores nothing. That takes no
+lock: what changes between the two rounds can still fail a part, and `write_outcomes` says which.
 """
 
 import asyncio
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
 from connectors.producer import StateProducer
 from connectors.tracing import HEADER, checked, traceparent
-from schemas.errors import InvalidChangeError, NotYetError, PartitionNotHeldError
+from schemas.changes import StateChange
+from schemas.errors import (
+    ClockTooFarError,
+    DwcpError,
+    InvalidChangeError,
+    NotYetError,
+    PartitionNotHeldError,
+    RecordTooLargeError,
+)
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.ids import Dot
-from schemas.tokens import Positions, join_all, positions_of, read_token, write_token
-from schemas.written_changes import check_written
-from streams.state.io.replica import Replica
+from schemas.patching import has_index
+from schemas.tokens import Positions, join_all, read_token, write_token
+from schemas.written_changes import CHANGE_FIELDS, check_written
+from streams.state.partitions.manager import PartitionManager
 from streams.web.server.body import is_dry_run, read_json
+from streams.web.server.demands import refuse_in_body
 from streams.web.server.forwarding import FORWARDED, Forwarder
-from streams.web.state.reading import WAIT_S
+from streams.web.state.checking import EntityChecks
+from streams.web.state.freshness import WAIT_S, read_tokens
+from streams.web.state.write_outcomes import Failure, Outcome, answer_of, outcomes_in
 
 CHANGES_PER_POST_MAX: Final = 1_000
+# Holds the changes of a forwarded dry run. Older releases refuse it; the first ignores `dry_run`.
+_TO_CHECK: Final = "changes_to_check"
 Change = dict[str, Any]
 
 
+class _Prepared(NamedTuple):
+    """A checked change, and the stamp that it has to win over, if its entity is known here."""
+
+    draft: StateChange
+    after: int | None
+
+
 class StateWriter:
-    """Writes what is posted.
+    """Writes what is posted."""
 
-    Args:
-        replica: The entity store.
-        producer: Where changes go that are written here.
-        forwarder: Knows the region's other nodes.
-    """
-
-    def __init__(self, replica: Replica, producer: StateProducer, forwarder: Forwarder) -> None:
-        self._store = replica.store
-        self._progress = replica.progress
+    def __init__(
+        self, partitions: PartitionManager, producer: StateProducer, forwarder: Forwarder
+    ) -> None:
+        self._store = partitions.view.store
+        self._progress = partitions.view.progress
+        self._checks = EntityChecks(partitions)
         self._producer = producer
         self._forwarder = forwarder
 
     async def post(self, request: web.Request) -> web.Response:
         """Write changes and answer with their places when they are durable."""
         traceparent.set(checked(request.headers.get(HEADER, "")))
-        body = await read_json(request)
+        body, is_forwarded = await read_json(request), FORWARDED in request.headers
+        if is_forwarded and isinstance(body, dict) and _TO_CHECK in body:
+            changes = self._changes_of({"changes": body[_TO_CHECK]}, [])
+            return await self.write(changes, is_forwarded=True, is_dry_run=True)
+        changes = self._changes_of(body, request.query.getall("token", []))
+        return await self.write(changes, is_forwarded=is_forwarded, is_dry_run=is_dry_run(request))
+
+    async def write(
+        self, changes: list[Change], *, is_forwarded: bool = False, is_dry_run: bool = False
+    ) -> web.Response:
+        """Write well-formed changes, each at the node that holds its entity, all nodes at once."""
+        numbers = self._by_owner(changes, is_forwarded=is_forwarded)
+        parts = {owner: [changes[number] for number in own] for owner, own in numbers.items()}
+        if is_dry_run or len(parts) > 1:
+            refusals = await asyncio.gather(*map(self._check_at, parts, parts.values()))
+            if refusal := next(filter(None, refusals), None):
+                return answer_of([refusal._replace(may_be_stored=False)] * len(changes), {})
+        if is_dry_run:
+            return web.json_response({"stored": [], "is_dry_run": True})
+        results = await asyncio.gather(*map(self._write_at, parts, parts.values()))
+        seen = self._read_tokens(*(change.get("token", "") for change in changes))
+        outcomes: dict[int, Outcome] = {}
+        for own, (part, held) in zip(numbers.values(), results, strict=True):
+            outcomes.update(zip(own, part, strict=True))
+            seen = join_all(seen, held)
+        return answer_of([outcomes[number] for number in range(len(changes))], seen)
+
+    def _changes_of(self, body: Any, tokens: list[str]) -> list[Change]:
+        """Return a body's changes; a token of the request is one of each.
+
+        Raises:
+            InvalidChangeError: One is not well-formed, or something beside them would be ignored.
+        """
         changes = body.get("changes", [body]) if isinstance(body, dict) else None
         if not isinstance(changes, list) or not 0 < len(changes) <= CHANGES_PER_POST_MAX:
             raise InvalidChangeError(
                 "body", body, f'send one change, or {{"changes": [1 to {CHANGES_PER_POST_MAX}]}}'
             )
-        known: Positions = {}
+        if "changes" in body:
+            beside = {name: value for name, value in body.items() if name != "changes"}
+            tokens = [*tokens, beside.pop("token", None) or ""]
+            for name in beside.keys() & CHANGE_FIELDS - {"type"}:
+                raise InvalidChangeError(name, beside[name], "move it into one of the changes")
+            refuse_in_body(beside, 'beside "changes" only "token" counts; dry_run is a parameter')
         for change in changes:
             check_written(change)
-            known = join_all(known, read_token(change.get("token", "")))
-        if is_dry_run(request):
-            return web.json_response({"stored": [], "is_dry_run": True})
-        dots = await self._write(changes, is_forwarded=FORWARDED in request.headers)
-        token = write_token(join_all(known, positions_of(dots)))
-        return web.json_response({"stored": [_dot_json(dot) for dot in dots], "token": token})
+            if positions := self._read_tokens(*tokens, change.get("token", "")):
+                change["token"] = write_token(positions)
+        return changes
 
-    async def _write(self, changes: list[Change], *, is_forwarded: bool) -> list[Dot]:
-        """Write each change at the node that holds its entity, all nodes at once."""
-        by_owner: dict[str, list[int]] = {}
+    def _read_tokens(self, *tokens: str) -> Positions:
+        return read_tokens(tokens, self._store.partition_count)
+
+    def _by_owner(self, changes: list[Change], *, is_forwarded: bool) -> dict[str, list[int]]:
+        """Return the indexes of changes by their owner's address; ours is empty."""
+        numbers: dict[str, list[int]] = {}
         for number, change in enumerate(changes):
             partition = self._store.partition_of(change["entity"])
             is_here = is_forwarded or partition in self._store.partitions
             owner = "" if is_here else self._forwarder.owner_of(partition)
-            by_owner.setdefault(owner, []).append(number)
-        parts = await asyncio.gather(
-            *(
-                self._write_at(owner, [changes[number] for number in numbers])
-                for owner, numbers in by_owner.items()
-            )
-        )
-        dots: dict[int, Dot] = {}
-        for numbers, part in zip(by_owner.values(), parts, strict=True):
-            dots.update(zip(numbers, part, strict=True))
-        return [dots[number] for number in range(len(changes))]
+            numbers.setdefault(owner, []).append(number)
+        return numbers
 
-    async def _write_at(self, owner: str, changes: list[Change]) -> list[Dot]:
-        if owner:
-            answer = await self._forwarder.post(owner, {"changes": changes})
-            if answer is not None:
-                return [Dot(*(one[name] for name in _DOT)) for one in answer["stored"]]
+    async def _check_at(self, owner: str, changes: list[Change]) -> Failure | None:
+        """Return why a node would refuse its changes; nothing is stored."""
+        try:
+            answer = await self._forwarder.post(owner, {_TO_CHECK: changes}) if owner else None
+            error = answer[1].get("error") if answer else None
+            if answer is None or (error and error["message"].startswith(f"{_TO_CHECK} =")):
+                await self._dry_run(changes, is_for_owner=answer is not None)
+            elif error:
+                return Failure(answer[0], error["reason"], error["message"])
+        except DwcpError as cause:
+            return Failure.of(cause)
+        return None
+
+    async def _write_at(self, owner: str, changes: list[Change]) -> tuple[list[Outcome], Positions]:
+        """Return what became of a node's changes, and what it holds of their partitions."""
+        try:
+            if owner and (answer := await self._forwarder.post(owner, {"changes": changes})):
+                status, body = answer
+                return outcomes_in(status, body, len(changes)), read_token(body.get("token", ""))
+            await asyncio.gather(*map(self._catch_up, changes))
+            async with self._checks.checking(changes) as checked:
+                prepared = await self._prepare(self._with_seen(checked.changes))
+                sent = [await self._send(one) for one in prepared]
+                outcomes = [
+                    one if isinstance(one, Failure) else await _outcome(one) for one in sent
+                ]
+                outcomes, amended = await self._checks.confirm(checked, outcomes)
+        except DwcpError as error:  # only before anything is sent
+            return [Failure.of(error)] * len(changes), {}
+        written = {one.partition for one in outcomes if isinstance(one, Dot)}
+        states = self._store.partitions
+        return outcomes, join_all(amended, {p: states[p].vector for p in written if p in states})
+
+    async def _dry_run(self, changes: list[Change], *, is_for_owner: bool) -> None:
+        """Raise what writing would. An older owner cannot check changes: see to their sizes."""
+        if is_for_owner:
+            await self._prepare(changes, is_dry_run=True)
+            return
         await asyncio.gather(*map(self._catch_up, changes))
-        tokens = [self._observe(change) for change in changes]  # all, before one is written
-        stored = [
-            await self._produce(change, token)
-            for change, token in zip(changes, tokens, strict=True)
-        ]
-        return [await future for future in stored]
+        async with self._checks.checking(changes) as checked:
+            await self._prepare(self._with_seen(checked.changes), is_dry_run=True)
+
+    def _with_seen(self, changes: list[Change]) -> list[Change]:
+        return [change | {"token": self._seen_by(change)} for change in changes]
+
+    async def _prepare(self, changes: list[Change], *, is_dry_run: bool = False) -> list[_Prepared]:
+        """Check changes against the topic and its clock; raise `DwcpError` if one is refused."""
+        prepared = [_Prepared(self._producer.draft(c), self._newest_stamp(c)) for c in changes]
+        for draft, after in prepared:
+            if is_dry_run or len(changes) > 1:  # one alone may fit as a chained patch
+                await self._check_size(draft)
+            await self._producer.wait_past(draft, after or 0)
+        return prepared
 
     async def _catch_up(self, change: Change) -> None:
         """Wait for what the writer has read in other regions, so that what he overwrites loses.
 
         Raises:
             NotYetError: It does not come.
+            PartitionNotHeldError: That is not known here.
         """
         partition = self._store.partition_of(change["entity"])
-        state = self._store.partitions.get(partition)
-        if state is None or not change.keys() & {"document", "patch", "remove"}:
-            return
         read = read_token(change.get("token", "")).get(partition, {})
         others = {region: offset for region, offset in read.items() if region != self._store.region}
-        if not await self._progress.until(lambda: state.lacking(others, (), 0) is None, WAIT_S):
-            origin = state.lacking(others, (), 0)
+        overwrites = change.keys() & {"document", "patch", "remove"}
+        if not others or not (
+            overwrites or any(has_index(d["path"]) for d in field_deltas(change))
+        ):
+            return
+
+        def lacking() -> str | None:
+            if (state := self._store.partitions.get(partition)) is None:
+                raise PartitionNotHeldError(
+                    f"the token cannot be checked while partition {partition} has no reachable "
+                    "owner: try again, or write without it"
+                )
+            return state.lacking(others, (), 0)
+
+        if not await self._progress.until(lambda: lacking() is None, WAIT_S):
+            origin = lacking()
             text = (
                 f"this write depends on changes from {origin} that have not "
                 "arrived: try again, or write in that region"
             )
             raise NotYetError(self._progress.explain(text, origin, partition))
 
-    def _observe(self, change: Change) -> str:
-        """Learn what the change overwrites, and return the token of what its writer has seen.
+    def _seen_by(self, change: Change) -> str:
+        """Return the token of what a change's writer has seen of its partition.
 
         Raises:
-            ClockTooFarError: It would be hidden by what it overwrites.
             PartitionNotHeldError: It depends on what others wrote, and that is not known here.
         """
         partition = self._store.partition_of(change["entity"])
-        state = self._store.partitions.get(partition)
-        entity = None if state is None else state.entities.get(change["entity"])
-        if entity is not None and entity.newest is not None:
-            self._producer.observe(entity.newest.stamp)
         token: str = change.get("token", "")
-        if token or "document" in change or not needs_seen(field_deltas(change)):
+        if "document" in change or partition in read_token(token):
             return token
-        if state is None:
+        if not needs_seen(field_deltas(change)):
+            return token
+        if (state := self._store.partitions.get(partition)) is None:
             raise PartitionNotHeldError(
                 f"the version of partition {partition} is unavailable: send a token, or try again"
             )
         others = {r: offset for r, offset in state.vector.items() if r != self._store.region}
         return write_token({partition: others})  # and all that was written here
 
-    async def _produce(self, change: Change, token: str) -> "asyncio.Future[Dot]":
-        entity_id, kind = change["entity"], change.get("type", "")
-        if "document" in change:
-            if change["document"] is None:
-                return await self._producer.delete(entity_id, entity_type=kind)
-            return await self._producer.put(entity_id, change["document"], entity_type=kind)
-        return await self._producer.write_fields(entity_id, change, entity_type=kind, token=token)
+    def _newest_stamp(self, change: Change) -> int | None:
+        state = self._store.partitions.get(self._store.partition_of(change["entity"]))
+        if state is None:
+            return None
+        if self._checks.is_reviewed(state.partition):  # an amendment overrides any stamp
+            return 0
+        entity = state.entities.get(change["entity"])
+        return 0 if entity is None or entity.newest is None else entity.newest.stamp
+
+    async def _check_size(self, draft: StateChange) -> None:
+        try:
+            await self._producer.check_size(draft)
+        except RecordTooLargeError as error:
+            raise RecordTooLargeError(f"entity {draft['entity_id']!r}: {error}") from error
+
+    async def _send(self, prepared: _Prepared) -> "asyncio.Future[Dot] | Failure":
+        try:
+            return await self._producer.send(prepared.draft, after=prepared.after)
+        except DwcpError as error:
+            return Failure.of(error)
 
 
-_DOT: Final = ("region", "partition", "offset", "index")
-
-
-def _dot_json(dot: Dot) -> dict[str, Any]:
-    return dict(zip(_DOT, dot, strict=True))
+async def _outcome(stored: "asyncio.Future[Dot]") -> Outcome:
+    try:
+        return await stored
+    except DwcpError as error:
+        return Failure.of(error, may_be_stored=isinstance(error, ClockTooFarError))

@@ -1,40 +1,74 @@
-"""A container engine: the one that answers, else one of our own for as long as it is needed.
+"""A container engine for tests: the one that DOCKER_HOST names, or else a private one.
 
-Our own is `dockerd` on a socket and a folder of its own, without touching the machine's firewall.
-It takes root and Debian's package docker.io, or any other `dockerd`.
+The private one is `dockerd` in network, mount and PID namespaces of its own. It has no route out,
+so it pulls nothing, and its bridges, mounts and processes end with it. It needs root.
 """
 
 import contextlib
+import ctypes
 import os
 import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from tests.harness.waiting import wait_until
 
 ANSWER_S: Final = 20.0
-START_S: Final = 60.0
+START_S: Final = 120.0
+_UNSHARE: Final = ("unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child")
+# dockerd and containerd write to these folders whatever their options say. The engine stops when
+# its input closes, which also happens if the tests are killed.
+_INIT: Final = """
+ip link set lo up
+for folder in /run /etc/docker /opt; do
+  [ ! -d $folder ] || mount -t tmpfs tmpfs $folder
+done
+exec 3<&0
+"$@" & engine=$!
+{ read -r _ <&3 || kill $engine; } &
+wait $engine
+"""
 
 
-def default_address() -> str:
-    """Return where the client looks for its engine."""
-    return os.environ.get("DOCKER_HOST", "unix:///var/run/docker.sock")
+class NoEngineError(Exception):
+    """This machine cannot run containers; says why."""
+
+
+class Engine(NamedTuple):
+    """Where an engine answers, and its network namespace if that is not the machine's."""
+
+    address: str
+    namespace: Path | None = None
+
+    @contextlib.contextmanager
+    def network(self) -> Iterator[None]:
+        """Let this thread, and the threads and processes that it starts, reach published ports."""
+        with contextlib.ExitStack() as stack:
+            if self.namespace:
+                ours = stack.enter_context(Path("/proc/thread-self/ns/net").open("rb"))
+                stack.callback(_enter_namespace, ours)
+                _enter_namespace(stack.enter_context(self.namespace.open("rb")))
+            yield
+
+
+def _enter_namespace(file) -> None:
+    if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), 0):  # os.setns needs Python 3.12
+        raise OSError(ctypes.get_errno(), f"cannot enter {file.name}")
 
 
 @contextlib.contextmanager
-def an_engine() -> Iterator[str | None]:
-    """Give the address of an engine, None where none answers and none can be started."""
-    if answers(default_address()):
-        yield default_address()
+def an_engine() -> Iterator[Engine]:
+    """Yield a running engine; raises NoEngineError."""
+    if (address := os.environ.get("DOCKER_HOST")) and answers(address):
+        yield Engine(address)
         return
-    if shutil.which("dockerd") is None or os.geteuid() != 0:
-        yield None
-        return
+    if missing := [name for name in ("docker", "dockerd", "unshare") if not shutil.which(name)]:
+        raise NoEngineError(f"DOCKER_HOST names none that answers, and {missing[0]} is missing")
     with tempfile.TemporaryDirectory(prefix="dwcp-dockerd-") as name:
-        yield from _our_own(Path(name))
+        yield from _private_engine(Path(name))
 
 
 def answers(address: str) -> bool:
@@ -42,35 +76,41 @@ def answers(address: str) -> bool:
     if shutil.which("docker") is None:
         return False
     command = ["docker", "--host", address, "version", "--format", "{{.Server.Version}}"]
-    done = subprocess.run(command, capture_output=True, timeout=ANSWER_S, check=False)
-    return done.returncode == 0
-
-
-def _our_own(folder: Path) -> Iterator[str | None]:
-    address = f"unix://{folder / 'docker.sock'}"
-    options = {"data-root": "data", "exec-root": "exec", "pidfile": "pid"}
-    command = ["dockerd", "--iptables=false", "--host", address]
-    command += [f"--{option}={folder / part}" for option, part in options.items()]
-    with (folder / "log").open("wb") as log:
-        engine = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
     try:
-        wait_until(lambda: engine.poll() is not None or answers(address), START_S, "dockerd")
-        yield address if engine.poll() is None else None
+        subprocess.run(command, capture_output=True, timeout=ANSWER_S, check=True)
+    except subprocess.SubprocessError:
+        return False
+    return True
+
+
+def _private_engine(folder: Path) -> Iterator[Engine]:
+    socket = folder / "docker.sock"
+    address = f"unix://{socket}"
+    options = {"data-root": "data", "exec-root": "exec", "pidfile": "pid"}
+    command = [*_UNSHARE, "sh", "-ec", _INIT, "init", "dockerd", "--iptables=false"]
+    command += [f"--host={address}", *(f"--{key}={folder / part}" for key, part in options.items())]
+    # Containers stay within the resource limits of the tests, and systemd is out of reach.
+    command += ["--cgroup-parent=.", "--exec-opt=native.cgroupdriver=cgroupfs"]
+    with (folder / "log").open("wb") as log:
+        engine = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log)
+    try:
+        with contextlib.suppress(TimeoutError):
+            wait_until(
+                lambda: engine.poll() is not None or (socket.exists() and answers(address)),
+                START_S,
+                "dockerd",
+            )
+        if not answers(address):
+            raise NoEngineError(f"dockerd did not start: {(folder / 'log').read_text()[-500:]}")
+        yield Engine(address, Path(f"/proc/{engine.pid}/ns/net"))
     finally:
-        engine.terminate()
-        engine.wait(START_S)
-        _unmount_below(folder)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            engine.communicate(timeout=START_S)
+        engine.kill()
+        engine.wait()
 
 
-def _unmount_below(folder: Path) -> None:
-    """Unmount what the engine leaves behind, such as its containers' network namespaces."""
-    lines = Path("/proc/self/mountinfo").read_text(encoding="utf-8").splitlines()
-    places = [Path(line.split()[4]) for line in lines]
-    for place in sorted((one for one in places if one.is_relative_to(folder)), reverse=True):
-        subprocess.run(["/bin/umount", place], check=True)
-
-
-def docker(address: str, *arguments: str, timeout_s: float = 600.0) -> str:
+def docker(address: str, *arguments: str, timeout_s: float = 1_800.0) -> str:
     """Run the client and return what it says.
 
     Raises:
@@ -86,7 +126,7 @@ def docker(address: str, *arguments: str, timeout_s: float = 600.0) -> str:
         check=False,
     )
     if done.returncode != 0:
-        raise RuntimeError(f"docker {' '.join(arguments)}: {(done.stderr or done.stdout)[-2_000:]}")
+        raise RuntimeError(f"docker {' '.join(arguments)}: {(done.stdout + done.stderr)[-2_000:]}")
     return done.stdout
 
 

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import tomllib
 from collections.abc import Iterable, Iterator
 from os import environ
 from pathlib import Path
@@ -18,13 +19,14 @@ from typing import Final
 
 from connectors.embedded.jars import ensure_jars
 from connectors.embedded.java import find_java
-from tests.harness.containers.engine import answers, default_address, docker, has_image
+from tests.harness.containers.engine import NoEngineError, answers, docker, has_image
 from tests.harness.repository import ROOT
 
 KAFKA_IMAGE: Final = "dwcp-kafka"
 NODE_IMAGE: Final = "dwcp-node"
 BASE_IMAGE: Final = "dwcp-python-base"
 DOCKER: Final = ROOT / "docker"
+_PYTHON_PACKAGES: Final = ("python3", "python3-venv", "libpython3-dev", "ca-certificates")
 _TOOLS: Final = ("sh", "env", "sed", "tr")
 _LIBRARY: Final = re.compile(r"(/\S+)(?: \(0x|$)", re.MULTILINE)
 
@@ -33,7 +35,7 @@ def main() -> None:
     """Build what is asked for, all if nothing is."""
     wanted = sys.argv[1:] or ["kafka", "node"]
     builders = {"kafka": build_kafka, "node": build_node}
-    address = default_address()
+    address = environ.get("DOCKER_HOST") or "unix:///var/run/docker.sock"
     if not answers(address):
         sys.exit(
             f"no container engine answers on {address}: docker/README.md tells how to have one"
@@ -43,18 +45,32 @@ def main() -> None:
         builders[name](address)
 
 
+def check_runs_containers(address: str) -> None:
+    """Raise NoEngineError unless a bare shell runs: in a sandbox, dockerd may start in vain."""
+    shell = Path("/bin/sh")
+    with tempfile.NamedTemporaryFile() as archive:
+        with tarfile.open(archive.name, "w", dereference=True) as tar:
+            for path in (shell, *_needed(shell)):
+                tar.add(path)
+        try:
+            image = docker(address, "import", archive.name).strip()
+            docker(address, "run", "--rm", image, str(shell), "-c", ":")
+        except RuntimeError as error:
+            raise NoEngineError(str(error)) from error
+
+
 def build_kafka(address: str) -> str:
     """Build Kafka's image and return its name."""
-    archive = DOCKER / "kafka" / "root.tar"
-    write_root(archive)
-    docker(address, "build", "--tag", KAFKA_IMAGE, str(DOCKER / "kafka"))
-    archive.unlink()
+    with tempfile.TemporaryDirectory(prefix="dwcp-kafka-") as context:
+        shutil.copytree(DOCKER / "kafka", context, dirs_exist_ok=True)
+        write_root(Path(context, "root.tar"))
+        docker(address, "build", "--tag", KAFKA_IMAGE, context)
     return KAFKA_IMAGE
 
 
-def build_node(address: str) -> str:
-    """Build a node's image and return its name."""
-    base = _python_base(address)
+def build_node(address: str, *, is_offline: bool = False) -> str:
+    """Build a node's image and return its name; `is_offline` if the engine has no network."""
+    base = _debootstrapped(address, is_offline=True) if is_offline else _python_base(address)
     # An engine without iptables gives containers no route to the package indexes.
     options = ["--network=host", f"--build-arg=BASE={base}", f"--tag={NODE_IMAGE}"]
     docker(address, "build", *options, str(ROOT))
@@ -107,21 +123,51 @@ def _python_base(address: str) -> str:
     return wanted
 
 
-def _debootstrapped(address: str) -> str:
+def _debootstrapped(address: str, *, is_offline: bool = False) -> str:
     if has_image(address, BASE_IMAGE):
         return BASE_IMAGE
     if shutil.which("debootstrap") is None:
         sys.exit("a base without a registry takes debootstrap")
     with tempfile.TemporaryDirectory(prefix="dwcp-base-") as name:
         root = Path(name) / "root"
-        packages = "--include=python3,python3-venv,libpython3-dev,ca-certificates"
-        make = ["debootstrap", "--variant=minbase", packages, "bookworm", str(root)]
-        subprocess.run(make, check=True, stdout=sys.stderr)
+        _debootstrap(root, _PYTHON_PACKAGES)
+        if is_offline:
+            _add_debian_packages(root)
+            _add_wheels(root)
         archive = Path(name) / "root.tar"
         with tarfile.open(archive, "w") as tar:
             tar.add(root, ".")
         docker(address, "import", str(archive), BASE_IMAGE)
     return BASE_IMAGE
+
+
+def _debootstrap(root: Path, packages: Iterable[str], *options: str) -> None:
+    command = ["debootstrap", "--variant=minbase", f"--include={','.join(packages)}", *options]
+    # It mounts /proc, which an interrupted run would leave behind.
+    command = ["unshare", "--mount", *command, "bookworm", str(root)]
+    subprocess.run(command, check=True, stdout=sys.stderr)
+
+
+def _add_debian_packages(root: Path) -> None:
+    """Give apt a local source of what the Dockerfile installs, without installing any of it."""
+    lines = re.findall(r"--no-install-recommends ([\w .+-]+)", (ROOT / "Dockerfile").read_text())
+    download = root.with_name("download")
+    _debootstrap(download, " ".join(lines).split(), "--download-only")
+    folder = (download / "var/cache/apt/archives").rename(root / "debs")
+    command = ["dpkg-scanpackages", "."]
+    (folder / "Packages").write_bytes(subprocess.check_output(command, cwd=folder))
+    (root / "etc/apt/sources.list").write_text("deb [trusted=yes] file:/debs ./\n")
+
+
+def _add_wheels(root: Path) -> None:
+    """Give pip a local source of DWCP's dependencies; the Dockerfile builds DWCP itself."""
+    pyproject = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    project, extras = pyproject["project"], pyproject["project"]["optional-dependencies"]
+    command = [sys.executable, "-m", "pip", "wheel", "--quiet", f"--wheel-dir={root / 'wheels'}"]
+    command += [f"--constraint={ROOT / 'requirements.lock'}", *project["dependencies"]]
+    command += [*extras["aws"], *extras["kerberos"], *pyproject["build-system"]["requires"]]
+    subprocess.run(command, check=True)
+    (root / "etc/pip.conf").write_text("[global]\nno-index = true\nfind-links = /wheels\n")
 
 
 if __name__ == "__main__":

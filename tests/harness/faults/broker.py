@@ -1,8 +1,9 @@
 """A broker behind the fault proxy: clients that come by the proxy meet its faults."""
 
+from connectors.batches.record_batch import split_batches
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.settings import DATA_NAME, front
-from connectors.record_batch import split_batches
+from connectors.kernel.layout import CONTROL
 from tests.harness.faults.kafka_proxy import KafkaProxy
 from tests.harness.regions import new_broker, pinned_link
 
@@ -43,8 +44,30 @@ class FrontedBroker:
 
     def lose_last_batch(self, topic):
         """Leave a stopped broker with the log of a replica that was one batch behind."""
+        self._keep(topic, self._batches(topic)[:-1])
+
+    def lose_last_marker(self, topic):
+        """Leave a stopped broker without a topic's last marker."""
+        batches = self._batches(topic)
+        last = max(
+            index for index, (header, _) in enumerate(batches) if header.attributes & CONTROL
+        )
+        self._keep(topic, batches[:last] + batches[last + 1 :])
+
+    def _batches(self, topic):
+        return [*split_batches(self.segment(topic).read_bytes())]
+
+    def _keep(self, topic, batches):
         segment = self.segment(topic)
-        batches = [batch for _, batch in split_batches(segment.read_bytes())]
-        segment.write_bytes(b"".join(batches[:-1]))
+        segment.write_bytes(b"".join(batch for _, batch in batches))
         for derived in (*segment.parent.glob("*index"), *segment.parent.glob("*.snapshot")):
             derived.unlink()
+
+
+class DamagedKafka(FrontedBroker):
+    """A region's broker that its nodes find again after a restart."""
+
+    def __init__(self, region):
+        super().__init__(region.folder / "kafka")
+        config = region._config
+        region._config = lambda: config() | {"kafka": {"bootstrap": self.lasting_bootstrap}}

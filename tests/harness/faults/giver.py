@@ -12,9 +12,12 @@ from streams import topics
 from streams.links.io.outbound_settings import PeerLinks
 from streams.links.shaping import Shape
 from tests.harness.links import PARTITION_COUNT, Region, shipping
+from tests.harness.memory_region import new_cluster
 from transport.aio.stream_pool import StreamSettings
 
 VALUE_BYTES = 2_000
+# Other append times after a kill would look like a Kafka restored from a backup.
+APPENDED_MS = 1_790_000_000_000
 
 
 def record(partition: int, number: int) -> NewRecord:
@@ -26,7 +29,7 @@ def record(partition: int, number: int) -> NewRecord:
 
 async def give(address: str, count: int, streams: int, bytes_per_s: float) -> None:
     """Ship the log until the process is killed."""
-    ams = Region("ams")
+    ams = Region("ams", new_cluster(clock=lambda: APPENDED_MS))
     for partition in range(PARTITION_COUNT):
         records = [record(partition, number) for number in range(count)]
         await ams.log.append(topics.STATE, partition, records)

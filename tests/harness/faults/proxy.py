@@ -17,9 +17,9 @@ from connectors.embedded.host import LOOPBACK, free_port
 from dwcp.demo.ends import End
 from dwcp.demo.lane import Lane, Piece, Source
 from dwcp.demo.shaper import Direction, ShapedLink
+from tests.harness.sessions import frame_decoder
 from transport.aio.connection import split_address
 from transport.aio.listening import Listening
-from transport.frame import FrameDecoder
 
 Side = Literal["client", "target"]
 OneWay = Literal["forward", "backward"]
@@ -124,7 +124,7 @@ class FaultyLink(ShapedLink):
 
     def rewrite_frames(self, tamper) -> None:
         """Deliver `tamper(frame)` in place of each frame that a link's dialler sends."""
-        decoders = defaultdict(FrameDecoder)
+        decoders = defaultdict(frame_decoder)
 
         def tap(source: Source, piece: Piece) -> bool:
             for frame in decoders[source].feed(bytes(piece)) if piece else ():

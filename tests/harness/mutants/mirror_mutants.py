@@ -60,7 +60,7 @@ MIRRORING: Final = (
     ),
     Mutant(  # found in the real code
         "mirror: only a claim fences, although compaction may remove it",
-        "connectors.kafka.claims:Claim.forbids",
+        "connectors.kafka.producer.claims:Claim.forbids",
         "if self.is_lost or not foreign:",
         "if True:",
     ),

@@ -20,27 +20,30 @@ from tests.harness.simulated.mirror import MirrorReport, run_mirror
 Simulation = Callable[[int], Report | FlowReport | MirrorReport]
 
 _SEEDS: Final = Path(__file__).with_name("seeds.json")
-_ENTITY: Final = "streams.state.entity:Entity"
-_PARTITION: Final = "streams.state.partition:PartitionState"
-_FIELDS: Final = "streams.state.field_types"
-_BASES: Final = "streams.state.bases:Bases"
-_SNAPSHOT: Final = "streams.state.snapshot"
-_RECORDS: Final = "streams.state.entity_records"
-_REPLICATION: Final = "streams.replication"
-_REPLICA: Final = "streams.state.io.replica:Replica"
-_FOLDING: Final = "streams.state.io.folding:Folding"
-_HOLDING: Final = "streams.state.io.owned_partition:OwnedPartition"
+_ENTITY: Final = "streams.state.crdt.entity:Entity"
+_PARTITION: Final = "streams.state.crdt.partition:PartitionState"
+_FIELDS: Final = "streams.state.crdt.field_types"
+_RULES_1: Final = "streams.state.crdt.rules1"
+_BASES: Final = "streams.state.crdt.bases:Bases"
+_SNAPSHOT: Final = "streams.state.snapshots.format"
+_RECORDS: Final = "streams.state.crdt.entity_records"
+_REPLICATION: Final = "streams.state.records.replication"
+_OWNED: Final = "streams.state.partitions.partition:OwnedPartition"
+_LIFECYCLE: Final = "streams.state.partitions.lifecycle:Lifecycle"
+_APPLIER: Final = "streams.state.partitions.applier:RecordApplier"
+_APPENDER: Final = "streams.state.partitions.appender:ReplicaAppender"
+_SNAPSHOTS: Final = "streams.state.snapshots.store:SnapshotStore"
 _OUTBOUND: Final = "transport.session.outbound:OutboundSession"
 _INBOUND: Final = "transport.session.inbound:InboundSession"
 _SCHEDULER: Final = "transport.amst.scheduler:SendScheduler"
 _UNIT_FLOW: Final = "transport.amst.reassembly:_UnitFlow"
-_APPENDING: Final = "streams.gossip.io.replica_writer:ReplicaWriter"
+_APPENDING: Final = "streams.state.gossip.receiving.replica_writer:ReplicaWriter"
 
 # A bucket's chunks share a transaction, so no crash leaves some of them. The snapshot format would
 # bear that too, and its bugs show only without the transaction.
 _TORN_BUCKETS: Final = Mutant(
     "each chunk has a transaction of its own",
-    f"{_HOLDING}._write_buckets",
+    f"{_SNAPSHOTS}._write_buckets",
     "await self._append(records)",
     "for record in records: await self._append([record])",
 )
@@ -68,21 +71,21 @@ FOUND: Final = (
     ),
     Mutant(
         "a manifest covers a dead letter under way",
-        f"{_REPLICA}.snapshot_partition",
-        "or self.letters.are_under_way(partition):",
+        f"{_OWNED}.snapshot",
+        "or must_wait():",
         "or False:",
     ),
     Mutant(
         "a large record met again gets another letter",
-        f"{_FOLDING}._apply",
-        "if holding.state.reject(self.region, record.offset):",
-        "if holding.state.reject(self.region, record.offset) or True:",
+        f"{_APPLIER}._refuse_too_large",
+        "if self._state.reject(self._region, record.offset):",
+        "if self._state.reject(self._region, record.offset) or True:",
     ),
     Mutant(
         "a stray record met again gets another letter",
-        f"{_FOLDING}._fold",
-        "if record.offset >= holding.positions[topic]:",
-        "if record.offset >= 0:",
+        f"{_APPLIER}._apply_replicated",
+        "first.offset >= self.positions[REPLICA]:",
+        "first.offset >= 0:",
     ),
     Mutant(
         "goodbye right behind hello breaks the protocol",
@@ -164,14 +167,14 @@ MUTANTS: Final = (
     Mutant(
         "equal stamps: the later arrival wins",
         f"{_ENTITY}.put",
-        "version <= self.version",
-        "version.stamp < self.version.stamp",
+        "version <= (stamp, region, offset, index)",
+        "version.stamp < stamp",
     ),
     Mutant(
         "equal stamps: the earlier arrival wins",
         f"{_ENTITY}.put",
-        "version <= self.version",
-        "version.stamp <= self.version.stamp",
+        "version <= (stamp, region, offset, index)",
+        "version.stamp <= stamp",
     ),
     Mutant(
         "fields: equal stamps, the later arrival wins",
@@ -182,44 +185,44 @@ MUTANTS: Final = (
     Mutant(
         "put keeps older fields",
         f"{_ENTITY}._drop_hidden",
-        "field.version < self.version",
+        "field.version < version",
         "field is None",
     ),
     Mutant(
         "put drops newer fields, too",
         f"{_ENTITY}._drop_hidden",
-        "field.version < self.version",
+        "field.version < version",
         "field.version",
     ),
     Mutant(
         "a patch older than the document is applied",
-        f"{_ENTITY}.write_field",
-        "write.version < self.version:",
+        f"{_RULES_1}:apply_delta",
+        "write.version < document_version:",
         "write.version is None:",
     ),
     Mutant(
         "delete forgets its tombstone",
         f"{_ENTITY}.put",
-        "self.document = version, document",
-        "self.document = (None if document is None else version), document",
+        "self._store(version,",
+        "self._store(None if document is None else version,",
     ),
     Mutant(
         "fields are laid in the order of their paths",
-        f"{_ENTITY}.materialise",
-        "(item[1].version, item[0])",
-        "item[0]",
+        "streams.state.crdt.reading:layers",
+        "(field.version, key, field)",
+        "(0, key, field)",
     ),
     Mutant(
         "fingerprint keeps the replaced document",
         f"{_ENTITY}.put",
-        "return self.hash - before",
-        "return self.hash",
+        "= after - before",
+        "= after",
     ),
     Mutant(
         "fingerprint keeps the replaced field",
-        f"{_FIELDS}:Register.apply",
-        "return self.hash - old",
-        "return self.hash",
+        f"{_RULES_1}:apply_delta",
+        "fields.hash_of(key) - before",
+        "fields.hash_of(key)",
     ),
     Mutant(
         "duplicate check off by one",
@@ -230,8 +233,8 @@ MUTANTS: Final = (
     Mutant(
         "duplicates are applied again",
         f"{_PARTITION}.apply",
-        "Outcome(offset < self.vector.get(origin, 0),",
-        "Outcome(False,",
+        "is_duplicate = offset < self.vector.get(origin, 0)",
+        "is_duplicate = False",
     ),
     Mutant(
         "vector stays before a poison record",
@@ -241,9 +244,9 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a bad change hides the rest of its batch",
-        f"{_PARTITION}.apply",
-        "continue\n        outcome",
-        "break\n        outcome",
+        f"{_PARTITION}._apply_changes",
+        'continue\n        if "steps"',
+        'break\n        if "steps"',
     ),
     Mutant(
         "drift is not checked",
@@ -253,37 +256,37 @@ MUTANTS: Final = (
     ),
     Mutant(
         "cursors without what is not folded yet",
-        f"{_HOLDING}.cursor",
-        "max(self.cursors.get(origin, 0), self.state.vector.get(origin, 0))",
-        "self.state.vector.get(origin, 0)",
+        f"{_APPENDER}.cursor",
+        "max(self._cursors.get(origin, 0), self._state.vector.get(origin, 0))",
+        "self._state.vector.get(origin, 0)",
     ),
     Mutant(
         "a restore forgets what the consumer left out",
-        f"{_REPLICA}._fold_left_out",
-        "if holding.positions[topic] < end:",
+        f"{_OWNED}.recover",
+        "if self.positions[topic] < delivered[topic]:",
         "if False:",
     ),
     Mutant(
         "a fenced writer is never given up",
-        f"{_REPLICA}._lose",
-        "self.on_lost(holding.partition, error)",
+        f"{_LIFECYCLE}.lose",
+        "self._on_lost(self._partition, error)",
         "pass",
     ),
     Mutant(
         "a failed writer is used again",
-        f"{_REPLICA}._lose",
-        "holding.is_lost = True",
+        f"{_LIFECYCLE}.lose",
+        "self.enter(Phase.LOST)",
         "return",
     ),
     Mutant(
         "a chained patch against another base is applied",
-        f"{_PARTITION}._apply_chained",
-        "held.stamp != base_version",
-        "held.stamp < 0",
+        f"{_PARTITION}._as_put",
+        "base.stamp != base_version",
+        "base.stamp < 0",
     ),
     Mutant(
         "chained patches build on anybody's document",
-        f"{_PARTITION}._apply_chained",
+        f"{_PARTITION}._as_put",
         "entity.bases.get((version.region, producer))",
         "next(iter(entity.bases.values()))",
     ),
@@ -302,21 +305,21 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a removal that came before what it removes is forgotten",
-        f"{_FIELDS}:Merged._contribute",
-        "if write.version.offset >= self.killed_before(key):",
+        f"{_FIELDS}:CausalField._contribute",
+        "if write.version.offset >= self.removed_before(key):",
         "if write:",
     ),
     Mutant(
         "snapshots leave such removals out",
-        f"{_RECORDS}:_merged_record",
-        "field.kills_beyond(vector)",
+        f"{_RECORDS}:_typed_record",
+        "field.removals_beyond(vector)",
         "()",
     ),
     Mutant(
         "an answer claims to be fresher than it is",
         f"{_PARTITION}._advance",
-        "max(time_ms, self.heard_ms.get(origin, 0))",
-        "time_ms + 50",
+        "self.heard_ms[origin] = time_ms",
+        "self.heard_ms[origin] = time_ms + 50",
     ),
     Mutant(
         "a record of a newer schema is passed over",
@@ -326,13 +329,13 @@ MUTANTS: Final = (
     ),
     Mutant(
         "a discard removes what it has not seen",
-        f"{_FIELDS}:Merged._remove_seen",
+        f"{_FIELDS}:CausalField._remove_seen",
         "slot.offset < before",
         "slot.offset >= 0",
     ),
     Mutant(
         "regions write over each other's counts",
-        f"{_FIELDS}:Counter._apply",
+        f"{_RULES_1}:Counter._apply",
         'key = ("", write.version.region)',
         'key = ("", "")',
     ),
@@ -345,14 +348,14 @@ MUTANTS: Final = (
     Mutant(
         "a deleted document is built on",
         f"{_PARTITION}._apply",
-        'if change["operation"] != "patch":',
-        'if change["operation"] == "put":',
+        'change["operation"] != "patch"',
+        'change["operation"] == "put"',
     ),
     Mutant(
         "bases are never put off",
-        f"{_BASES}.hold",
-        "held[:-BASES_MAX]",
-        "held[:0]",
+        f"{_BASES}.replace",
+        "of_origin[:-BASES_MAX]",
+        "of_origin[:0]",
     ),
     Mutant(
         "snapshots leave bases out",
@@ -369,8 +372,8 @@ MUTANTS: Final = (
     Mutant(
         "records below the cursor are appended again",
         f"{_REPLICATION}:replica_records",
-        "if record.offset >= cursor",
-        "if record.offset >= 0",
+        "if offset >= cursor",
+        "if offset >= 0",
     ),
     Mutant(
         "offsets are counted, not claimed",
@@ -381,21 +384,21 @@ MUTANTS: Final = (
     Mutant(
         "the replica topic forgets the append time",
         f"{_REPLICATION}:replica_records",
-        "record.record_time_ms,",
-        "None,",
+        "headers, time_ms)",
+        "headers, None)",
     ),
     Mutant(
         "manifest read after the buckets",
-        f"{_HOLDING}._snapshot",
+        f"{_SNAPSHOTS}._write",
         "[NewRecord(MANIFEST_KEY, manifest, headers)]",
         "[NewRecord(MANIFEST_KEY, encode_manifest("
-        "state.floor(), self._region, self.positions[topics.REPLICA]), headers)]",
+        "state.floor(), self._region, positions[REPLICA]), headers)]",
     ),
     Mutant(
         "snapshots leave fields out",
         f"{_RECORDS}:entity_record",
-        "list(_register_records(entity))",
-        "[]",
+        '"fields": registers',
+        '"fields": []',
     ),
     Mutant(
         "window not reset in a new epoch",
@@ -423,7 +426,7 @@ MUTANTS: Final = (
     ),
     Mutant(
         "heartbeats carry an old digest",
-        "streams.node:Gossip.digest",
+        "streams.state.repair.digests:Gossip.digest",
         "return self._whole().to_record()",
         "found = self._whole(); return type(found)("
         "{p: d._replace(fingerprint=0) for p, d in found.partitions.items()}).to_record()",

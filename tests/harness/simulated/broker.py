@@ -25,19 +25,19 @@ from types import SimpleNamespace
 from aiokafka import errors
 from aiokafka.protocol.produce import ProduceRequest_v7
 
-from connectors.kafka.capabilities import Capabilities
+from connectors.batches.record_batch import build_batch, read_header, read_records, sealed
 from connectors.kafka.cluster import Cluster
-from connectors.kafka.error_codes import CORRECTED, broker_error, explain
 from connectors.kafka.errors import mapped
-from connectors.kafka.fetch import FetchResponse, PartitionData
-from connectors.kafka.idempotence import IdempotentProducer
 from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
-from connectors.kafka.protocol import Produce, by_topic
-from connectors.kafka.transactions import Transactions
-from connectors.kafka.writer import KafkaWriter, SizeLimit
+from connectors.kafka.producer.idempotence import IdempotentProducer
+from connectors.kafka.producer.transactions import Transactions
+from connectors.kafka.producer.writer import KafkaWriter, SizeLimit
+from connectors.kafka.protocol.capabilities import Capabilities
+from connectors.kafka.protocol.error_codes import CORRECTED, broker_error, explain
+from connectors.kafka.protocol.fetch import FetchResponse, PartitionData
+from connectors.kafka.protocol.requests import Produce, by_topic
 from connectors.kernel.layout import HEADER
 from connectors.log import LogRecord, NewRecord
-from connectors.record_batch import build_batch, read_header, read_records, sealed
 
 CODES = {explain(broker_error(code)): code for code in {*errors.kafka_errors, *CORRECTED}}
 ADDRESS = ("127.0.0.1", 1)

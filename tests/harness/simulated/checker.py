@@ -5,9 +5,9 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from streams import topics
-from streams.gossip.io.replica_writer import ReplicaWriter
-from streams.node import Contradiction
-from streams.state.partition import PartitionState
+from streams.state.crdt.partition import PartitionState
+from streams.state.gossip.receiving.replica_writer import ReplicaWriter
+from streams.state.repair.digests import Contradiction
 from tests.harness.oracles.state import Entry, Ledger, shown
 from tests.harness.simulated.letters import LetterBox, origin_of
 from tests.harness.simulated.logs import SlowLog
@@ -190,7 +190,7 @@ class Checker(LinkChecker):
             (name, state)
             for name, region in self._members().items()
             if region.node is not None
-            for state in region.node.replica.store.partitions.values()
+            for state in region.node.manager.view.store.partitions.values()
         ]
         gone = [region for region in self._regions if region not in self._members()]
         rests = {
@@ -224,9 +224,9 @@ class Checker(LinkChecker):
             node = self._regions[name].node
             if node is None or not node.is_up:
                 lines.append(f"{name} is down")
-            elif partition not in node.replica.held:
+            elif partition not in node.manager.active:
                 lines.append(f"{name}/{partition} is not held")
-            elif not self._is_final(name, state := node.replica.store.partitions[partition]):
+            elif not self._is_final(name, state := node.manager.view.store.partitions[partition]):
                 lines.append(f"{name}/{partition}: {state.vector}, not {expected}")
         return "; ".join(lines)
 
@@ -275,4 +275,4 @@ def documents(state: PartitionState) -> dict[str, str]:
 def _state(region: "Region", partition: int) -> PartitionState | None:
     """Return a partition as the region's node holds it, if it does."""
     assert region.node is not None
-    return region.node.replica.store.partitions.get(partition)
+    return region.node.manager.view.store.partitions.get(partition)

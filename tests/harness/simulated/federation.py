@@ -8,9 +8,9 @@ from random import Random
 from typing import Any, Final
 
 from schemas.errors import LogError
-from streams.state.io.replica import Replica
 from tests.harness.network import Network, NetworkLoop, Path, virtual_sockets
 from tests.harness.oracles.state import Ledger
+from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.checker import Checker, audit_state
 from tests.harness.simulated.limits import small_limits
 from tests.harness.simulated.logs import SlowLog, SlowWriter
@@ -173,7 +173,7 @@ class Federation:
                 assert region.node is not None
                 await self._check_restart(region, region.node)
                 with contextlib.suppress(LogError):  # another node took the partition
-                    await region.node.replica.snapshot()
+                    await region.node.manager.snapshot_all()
             await self._converge()
 
     async def _converge(self) -> None:
@@ -232,13 +232,13 @@ class Federation:
     async def _check_restart(self, region: Region, node: Node) -> None:
         """A node that starts now comes to the same state."""
         log = _Observer(region.cluster, Random(0), _at_once)
-        restarted = Replica(region.name, self.ledger.partition_count, log)
-        await restarted.restore()
+        restarted = DrivenManager(region.name, self.ledger.partition_count, log)
+        await restarted.recover_all()
         await self._converge()  # a writer that was fenced long ago may have been noticed only now
-        alive, digest = node.replica.store.digest(), restarted.store.digest()
+        alive, digest = node.manager.view.store.digest(), restarted.view.store.digest()
         if digest != alive:
             raise Violation("a restart changes nothing", f"{region.name}: {digest}, not {alive}")
-        for state in restarted.store.partitions.values():
+        for state in restarted.view.store.partitions.values():
             audit_state(state, self.ledger)
 
 
@@ -264,7 +264,7 @@ def _draw_profile(dice: Random, bulk_count: int) -> Profile:
         silence_ms=1_000,
         credit_bytes=dice.choice((600, 3_000, 1 << 20)),
         unit_bytes_max=1 << 20,
-        flow=FlowSettings(dice.choice((0, 1, 3)), bandwidth_threshold=dice.choice((0, 1))),
+        flow=FlowSettings(dice.choice((0, 1, 3)), bandwidth_threshold=dice.choice((0, 0.6, 1))),
     )
     return Profile(
         partition_count=dice.choice((1, 2)),

@@ -58,6 +58,7 @@ class Flow:
         self._baselines = {content_hash(baseline): baseline} if dice.random() < 0.5 else {}
         self._encoder = FlowEncoder(self._settings, baseline)
         self._decoder = FlowDecoder(RAW_BYTES_MAX, self._settings, self._baselines.get)
+        self._has_keyed = seed % 2 == 1
         self._weights = [dice.choice((0, 0, 1, 3)) for _ in ACTS]
         # A flow leaves `delta` out after its second refusal: some have fewer.
         self._fault_share = dice.choice((0.04, 0.04, 0.3))
@@ -91,6 +92,8 @@ class Flow:
         is_noise = self.dice.random() < 0.1
         raw = self.dice.randbytes(2_000) if is_noise else self._changes.unit(20)
         self._shrink_memory(self._encoder)
+        if self._has_keyed:  # a budget that shrinks and grows
+            self._encoder.granted_bytes = self._decoder.grant() >> self.report.steps % 4 * 4
         unit = self._encoder.encode(raw, limited_share=self.dice.random())
         header = read_unit_header(unit)
         self.report.encodings[Encoding(header.codec)] += 1

@@ -9,8 +9,9 @@ from typing import Any, Final
 import structlog
 
 from streams import topics
-from streams.state import partition, snapshot
-from streams.state.io import restore
+from streams.state.crdt import partition
+from streams.state.partitions import partition as owned
+from streams.state.snapshots import format as snapshot
 from transport.amst import decoder, frame_size, reassembly
 
 # A few entities fill a bucket, a bucket several chunks, a unit several frames.
@@ -22,7 +23,7 @@ _SMALL: Final[tuple[tuple[ModuleType, str, Any], ...]] = (
     (frame_size, "PAYLOAD_BYTES_MAX", 300),
     (reassembly, "UNIT_FRAME_BYTES_MAX", 300),
     (decoder, "_DIRECT_BYTES", 150),
-    (restore, "_no_collection", contextlib.nullcontext),  # which costs more than all the rest
+    (owned, "_gc_paused", contextlib.nullcontext),  # which costs more than all the rest
 )
 
 

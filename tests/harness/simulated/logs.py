@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from random import Random
 
-from connectors.log import NewRecord, RecordRange
+from connectors.log import Appended, NewRecord, RecordRange
 from connectors.memory import MemoryCluster, MemoryLog, MemoryWriter
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from streams import topics
@@ -47,9 +47,9 @@ class SlowLog(MemoryLog):
         self.are_letters_held = False
         self.on_half_written = None
 
-    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> list[int]:
+    async def append(self, topic: str, partition: int, records: Sequence[NewRecord]) -> Appended:
         """See `Log`."""
-        offsets: list[int] = []
+        offsets = Appended()
         for record in records:
             self._cluster.check_size(topic, record)
         try:
@@ -59,6 +59,7 @@ class SlowLog(MemoryLog):
                     await self.pause()
                 is_lost = self._fails(topic, len(offsets))
                 offsets.append(self._cluster.append(topic, partition, record))
+                offsets.time_ms = self._cluster.last_time_ms
                 if is_lost:
                     self.unanswered += len(offsets)
                     raise OutcomeUnknownError("the simulation lost the answer")

@@ -13,10 +13,9 @@ from schemas.partitioning import partition_of
 from schemas.registry import decode_event
 from streams import topics
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.io.merged_topic import MergedTopic
-from streams.state.io.ownership import PartitionOwnership
-from streams.state.io.replica import Replica
+from streams.state.merged.topic import MergedTopic
 from tests.harness.events import event, patch
+from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.logs import SlowLog
 from tests.harness.virtual_time import OWNER
 from tests.harness.waiting import pause_s
@@ -45,6 +44,16 @@ class MergedLog(SlowLog):
             raise OutcomeUnknownError("the simulation aborts")
         return offsets
 
+    async def restore_commit(self, tp, end, id_prefix):
+        """The open transaction is that of the partition's publisher."""
+        await self.pause()
+        is_last = end == self._cluster.offsets(tp[0])[tp[1]][1]
+        if not is_last or not f"dwcp-{REGION}-merged-{tp[1]}".startswith(id_prefix):
+            return False
+        self._cluster.open_transactions.pop(tp, None)
+        self._cluster.append(*tp, NewRecord(None, None), is_aborted=True)
+        return True
+
     async def end_offsets(self, topic, partitions=None):
         ends = await super().end_offsets(topic, partitions)
         await self.pause()
@@ -56,7 +65,7 @@ class MergedLog(SlowLog):
 
 
 class Node:
-    """The product's replica, ownership and publishers; `_fold_all` stands in for Faust.
+    """The product's partition manager and publishers; `_fold_all` stands in for Faust.
 
     Attributes:
         is_awake: Cleared, its requests to Kafka hang.
@@ -69,12 +78,10 @@ class Node:
         self.is_awake.set()
         self.is_folding.set()
         self.log = MergedLog(region.cluster, region.dice, self._pause)
-        self.replica = Replica(REGION, len(PARTITIONS), self.log)
-        self.replica.merges = merges
-        self.merged = MergedTopic(self.replica, self.log, region.failures.append)
-        self.ownership = PartitionOwnership(
-            self.replica, lambda: self.merged.hold(self.ownership.holds), region.failures.append
+        self.manager = DrivenManager(
+            REGION, len(PARTITIONS), self.log, self._on_moved, region.failures.append, merges=merges
         )
+        self.merged = MergedTopic(self.manager, region.failures.append)
         self._assignment = assignment
         owner = OWNER.set(self)
         self._task = asyncio.ensure_future(self._run())
@@ -90,8 +97,11 @@ class Node:
 
     def documents(self):
         """Return what HTTP would."""
-        visible = (entity for entity in self.replica.store.entities() if entity.is_visible)
-        return {e.entity_id: (e.entity_type, self.replica.document(e)) for e in visible}
+        visible = (entity for entity in self.manager.view.store.entities() if entity.is_visible)
+        return {e.entity_id: (e.entity_type, self.manager.view.document(e)) for e in visible}
+
+    def _on_moved(self):
+        self.merged.follow_partitions()
 
     async def _pause(self):
         await pause_s(self.region.dice.expovariate(1 / self.region.lag_s))
@@ -101,7 +111,7 @@ class Node:
         if self._assignment is not None:
             await self.merged.start(topics.merged_spec(SETTINGS))
             self.merged.assign(self._assignment)
-        self.ownership.assign(PARTITIONS, self._confirm)
+        self.manager.assign(PARTITIONS, self._confirm)
         await asyncio.gather(*map(self._fold_all, PARTITIONS))
 
     async def _confirm(self):
@@ -114,7 +124,7 @@ class Node:
             async for (part,) in tail:
                 for record in part.records:
                     await self.is_folding.wait()
-                    await self.replica.fold_state(partition, record)
+                    await self.manager.apply(topics.STATE, partition, [record])
 
 
 class Region:
@@ -165,9 +175,8 @@ class Region:
                 if is_committed
                 else self.cluster.read_uncommitted((topics.MERGED, partition))
             )
-            for record in records:
-                table[record.key.decode()] = record.value and _opened(record)[1]
-        return {entity: value for entity, value in table.items() if value}
+            table |= {record.key.decode(): record for record in records}
+        return {entity: _opened(last)[1] for entity, last in table.items() if last.value}
 
     def check(self):
         """Assert that both kinds of consumer have what HTTP has, and that no version fell."""

@@ -11,7 +11,7 @@ from streams.web.state.resuming import ResumableWatches
 async def lines_of(region, start, prefix=""):
     node = region.node
     watches = ResumableWatches(
-        MemoryLog(region.cluster), node.replica, Forwarder(Neighbours()), node.merged.to_json
+        MemoryLog(region.cluster), node.manager.view, Forwarder(Neighbours()), node.merged.to_json
     )
     watch = await watches.open(start, prefix)
     async with contextlib.aclosing(watch.chunks()) as chunks:

@@ -25,7 +25,7 @@ from unittest.mock import patch
 
 from structlog.testing import capture_logs
 
-from connectors.kafka.claims import Claim
+from connectors.kafka.producer.claims import Claim
 from connectors.log import LogRecord, NewRecord, TopicPartition, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.errors import DwcpError, InvalidChangeError, LogError, SchemaRegistryError

@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from dwcp.cli import mirror_verify
+from dwcp.cli.mirror import verify as mirror_verify
 from dwcp.client.http import NodeAccess
 from tests.harness.waiting import pause_s
 

@@ -20,7 +20,6 @@ from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog, MemoryWriter
 from dwcp.config.mirror import MirrorConfig
 from streams import topics
-from streams.audit import read_acts
 from streams.mirror.groups.homes import Home
 from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.mirror import Mirror
@@ -29,8 +28,9 @@ from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.commands import plan_resume
 from streams.mirror.rules.rule import Rule
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
+from streams.security.audit import read_acts
 from streams.settings_topic import load_settings
-from streams.web.mirror import add_routes
+from streams.web.mirror.routes import add_routes
 from streams.web.server.forwarding import FORWARDED
 from tests.harness.simulated.mirror import SLOTS, session
 from tests.harness.waiting import pause_s

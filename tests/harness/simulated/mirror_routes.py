@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 from connectors.log import NewRecord, TopicSpec
 from streams import topics
-from streams.residency import Residency
+from streams.security.residency import Residency
 from tests.harness.simulated.topology import Federation
 
 LINE = ["ab", "bc", "cd"]

@@ -7,7 +7,7 @@ from typing import Final
 
 from streams import topics
 from streams.links.io.outbound_settings import OutboundSettings
-from streams.state.io.replica import writer_name
+from streams.state.partitions.manager import writer_name
 from tests.harness.simulated.logs import ShippedLog
 from tests.harness.simulated.region import Node, Region, World
 from tests.harness.simulated.watching import leave_alone

@@ -65,7 +65,7 @@ class _LastLine:
 
 async def drill(regions, *, back=False, **fields):
     node, source = (regions.source, "west") if back else (regions.target, "east")
-    with patch("streams.web.drill.begin_lines", AsyncMock(return_value=_LastLine())):
+    with patch("streams.web.mirror.drill.begin_lines", AsyncMock(return_value=_LastLine())):
         return (await regions.ask(node, "/mirror/drill", {"from": source} | fields))["report"]
 
 

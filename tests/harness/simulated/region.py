@@ -1,12 +1,12 @@
 """A region: its Kafka, which lives on, and its node, which may die and come back.
 
-The node is the product's own: its links, its ownership of partitions, its replica. Only Faust is
+The node is the product's own: its links and its partition manager. Only Faust is
 stood in for, by `Node._fold_all`.
 """
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
@@ -17,22 +17,21 @@ from schemas.errors import LogError, LogUnavailableError
 from schemas.registry import Record, decode_event
 from streams import topics
 from streams.federation.peers import EVICTED, Peer, Peers
-from streams.gossip.io.exchange import Exchange, ExchangeSettings
-from streams.gossip.io.receiver import StateReceiver
-from streams.gossip.io.sender import StateSender
 from streams.links.io.dialler import run_sender
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
 from streams.move.io.channel import ImageReceiver, ImageSender
-from streams.node import Gossip
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.state.io.ownership import PartitionOwnership
-from streams.state.io.replica import Replica
-from streams.state.snapshot import MANIFEST_KEY
+from streams.state.gossip.exchange import Exchange, ExchangeSettings
+from streams.state.gossip.receiving.receiver import StateReceiver
+from streams.state.gossip.sending.sender import StateSender
+from streams.state.repair.digests import Gossip
+from streams.state.snapshots.format import MANIFEST_KEY
 from streams.topics import TopicSettings, topic_specs
 from tests.harness.network import PORT, NetworkLoop
+from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.bulk import BulkLoad
 from tests.harness.simulated.checker import Checker
 from tests.harness.simulated.logs import Action, ShippedLog, SlowLog
@@ -40,8 +39,6 @@ from tests.harness.virtual_time import OWNER, WALL_S
 from transport.aio.stream_pool import StreamSettings
 from transport.amst.limits import SchedulerLimits
 from transport.session.events import Identity, LinkSettings
-
-FOLDED = (topics.STATE, topics.REPLICA)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +102,7 @@ class Region:
         for spec in topic_specs(settings):
             self.cluster.create(spec)
         self.committed = {
-            (topic, p): 0 for topic in FOLDED for p in range(world.profile.partition_count)
+            (topic, p): 0 for topic in topics.APPLIED for p in range(world.profile.partition_count)
         }
         self.node: Node | None = None
 
@@ -154,9 +151,10 @@ class Node:
         self._snapshot_due = asyncio.Event()
         self.log = SlowLog(region.cluster, region.dice, self.pause)
         self.log.on_appended = self._on_appended
-        self.replica = Replica(region.name, world.profile.partition_count, self.log)
-        self.gossip = Gossip(self.replica.store)
-        self.ownership = PartitionOwnership(self.replica, self._on_moved, world.checker.on_crash)
+        count, fail = world.profile.partition_count, world.checker.on_crash
+        self.manager = DrivenManager(region.name, count, self.log, self._on_moved, fail)
+        self.gossip = Gossip(self.manager.view.store)
+        self.manager.add_transfer_listener(partial(world.checker.on_state_taken, region))
         self._moves = RebalanceSignal()
         peers = [peer for peer in world.regions if peer not in world.gone | {region.name}]
         deliver = partial(world.checker.on_bulk, region.name)
@@ -167,7 +165,7 @@ class Node:
         self.exchange = Exchange(
             ExchangeSettings(world.profile.flush_ms),
             known,
-            self.replica,
+            self.manager,
             self.log,
             self.gossip.digest,
             self._hear,
@@ -178,7 +176,6 @@ class Node:
         )
         self.exchange.reconnect = self.listener.end_all
         self.shipped_logs: dict[str, ShippedLog] = {}
-        self._watch_state_taken()
         self.senders = {peer: self._sender(peer) for peer in peers}
         owner = OWNER.set(self)  # of all tasks that come of these
         self._begin(self._run())
@@ -209,7 +206,7 @@ class Node:
     @property
     def is_up(self) -> bool:
         """Whether it holds all partitions."""
-        return len(self.replica.held) == self.world.profile.partition_count
+        return len(self.manager.active) == self.world.profile.partition_count
 
     @property
     def is_idle(self) -> bool:
@@ -220,8 +217,8 @@ class Node:
     def has_unread(self) -> bool:
         """Whether something stands in the replica topic that is not folded yet."""
         ends = [end for _, end in self.region.cluster.offsets(topics.REPLICA)]
-        holdings = self.replica._holdings
-        return any(one.positions[topics.REPLICA] < ends[p] for p, one in holdings.items())
+        owned = self.manager._owned
+        return any(one.positions[topics.REPLICA] < ends[p] for p, one in owned.items())
 
     def begin_snapshot(self) -> None:
         """Take a snapshot, unless one is being taken."""
@@ -234,9 +231,9 @@ class Node:
             f"{self.region.name}-1",
             "hash",
             self.world.profile.partition_count,
-            partitions=tuple(sorted(self.ownership.holds)),
+            partitions=tuple(sorted(self.manager.announced)),
             left=frozenset(self.world.gone),
-            log_id=self.replica.log_id,
+            log_id=self.manager.log_id,
         )
 
     def _sender(self, peer: str) -> OutboundSettings:
@@ -273,20 +270,18 @@ class Node:
         """Do what `RegionNode` and Faust do."""
         await self.listener.start(f"{self.region.name}:{PORT}")
         partitions = range(self.world.profile.partition_count)
-        self.ownership.assign(partitions)
+        self.manager.assign(partitions)
         async with asyncio.TaskGroup() as tasks:
             for partition in partitions:
-                tasks.create_task(self._fold_all(topics.STATE, partition, self.replica.fold_state))
-                tasks.create_task(
-                    self._fold_all(topics.REPLICA, partition, self.replica.fold_replica)
-                )
+                for topic in topics.APPLIED:
+                    tasks.create_task(self._fold_all(topic, partition))
             while True:
                 await self._snapshot_due.wait()
                 with contextlib.suppress(LogError):  # as `take_snapshots`: the next one tries again
-                    await self.replica.snapshot()
+                    await self.manager.snapshot_all()
                 self._snapshot_due.clear()
 
-    async def _fold_all(self, topic: str, partition: int, fold: Callable[..., Any]) -> None:
+    async def _fold_all(self, topic: str, partition: int) -> None:
         """Hand over a partition's records in order, and again from the last commit when told so."""
         place = (topic, partition)
         while True:
@@ -297,7 +292,7 @@ class Node:
                     for record in records:
                         self._folding += 1
                         await self.pause()
-                        await fold(partition, record)
+                        await self.manager.apply(topic, partition, [record])
                         self._folding -= 1
                         if self.dice.random() < 0.2:
                             self.region.committed[place] = record.offset + 1
@@ -319,12 +314,3 @@ class Node:
     def _on_appended(self, topic: str, partition: int) -> None:
         if topic == topics.REPLICA:
             self.world.checker.on_replica_appended(self.region, partition)
-
-    def _watch_state_taken(self) -> None:
-        tell = self.replica.on_reached
-
-        def reached(partition: int) -> None:
-            self.world.checker.on_state_taken(self.region, partition)
-            tell(partition)
-
-        self.replica.on_reached = reached

@@ -1,6 +1,6 @@
 """Regions on any graph of links, in virtual time.
 
-Nodes run the product's dialler, listener, channels, exchange and replica with default timers.
+Nodes run the product's dialler, listener, channels, exchange and manager with default timers.
 Sockets and Kafka are simulated, and `Node._apply` stands in for Faust.
 
     python -m tests.harness.simulated.topology --schedules 28 --seed 0
@@ -28,12 +28,6 @@ from dwcp.node.links import mirror_through_tunnels
 from schemas.partitioning import partition_of
 from streams import topics
 from streams.federation.peers import Peers
-from streams.gossip.io.exchange import Exchange, ExchangeSettings
-from streams.gossip.io.kafka_fallback import FallbackSettings, KafkaFallback
-from streams.gossip.io.receiver import StateReceiver
-from streams.gossip.io.remote import RemoteState
-from streams.gossip.io.sender import StateSender
-from streams.gossip.io.status import origins_json
 from streams.links.io.dialler import run_sender
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
@@ -42,13 +36,19 @@ from streams.links.status import SenderStatus
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
 from streams.mirror.settings import MirrorSettings
-from streams.node import Gossip
-from streams.replication import read_origin
-from streams.state.io.replica import Replica
-from streams.verify.io.channel import VerifyClient, VerifyServer
-from streams.verify.io.verifier import Verifier
+from streams.state.gossip.exchange import Exchange, ExchangeSettings
+from streams.state.gossip.receiving.kafka_fallback import KafkaFallback
+from streams.state.gossip.receiving.receiver import StateReceiver
+from streams.state.gossip.remote import RemoteState
+from streams.state.gossip.sending.sender import StateSender
+from streams.state.gossip.status import origins_json
+from streams.state.records.replication import read_origin
+from streams.state.repair.channel import VerifyClient, VerifyServer
+from streams.state.repair.digests import Gossip
+from streams.state.repair.verifier import Verifier
 from tests.harness.events import event, put
 from tests.harness.network import PORT, Network, NetworkLoop, virtual_sockets
+from tests.harness.partitions import DrivenManager
 from tests.harness.virtual_time import OWNER, virtual_process
 from transport.aio.stream_pool import StreamSettings
 from transport.session.events import Identity, LinkSettings
@@ -89,7 +89,7 @@ class Region:
         self.settings = replace(self.settings, **settings)
 
     def entities(self):
-        stores = [node.replica.store for node in self.nodes]
+        stores = [node.manager.view.store for node in self.nodes]
         return {e.entity_id for store in stores for e in store.entities() if e.is_visible}
 
     def records(self, topic):
@@ -109,26 +109,27 @@ class Node:
         self.federation, self.region, self.host = federation, region, host
         self.partitions = partitions
         self.log = MemoryLog(region.cluster)
-        self.replica = Replica(region.name, federation.partition_count, self.log)
-        self.digests = Gossip(self.replica.store)
+        self.manager = DrivenManager(region.name, federation.partition_count, self.log)
+        self.losses = []
+        self.manager.loss_listeners.append(lambda _, error: self.losses.append(str(error)))
+        self.digests = Gossip(self.manager.view.store)
         self.exchange = Exchange(
             region.settings,
             region.peers,
-            self.replica,
+            self.manager,
             self.log,
             self.digests.digest,
             self.digests.hear,
         )
-        self.verifier = Verifier(self.replica, 300, is_shared=region.settings.is_replicated)
+        self.verifier = Verifier(self.manager.view, 300, is_shared=region.settings.is_replicated)
         self.remote = RemoteState(self.exchange, self.verifier)
         channels = [partial(StateReceiver, self.exchange), partial(VerifyClient, self.verifier)]
         self.mirror = None if region.rules is None else self._mirror()
         channels += [partial(MirrorReceiver, self.mirror)] if self.mirror else []
         self.listener = LinkListener(InboundSettings(self._identity, LinkSettings(), channels))
         self.exchange.reconnect = self.listener.end_all
-        shared = FallbackSettings(3, self.exchange, self.replica)
         self.fallbacks = [
-            KafkaFallback(shared, peer, MemoryLog(federation[peer].cluster))
+            KafkaFallback(self.exchange, 3, peer, MemoryLog(federation[peer].cluster))
             for peer in region.reads_kafka_of
         ]
         self.senders = [
@@ -164,7 +165,7 @@ class Node:
             self.federation.partition_count,
             partitions=self.partitions,
             left=self.region.peers.left,
-            log_id=self.replica.log_id,
+            log_id=self.manager.log_id,
         )
         return replace(identity, capabilities=frozenset()) if self.region.is_legacy else identity
 
@@ -182,25 +183,24 @@ class Node:
     async def _run(self):
         await claim_region(self.log, self.region.name)
         await self.exchange.load()
-        await self.replica.restore(self.partitions)
+        await self.manager.recover_all(self.partitions)
         await self.listener.start(f"{self.host}:{PORT}")
-        self.spawn(self._apply(topics.STATE, self.replica.fold_state))
-        self.spawn(self._apply(topics.REPLICA, self.replica.fold_replica))
+        self.spawn(self._apply(topics.STATE))
+        self.spawn(self._apply(topics.REPLICA))
         for part in (self.exchange, *self.fallbacks):
             self.spawn(part.run())
         for sender in self.senders:
             self.spawn(run_sender(sender))
         while True:
-            await self.replica.mark_time()
+            await self.manager.maintenance.mark_time()
             await asyncio.sleep(1)
 
-    async def _apply(self, topic, fold):
-        positions = {p: self.replica._holdings[p].positions[topic] for p in self.partitions}
+    async def _apply(self, topic):
+        positions = {p: self.manager.get(p).positions[topic] for p in self.partitions}
         async with contextlib.aclosing(self.log.tail(topic, positions)) as tail:
             async for ranges in tail:
                 for part in ranges:
-                    for record in part.records:
-                        await fold(part.partition, record)
+                    await self.manager.apply(topic, part.partition, part.records)
 
 
 class Federation:
@@ -368,7 +368,7 @@ async def random_schedule(seed, region_count):
     await federation.write_everywhere(2)
     seconds = await federation.converge(within_s=20)
     for region in federation.regions.values():
-        assert all(node.replica.regions == set(names) for node in region.nodes)
+        assert all(node.manager.view.regions == set(names) for node in region.nodes)
     return seconds
 
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import structlog
 
 from schemas.errors import PeerRefusedError, ProtocolError, UnknownSessionError
-from streams.gossip.io.replica_writer import ReplicaWriter
+from streams.state.gossip.receiving.replica_writer import ReplicaWriter
 from tests.harness.simulated.bulk import content_of
 from tests.harness.simulated.violation import Violation
 from transport.amst.piece import Piece

@@ -16,7 +16,7 @@ from pydantic import BaseModel
 
 PACKAGES = ("dwcp", "dwcp_client", "streams", "connectors", "transport", "schemas", "benchmarks")
 _IMPORT = re.compile(r"from [\w.]+ import (?:\([^)]*\)|\w+(?:, \w+)*)")
-_ROUTE = re.compile(r'router\.add_(get|post|put|delete)\(\s*"([^"]+)"')
+_ROUTE = re.compile(r'router\.add_(get|post|put|delete)\(\s*r?"([^"]+)"')
 
 
 def command_names(group, path="dwcp"):

@@ -21,6 +21,7 @@ GETS = (
     *("/federation", "/federation/metrics", "/federation/sync/vm-east", "/forecasts"),
     *("/kv/jobs/next", "/consensus"),
     *("/mirror/rules", "/mirror/readiness"),
+    *("/logs", "/logs/raft", "/logs/raft/regions"),
 )
 POSTS = {
     "/state": {"entity": "vm-posted", "type": "vm", "document": {"power": "on"}},
@@ -30,6 +31,7 @@ POSTS = {
     "/mirror": {"from": "east", "topic": "orders"},
     "/kv/jobs/next": {"value": "a"},
     "/sessions/jobs": {},
+    "/logs/raft": {"entries": [{"term": 1, "index": 1, "data": "YQ=="}], "regions": []},
 }
 COMMANDS = (
     *("status --url URL", "link status --url URL", "hde baseline --url URL"),
@@ -41,6 +43,9 @@ COMMANDS = (
     *("mirror readiness --url URL", "mirror failover billing --to west --dry-run --url URL"),
     *("federation list --url URL", "deadletter list --config CONFIG"),
     *("config check CONFIG", "certs show", "kafka acls --user dwcp --region west"),
+    "mirror drill --from east --to west --url URL",
+    "mirror cutover payments --from east --to west --dry-run --url URL --source-url SOURCE",
+    "mirror doctor PROPERTIES",
 )
 # Their keys are data, or depend on what happened to occur.
 _OPAQUE = ("document", "decisions", "choices", "zstd_levels", "refused_connections")
@@ -57,12 +62,14 @@ async def write_state(east, west):
 
 
 async def mirror_orders(east, west):
-    """Mirror a topic and sync a consumer group from east to west."""
+    """Mirror two topics and sync a consumer group from east to west."""
     kafka = StockKafka(east.broker.bootstrap)
     kafka.create("orders")
+    kafka.create("payments")
     kafka.write("orders", [b"order"])
     kafka.commit("billing", "orders", 1)
     await request(west, "/mirror", POSTS["/mirror"])
+    await request(west, "/mirror", {"from": "east", "topic": "payments", "same_name": True})
     for region in (east, west):
         await request(region, "/mirror/groups", {"group": "billing", "home": "east"})
     await shown(west.url, "/mirror", lambda mirror: any(row["records"] for row in mirror["topics"]))
@@ -105,6 +112,12 @@ async def http_surface(region):
 
 async def command_surface(release, east, west, commands=COMMANDS):
     values = {"URL": west.url, "SOURCE": east.url, "CONFIG": west.nodes[0].config_path}
+    values["PROPERTIES"] = west.folder / "mm2.properties"
+    values["PROPERTIES"].write_text(
+        "clusters = east, west\neast->west.enabled = true\n"
+        "topics = orders\nreplication.factor = 1\n"
+        + "".join(f"{r.name}.bootstrap.servers = {r.broker.bootstrap}\n" for r in (east, west))
+    )
     entries = set()
     for command in commands:
         result = await asyncio.to_thread(

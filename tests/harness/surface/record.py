@@ -26,8 +26,10 @@ async def record(commit, folder):
         if commit != FIRST:
             await observed.mirror_orders(east, west)
         await pause_s(10)  # links take samples, and the group is synced
-        earlier = await observed.http_surface(west)
+        await observed.http_surface(west)  # its posts give the commands something to show
         entries |= await observed.command_surface(release, east, west)
+        earlier = await observed.http_surface(west)
+        await pause_s(10)
         entries |= earlier & await observed.http_surface(west)
     save_surface(commit, entries)
 

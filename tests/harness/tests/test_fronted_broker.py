@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from aiokafka.conn import AIOKafkaConnection
 
-from connectors.kafka.fetch import Fetch
 from connectors.kafka.log import KafkaLog
+from connectors.kafka.protocol.fetch import Fetch
 from connectors.log import NewRecord
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from tests.harness.clusters import impatient, new_topic

@@ -21,6 +21,9 @@ def test_socket():
 def test_process():
     subprocess.run(["true"])
 
+def test_hypothesis_finds_the_repository():
+    subprocess.run(["git", "rev-parse", "--show-toplevel"])
+
 def test_file_in_a_cycle():
     cycle = [open(__file__)]
     cycle.append(cycle)

@@ -5,15 +5,29 @@ whether it paused, and its dead letters.
 """
 
 import asyncio
+import importlib
 import pickle
 import sys
+from pathlib import Path
 
 import structlog
 
+import streams
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
-from streams.state.io.replica import Replica
+
+
+async def recover(region, log):
+    """Return the store and the pauses of a node that has recovered partition 0."""
+    if (Path(streams.__file__).parent / "state" / "partitions").is_dir():
+        module = importlib.import_module("streams.state.partitions.manager")
+        manager = module.PartitionManager(module.StateSettings(region, 1), log, None, None)
+        await manager.recover(0)
+        return manager.view.store, manager.pauses
+    replica = importlib.import_module("streams.state.io.replica").Replica(region, 1, log)
+    await replica.restore()
+    return replica.store, replica.pauses
 
 
 async def fold(region, topic, records):
@@ -26,14 +40,13 @@ async def fold(region, topic, records):
         while cluster.offsets(topic)[0][1] < offset:
             cluster.append(topic, 0, NewRecord(None, None), is_aborted=True)
         cluster.append(topic, 0, NewRecord(key, value, headers, time_ms))
-    replica = Replica(region, 1, MemoryLog(cluster))
-    await replica.restore()
-    entity = replica.store.get("e")
+    store, pauses = await recover(region, MemoryLog(cluster))
+    entity = store.get("e")
     letters = cluster.read(topics.DEADLETTER, 0, *cluster.offsets(topics.DEADLETTER)[0]).records
     return {
         "document": entity and entity.materialise(),
-        "fingerprint": replica.store.partitions[0].fingerprint,
-        "is_paused": bool(replica.pauses),
+        "fingerprint": store.partitions[0].fingerprint,
+        "is_paused": bool(pauses),
         "letters": [(letter.key, letter.value) for letter in letters],
     }
 

@@ -13,11 +13,16 @@ import sys
 import structlog
 
 from connectors.kafka.log import KafkaLog
-from connectors.kafka.transactions import Transactions
 from connectors.log import NewRecord
-from connectors.record_batch import ZSTD, build_batch
 from schemas.errors import LogError
 from streams.ownership import assignment
+
+try:
+    from connectors.batches.record_batch import ZSTD, build_batch
+    from connectors.kafka.producer.transactions import Transactions
+except ImportError:  # up to 0.3.0
+    from connectors.kafka.transactions import Transactions
+    from connectors.record_batch import ZSTD, build_batch
 
 try:
     from streams.mirror.io.slots import Position, Slot

@@ -9,7 +9,7 @@ from connectors.regions import claim_region
 from schemas.clocks import pack_stamp
 from schemas.registry import encode_event
 from streams import topics
-from streams.replication import Origin, origin_headers
+from streams.state.records.replication import Origin, origin_headers
 from streams.web.server.access import Access, AccessSettings
 from streams.web.server.forwarding import Neighbours
 from tests.harness.console import status
@@ -75,7 +75,7 @@ async def test_a_dead_letter_is_shown_and_replayed_once_its_reason_is_gone(node:
     }
     batch = {"producer": "http", "changes": [ahead | {"hybrid_timestamp": None}, ahead]}
     await node.log.append(topics.STATE, 0, [NewRecord(b"late", encode_event("StateBatch", batch))])
-    await until(lambda: bool(node.replica.letters.written), 5, "the dead letter")
+    await until(lambda: bool(node.manager.letters.written), 5, "the dead letter")
 
     (letter,) = (await node.read("/deadletters"))["letters"]
     path = f"/deadletters/{letter['number']}"
@@ -89,14 +89,14 @@ async def test_a_dead_letter_is_shown_and_replayed_once_its_reason_is_gone(node:
     assert end == 1, "a dry run writes nothing"
 
     assert await node.post(f"{path}/replay") == (200, {"changes": 1})
-    await until(lambda: node.replica.store.get("late") is not None, 5, "the change")
+    await until(lambda: node.manager.view.store.get("late") is not None, 5, "the change")
     assert (await node.read("/deadletters"))["letters"] == []
 
 
 async def test_what_another_region_wrote_is_not_replayed_here(node: WebNode) -> None:
     headers = origin_headers(Origin("west", 0, 0))
     await node.log.append(topics.REPLICA, 0, [NewRecord(None, b"poison", headers)])
-    await until(lambda: bool(node.replica.letters.written), 5, "the dead letter")
+    await until(lambda: bool(node.manager.letters.written), 5, "the dead letter")
 
     code, answer = await node.post("/deadletters/0/replay")
 

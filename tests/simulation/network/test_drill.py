@@ -5,12 +5,12 @@ import copy
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
-from dwcp.cli import mirror_drill
-from dwcp.cli.drill_report import html_report, show_report
+from dwcp.cli.mirror import drill as mirror_drill
+from dwcp.cli.mirror.drill_report import html_report, show_report
 from dwcp.client.http import NodeAccess, get_json, post_json
 from schemas.errors import NodeError
 from streams.mirror.cutover import rehearsal
-from streams.web.mirror_metrics import drill_metrics
+from streams.web.mirror.metrics import drill_metrics
 from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
 from tests.harness.console_nodes import Regions
 from tests.harness.memory_region import in_background

@@ -7,7 +7,6 @@ from connectors.regions import claim_region
 from dwcp.config.region import parse_config
 from dwcp.node.fallbacks import Fallbacks
 from streams.federation.peers import Peer
-from streams.gossip.io.kafka_fallback import FallbackSettings
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import copy_from_kafka
 from streams.mirror.rules.rule import Rule
@@ -78,8 +77,7 @@ async def test_a_region_that_joins_later_is_reported_too() -> None:
     iad = Region("iad")
     async with iad.listening():
         iad.peers.known["ams"] = Peer()
-        settings = FallbackSettings(1, iad.exchange, iad.replica)
-        fallbacks = Fallbacks(parse_config({"region": "iad"}), settings, mirror_of(iad))
+        fallbacks = Fallbacks(parse_config({"region": "iad"}), iad.exchange, mirror_of(iad))
         iad.peers.known["fra"] = Peer()
 
         found = fallbacks.to_json()

@@ -17,7 +17,8 @@ from schemas.registry import decode_event
 from streams import topics
 from streams.links.io import listener as listener_module
 from streams.links.io.listener import LinkListener
-from streams.replication import encode_batch
+from streams.state.records.replication import encode_batch
+from streams.web.console.links import OutgoingLink
 from tests.harness.faults.attacks import silent
 from tests.harness.faults.proxy import proxy_to
 from tests.harness.faults.relays import serving
@@ -41,8 +42,10 @@ from transport.aio.wire import FINISH_S
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
 from transport.frame import HEADER, LAYOUT_VERSION, MAGIC, Frame, FrameType, encode_frame
-from transport.messages import message_frame
-from transport.session.control import STATE_FLOW
+from transport.hde.flow import FlowSettings
+from transport.hde.node_memory import NodeMemory, Share
+from transport.messages import KEYED_DELTAS, message_frame, supported_capabilities
+from transport.session.control import BASELINE_FLOW, STATE_FLOW
 from transport.session.events import LinkSettings
 from transport.session.outbound import OutboundSession
 
@@ -428,6 +431,39 @@ async def test_ranges_that_overlap_are_taken_once_and_holes_not_at_all(
         await arrived(iad, ams)
 
 
+async def test_a_small_unit_that_nothing_answers_is_reported_before_the_next_heartbeat(
+    ams: Region, iad: Region
+) -> None:
+    ams.settings = iad.settings = LinkSettings()
+    async with iad.listening() as receiver, shipping(ams, "iad", iad.address) as link:
+        await link.up()
+        streams = link.session.keeper.streams
+        await until(lambda: streams.streams, WAIT_S, "a data stream")
+        await asyncio.sleep(1.2)  # the handshake's messages and one heartbeat have passed
+
+        streams.submit(BASELINE_FLOW, Traffic.BULK, b"small")
+
+        await until(lambda: streams.is_flow_done(BASELINE_FLOW), 0.6, "the report")
+        assert (streams.sent_bytes, receiver.refused) == (12 + len(b"small"), {})
+
+
+async def test_a_sender_that_stops_does_not_wait_for_a_report_that_could_wait(
+    ams: Region, iad: Region
+) -> None:
+    ams.settings = iad.settings = LinkSettings()
+    async with iad.listening() as receiver, shipping(ams, "iad", iad.address) as link:
+        await link.up()
+        session = link.session
+        await asyncio.sleep(1.2)
+        session.submit(BASELINE_FLOW, Traffic.BULK, b"small")
+
+        session.stop("the test is over")
+
+        await until(session.ended.is_set, 0.2, "the end")
+        assert session.keeper.streams.is_flow_done(BASELINE_FLOW)
+        assert receiver.refused == {}
+
+
 async def test_a_unit_damaged_before_its_checksum_is_fetched_again(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
@@ -719,3 +755,37 @@ async def test_a_log_that_retention_cut_is_named(
             "RetentionOverrun: dwcp.state/1: it starts at offset 5"
         )
     assert receiver.refused == {}
+
+
+@pytest.mark.parametrize(
+    ("lacking", "name", "reason"),
+    [(set(), "keyed", "not been a limit"), ({KEYED_DELTAS}, "window", "too old for keyed")],
+)
+async def test_status_and_console_name_the_encoding(ams, iad, lacking, name, reason):
+    ams.identity = replace(ams.identity, capabilities=supported_capabilities())
+    iad.identity = replace(iad.identity, capabilities=supported_capabilities() - lacking)
+    await ams.produce(5)
+    async with iad.listening(), shipping(ams, "iad", iad.address) as link:
+        await arrived(iad, ams)
+        status, shown = link.status.to_json(), OutgoingLink("ams", "iad", 0)
+    shown.observe(0, 1.0, [status], {}, (0, 0.0))
+
+    assert status["mode"]["name"] == shown.to_json()["encoding"] == name
+    assert reason in status["mode"]["reason"]
+
+
+async def test_a_receiver_with_little_memory_refuses_nothing_and_gets_it_back(ams, iad):
+    memory = NodeMemory(4_096)
+    for end in (ams, iad):
+        end.identity = replace(end.identity, capabilities=supported_capabilities())
+    settings = replace(SETTINGS, flow=FlowSettings(memory=memory))
+    async with iad.listening(settings), shipping(ams, "iad", iad.address) as link:
+        for _ in range(5):
+            await ams.produce(40)
+            await arrived(iad, ams)
+        other = Share(memory)
+        other.used_bytes = 4_096
+        assert memory.is_full
+
+    assert (link.status.rewinds, link.status.encoding) == (0, "keyed")
+    assert not memory.is_full

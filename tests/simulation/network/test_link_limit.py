@@ -73,9 +73,9 @@ async def test_urgent_frames_do_not_escape_the_limit_by_the_control_connection()
     for _ in range(100):
         streams.submit(flow, Traffic.CONTROL, bytes(1_000))
 
-    urgent = streams.urgent_to_send()
+    urgent_bytes = streams.take_urgent(lambda frame: len(frame.payload))
 
-    assert 0 < len(urgent) < RATE * (2 + time.monotonic() - began_s)
+    assert 0 < urgent_bytes < RATE * (2 + time.monotonic() - began_s)
     await streams.close()
 
 
@@ -103,7 +103,7 @@ def test_a_limit_caps_capacity_and_so_raises_utilisation():
 
 async def test_counters_and_limit_outlast_leaving_and_joining():
     ams = Region("ams")
-    await ams.replica.restore()
+    await ams.manager.recover_all()
     peers = Peers("ams", {"iad": ["iad.invalid:1"]})
 
     def make(peer, address, links):

@@ -6,7 +6,7 @@ import pytest
 
 from connectors.regions import claim_region
 from streams import topics
-from streams.state.io.offset_reset import accept
+from streams.state.admin.offset_reset import accept
 from tests.harness.events import put
 from tests.harness.links import PARTITION_COUNT, Region, fallback_refusal, has_all, shipping
 from tests.harness.waiting import until
@@ -20,7 +20,7 @@ REMEDY = "dwcp federation evict ams"
 async def iad() -> Region:
     """A region that took the old log of ams, and whose node has started again since."""
     old, region = Region("ams"), Region("iad")
-    await old.replica.restore()
+    await old.manager.recover_all()
     await old.write(*(put(f"old-{n}") for n in range(OLD)))
     async with region.listening(), shipping(old, "iad", region.address):
         await until(has_all(region, old), WAIT_S, "the old log")
@@ -32,8 +32,8 @@ async def ams() -> Region:
     """The region with its new Kafka."""
     region = Region("ams")
     region.cluster.recreate(topics.STATE)  # all clusters in memory begin with the same ids
-    await region.replica.restore()
-    region.identity = replace(region.identity, log_id=region.replica.log_id)
+    await region.manager.recover_all()
+    region.identity = replace(region.identity, log_id=region.manager.log_id)
     await region.write(*(put(f"new-{n}") for n in range(NEW)))
     return region
 
@@ -49,7 +49,7 @@ async def test_its_log_is_not_taken_from_the_old_offsets(ams: Region, iad: Regio
 async def test_it_gets_no_state_that_would_remove_its_new_writes(ams: Region, iad: Region) -> None:
     await iad.write(put("own"))
     iad.expire_log()
-    async with ams.listening(), shipping(iad, "ams", ams.address, replica=iad.replica) as link:
+    async with ams.listening(), shipping(iad, "ams", ams.address, gives_snapshots=True) as link:
         await until(lambda: link.status.state == "refused", WAIT_S, "the refusal")
 
     assert REMEDY in link.status.error
@@ -64,7 +64,7 @@ async def test_its_kafka_is_not_read_directly(ams: Region, iad: Region) -> None:
 
 
 async def test_an_operator_can_accept_the_new_log(ams: Region, iad: Region) -> None:
-    await iad.replica.snapshot()
+    await iad.manager.snapshot_all()
     for partition in range(PARTITION_COUNT):
         await accept(iad.log, "iad", partition, {"ams": 0})
     iad = await iad.restarted()
@@ -72,4 +72,4 @@ async def test_an_operator_can_accept_the_new_log(ams: Region, iad: Region) -> N
         await until(lambda: iad.count(topics.REPLICA) == OLD + NEW, WAIT_S, "the new log")
     iad = await iad.restarted()
 
-    assert iad.replica.store.digest().entity_count == OLD + NEW
+    assert iad.manager.view.store.digest().entity_count == OLD + NEW

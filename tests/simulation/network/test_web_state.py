@@ -6,26 +6,13 @@ from typing import Any
 
 import pytest
 
-from connectors.log import LogRecord, NewRecord
+from dwcp.node.merges import load_merges
 from schemas.changes import FieldDelta, StateChange
 from schemas.errors import LogUnavailableError
 from schemas.field_writes import add_to_field, insert_member, write_concurrent
 from schemas.tokens import read_token
-from streams import topics
-from streams.replication import Origin, origin_headers
-from tests.harness.events import event, patch
-from tests.harness.web_node import WebNode, put
-
-
-async def hear(node: WebNode, offset: int, change: StateChange, ago_s: float = 0.0) -> None:
-    """Let a change of region `us-east` arrive."""
-    partition = node.replica.store.partition_of(change["entity_id"])
-    time_ms = round((time.time() - ago_s) * 1_000)
-    headers = origin_headers(Origin("us-east", partition, offset))
-    moved = event({**change, "origin_region": "us-east"})
-    new = NewRecord(None, moved, headers, time_ms)
-    (at,) = await node.log.append(topics.REPLICA, partition, [new])
-    await node.replica.fold_replica(partition, LogRecord(at, time_ms, None, moved, headers))
+from tests.harness.events import patch
+from tests.harness.web_node import WebNode, hear, put
 
 
 async def test_every_operation_writes_its_type_of_field(node: WebNode) -> None:
@@ -79,7 +66,7 @@ async def test_a_read_with_the_token_of_a_write_shows_the_write(node: WebNode) -
 
 
 async def test_a_read_waits_for_what_another_region_wrote(node: WebNode) -> None:
-    partition = node.replica.store.partition_of("e")
+    partition = node.manager.view.store.partition_of("e")
     waiting = asyncio.ensure_future(node.get(f"/state/e?token={partition}.us-east.6"))
     await hear(node, 4, patch("e", add_to_field("/n", 1)))
     assert not waiting.done()
@@ -93,7 +80,7 @@ async def test_a_read_waits_for_what_another_region_wrote(node: WebNode) -> None
 
 async def test_who_does_not_want_to_wait_is_told_or_served(node: WebNode) -> None:
     await node.write(put("e", {}))
-    ahead = f"token={node.replica.store.partition_of('e')}.us-east.6"
+    ahead = f"token={node.manager.view.store.partition_of('e')}.us-east.6"
 
     status, body = await node.get(f"/state/e?{ahead}&on_stale=fail")
     assert (status, body["error"]["reason"]) == (503, "NotYet")
@@ -103,8 +90,9 @@ async def test_who_does_not_want_to_wait_is_told_or_served(node: WebNode) -> Non
 
 
 async def test_an_answer_says_how_old_it_may_be_and_keeps_a_bound(node: WebNode) -> None:
-    node.replica.regions = frozenset({"eu-west", "us-east"})
+    node.manager.view.regions = frozenset({"eu-west", "us-east"})
     await node.write(put("e", {}))
+    await node.manager.maintenance.mark_time()
     assert (await node.get("/state/e"))[1]["staleness_s"] is None
 
     await hear(node, 0, put_change("e"), ago_s=60)
@@ -122,7 +110,7 @@ def put_change(entity: str) -> StateChange:
 
 
 async def test_a_silent_log_says_that_it_goes_on(node: WebNode) -> None:
-    await node.replica.mark_time()
+    await node.manager.maintenance.mark_time()
 
     async def answer() -> Any:
         return (await node.get("/state/e?max_staleness_s=30"))[1]["staleness_s"]
@@ -139,11 +127,11 @@ async def test_silent_partitions_are_marked_together_unless_the_last_marks_faile
         attempts.append(partition)
         raise LogUnavailableError("no broker")
 
-    monkeypatch.setattr(node.replica._log, "append", refuse)
-    for expected in (len(node.replica.store.partitions), 1):
+    monkeypatch.setattr(node.manager.context.log, "append", refuse)
+    for expected in (len(node.manager.view.store.partitions), 1):
         attempts.clear()
         with pytest.raises(LogUnavailableError):
-            await node.replica.mark_time()
+            await node.manager.maintenance.mark_time()
         assert len(attempts) == expected
 
 
@@ -188,7 +176,7 @@ async def test_who_overwrites_what_he_read_wins_over_a_clock_ahead(node: WebNode
 
 
 async def test_who_overwrites_what_he_read_in_another_region_wins(node: WebNode) -> None:
-    token = f"{node.replica.store.partition_of('e')}.us-east.1"  # of a read there
+    token = f"{node.manager.view.store.partition_of('e')}.us-east.1"  # of a read there
     change = {"entity": "e", "patch": {"/a": "ours"}, "token": token}
     writing = asyncio.ensure_future(node.write(change))
     await asyncio.wait((writing,), timeout=0.1)  # it may not write before the other one is here
@@ -210,14 +198,26 @@ async def test_the_last_writes_of_a_deleted_entity_say_who_deleted_it(node: WebN
 
 
 async def test_a_service_merges_concurrent_values_of_its_own_entities(node: WebNode) -> None:
-    node.replica.merges = {"job": lambda path, values: {path: max(values)}}
+    node.manager.view.merges = {"job": lambda path, values: {path: max(values)}}
     for kind in ("job", "vm"):
         await hear(
             node, int(kind == "vm"), patch(kind, write_concurrent("/n", 3), entity_type=kind)
         )
-        token = f"{node.replica.store.partition_of(kind)}.eu-west.0"
+        token = f"{node.manager.view.store.partition_of(kind)}.eu-west.0"
         await node.write({"entity": kind, "concurrent": {"/n": 2}, "token": token})
 
     assert (await node.get("/state/job"))[1]["document"] == {"n": {"/n": 3}}
     assert (await node.get("/state/vm"))[1]["document"] == {"n": [2, 3]}
     assert (await node.lines("/state?type=job"))[0]["document"] == {"n": {"/n": 3}}
+
+
+def mean_of_none(_path, _values):
+    return {"mean": float("nan")}
+
+
+async def test_a_merged_value_that_is_no_json_shows_the_values(node: WebNode) -> None:
+    node.manager.view.merges = load_merges({"job": f"{__name__}:mean_of_none"})
+    await node.write({"entity": "job", "type": "job", "concurrent": {"/n": 2}})
+
+    assert (await node.get("/state/job"))[1]["document"] == {"n": [2]}
+    assert (await node.lines("/state"))[0]["document"] == {"n": [2]}

@@ -2,13 +2,14 @@
 
 import random
 import resource
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
 from schemas.errors import BadUnitError
 from tests.harness.changes import ChangeDice
-from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
+from transport.hde.controller import Mode
+from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings, NodeMemory
 from transport.hde.unit import FLAG_KEY, HEADER, Encoding
 from transport.hde.window import WindowReader, WindowWriter
 
@@ -59,7 +60,8 @@ def run(seed: int, count: int, report: Report) -> None:
     dice = random.Random(seed)
     flows = [_flow(seed * _FLOWS + number) for number in range(_FLOWS)]
     for at in range(count):
-        decoder = FlowDecoder(RAW_BYTES_MAX, SETTINGS)
+        decoder = FlowDecoder(RAW_BYTES_MAX, replace(SETTINGS, memory=NodeMemory()))
+        decoder.grant()
         known, damaged, allowed = _case(dice, flows)
         for good, expected in known:
             assert decoder.decode(good) == expected
@@ -67,10 +69,12 @@ def run(seed: int, count: int, report: Report) -> None:
 
 
 def _flow(seed: int) -> list[Sent]:
-    """Return two units of our changes."""
+    """Return two units of our changes, as `delta` or as `keyed`."""
     encoder = FlowEncoder(SETTINGS)
+    encoder.granted_bytes = RAW_BYTES_MAX
+    mode = Mode(Encoding.KEYED if seed % 2 else Encoding.DELTA, SETTINGS.level)
     raws = ChangeDice(seed, 4).units(2, changes_max=3)
-    return [(encoder.encode(raw), raw) for raw in raws]
+    return [(encoder.encode(raw, mode=mode), raw) for raw in raws]
 
 
 def _case(dice: random.Random, flows: list[list[Sent]]) -> tuple[list[Sent], bytes, list[bytes]]:
@@ -127,6 +131,10 @@ def _judge(
 
 def _inside(dice: random.Random, unit: bytes, raw: bytes) -> tuple[bytes, bytes]:
     """Damage what is inside a key unit, and pack it so that only the last hash can tell."""
+    if unit[0] == Encoding.KEYED:
+        edits = WindowReader(SETTINGS.window_log).read(unit[HEADER.size :], RAW_BYTES_MAX)
+        packed = WindowWriter(1, SETTINGS.window_log).write(_damage(dice, edits))
+        return unit[: HEADER.size] + packed, raw
     if unit[0] != Encoding.DELTA:
         return _damage(dice, unit), raw
     content, beside = _contents(unit)

@@ -2,14 +2,16 @@
 
     python -m tests.soak.fuzz.frames [--count 10000000] [--seed N] [--json]
 
-Four readers take turns: a data stream (decoder and reassembler), an inbound
-and an outbound session, and the first frame of a connection. Most frames have a right header check,
-so that they get behind it. Allowed are our own protocol errors; each ends what was fed, as it would
-end a connection, and a fresh one goes on. Another exception, a frame that takes longer than a
-second, or buffers beyond their limits end the run with exit code 1.
+Four readers take turns, as with TLS and without: a data stream (decoder, reassembler and unit
+headers), an inbound and an outbound session, and the first frame of a connection. Frames are full
+or compact, and most have a right header check, so that they get behind it. Allowed are our own
+protocol errors; each ends what was fed, as it would end a connection, and a fresh one goes on.
+Another exception, a frame that takes longer than a second, or buffers beyond their limits end the
+run with exit code 1.
 """
 
 import argparse
+import contextlib
 import json
 import resource
 import sys
@@ -22,12 +24,15 @@ from typing import Any, Final
 
 import xxhash
 
-from schemas.errors import PeerRefusedError, ProtocolError
-from tests.harness.sessions import established, outbound
+from schemas.errors import BadUnitError, PeerRefusedError, ProtocolError
+from tests.harness.sessions import established, frames, outbound
 from transport.amst.decoder import StreamDecoder
 from transport.amst.limits import FRAMES_AHEAD_MAX
 from transport.amst.reassembly import FlowLimits, Reassembler
+from transport.compact import CompactFrames
 from transport.frame import (
+    FLAG_DEFLATED,
+    FLAG_DIFFERENCE,
     FLAG_LAST,
     HEADER,
     HEADER_BYTES,
@@ -40,7 +45,10 @@ from transport.frame import (
     encode_frame,
     encode_header,
 )
+from transport.hde.unit import read_unit_header
+from transport.session.differences import Differences
 from transport.session.handshake import Greeting
+from transport.varint import write_varint
 
 FLOW: Final = 1
 WINDOW_BYTES: Final = 4_096
@@ -71,31 +79,64 @@ class Maker:
         out.send_heartbeat(None, 0, 0)
         into.send_heartbeat(None, 0, 0)
         self._said = [outbound().control_to_send(), out.attach(3)]
-        self._said += [out.control_to_send(), into.control_to_send()]
+        self._heartbeats = [*frames(out.control_to_send()), *frames(into.control_to_send())]
+        self._said += map(encode_frame, self._heartbeats)
+        self.begin(is_encrypted=False)
 
     def frame(self) -> bytes:
         """Return the bytes of one frame, or of some that belong together."""
         kind = self._dice.random()
         if kind < 0.6:
-            data = self._unit()
+            data = self._unit() if self._has_units else self._message()
         elif kind < 0.8:
             data = self._dice.choice(self._said)
-        elif kind < 0.95:
+        elif kind < 0.9:
             data = self._hostile()
+        elif kind < 0.95:
+            data = self._hostile_compact()
         else:
             data = self._dice.randbytes(self._dice.randint(1, 200))
         return self._damaged(data) if self._dice.random() < 0.08 else data
 
-    def begin(self) -> None:
-        """Begin a connection."""
+    def begin(self, *, is_encrypted: bool, has_units: bool = True) -> None:
+        """Begin a connection, on which most frames are units or else messages."""
         self._next = 0
+        self._has_units = has_units
+        self._compact = CompactFrames(is_hashed=not is_encrypted)
+        self._differences = Differences()
 
     def _unit(self) -> bytes:
         step = self._dice.choice((0, 0, 0, 0, 1, 2, -1, 40))
         sequence = max(0, self._next + step)
         self._next += step == 0
         flags = self._dice.choice((FLAG_LAST, FLAG_LAST, 0))
-        return encode_frame(Frame(FrameType.UNIT, self._payload(), FLOW, sequence, flags))
+        return self._encoded(Frame(FrameType.UNIT, self._payload(), FLOW, sequence, flags))
+
+    def _message(self) -> bytes:
+        """A heartbeat, as a difference after the first; now and then a false one."""
+        dice = self._dice
+        heartbeat = dice.choice(self._heartbeats)
+        sent_ms = bytes([dice.randrange(0x80)])
+        frame = self._differences.shorten(Frame(heartbeat.type, sent_ms + heartbeat.payload[1:]))
+        if dice.random() < 0.2:
+            bitmap_bytes = write_varint(dice.choice((0, 1, 1, 1, 2, 200, (1 << 64) - 1)))
+            payload = dice.choice((b"", bitmap_bytes)) + dice.randbytes(dice.randrange(8))
+            flags = dice.choice((FLAG_DIFFERENCE, FLAG_DIFFERENCE, FLAG_DEFLATED)) | FLAG_LAST
+            frame = Frame(
+                dice.choice((frame.type, frame.type, FrameType.ACK)), payload, 0, 0, flags
+            )
+        return self._encoded(frame)
+
+    def _encoded(self, frame: Frame) -> bytes:
+        if frame.flags & FLAG_LAST and self._dice.random() < 0.5:
+            return self._compact.header(frame) + frame.payload
+        return encode_frame(frame)
+
+    def _hostile_compact(self) -> bytes:
+        """Any first byte before extreme numbers; under TLS, no check stands in their way."""
+        dice = self._dice
+        numbers = dice.choices((0, 1, 16, 16_383, 16_384, (1 << 64) - 1, 1 << 64, 1 << 80), k=2)
+        return bytes([dice.randrange(0x80, 0x100)]) + b"".join(map(write_varint, numbers))
 
     def _hostile(self) -> bytes:
         """Any header that has a right check, before any payload; often not all of it."""
@@ -128,15 +169,17 @@ class Maker:
 class DataStream:
     """A data stream's reader, with the bounds that it must keep."""
 
-    def __init__(self, report: FuzzReport) -> None:
+    def __init__(self, report: FuzzReport, *, is_encrypted: bool = False) -> None:
         self._report = report
         self._taking = Reassembler({FLOW: FlowLimits(WINDOW_BYTES, UNIT_BYTES_MAX)})
-        self._decoder = StreamDecoder()
+        self._decoder = StreamDecoder(is_hashed=not is_encrypted)
 
     def feed(self, data: bytes) -> None:
         """Take bytes."""
         for header, payload in self._decoder.feed(data):
-            self._taking.land(header, payload)
+            for unit in self._taking.land(header, payload):
+                with contextlib.suppress(BadUnitError):
+                    read_unit_header(bytes(unit.payload))
         self._taking.report()
         flow = self._taking._flows[FLOW]
         held = flow._ahead_bytes + flow._parts_bytes
@@ -146,9 +189,9 @@ class DataStream:
             self._report.wrong.append(f"{held:,} bytes in {len(flow._ahead)} frames are held")
 
 
-def inbound_session() -> Feed:
+def inbound_session(*, is_encrypted: bool) -> Feed:
     """Return what reads the control connection of an inbound session."""
-    _, into = established()
+    _, into = established(is_encrypted=is_encrypted)
 
     def feed(data: bytes) -> None:
         into.receive_control(data, 0, 0)
@@ -157,9 +200,9 @@ def inbound_session() -> Feed:
     return feed
 
 
-def outbound_session() -> Feed:
+def outbound_session(*, is_encrypted: bool) -> Feed:
     """Return what reads the control connection of an outbound session."""
-    out, _ = established()
+    out, _ = established(is_encrypted=is_encrypted)
 
     def feed(data: bytes) -> None:
         out.receive_control(data, 0, 0)
@@ -168,7 +211,7 @@ def outbound_session() -> Feed:
     return feed
 
 
-def first_frame() -> Feed:
+def first_frame(**_: bool) -> Feed:
     """Return what reads the first frame of a connection."""
     greeting = Greeting()
 
@@ -182,16 +225,18 @@ def run(seed: int, count: int, report: FuzzReport) -> None:
     """Feed frames to readers that are made anew whenever they refuse."""
     dice = Random(seed)
     maker = Maker(dice)
-    readers: list[Callable[[], Feed]] = [
-        *[lambda: DataStream(report).feed] * 6,
+    readers: list[Callable[..., Feed]] = [
+        *[lambda **link: DataStream(report, **link).feed] * 6,
         inbound_session,
         outbound_session,
         first_frame,
     ]
     end = report.frames + count
     while report.frames < end and not report.wrong:
-        feed = dice.choice(readers)()
-        maker.begin()
+        reader, is_encrypted = dice.choice(readers), dice.random() < 0.5
+        feed = reader(is_encrypted=is_encrypted)
+        has_units = reader not in (inbound_session, outbound_session) or dice.random() < 0.3
+        maker.begin(is_encrypted=is_encrypted, has_units=has_units)
         for _ in range(min(ROUND, end - report.frames)):
             report.frames += 1
             if not _is_taken(feed, maker.frame(), report):

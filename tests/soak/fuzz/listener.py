@@ -233,7 +233,7 @@ def _as_region(
     """Shake hands as fra does, mostly, and send frames on a data connection, too."""
     if dice.random() < 0.2:
         return 0
-    session = OutboundSession(FRA, "iad", SETTINGS, time.monotonic_ns())
+    session = OutboundSession(FRA, "iad", SETTINGS, time.monotonic_ns(), is_encrypted=True)
     control.sendall(session.control_to_send())
     while not session.is_established:
         data = control.recv(1 << 16)

@@ -19,6 +19,7 @@ REPLICA: Final = "dwcp.replica.state"
 _MAGIC: Final = b"\xc3\x01"
 _HEADER_BYTES: Final = 10
 _ORIGIN: Final = ("dwcp-origin-region", "dwcp-origin-partition", "dwcp-origin-offset")
+_GAP: Final = "dwcp-origin-gap"  # after a transaction marker, such as one that a node restores
 _KEPT: Final = ROOT / "schemas" / "avro" / "history"
 
 
@@ -40,7 +41,7 @@ def read_replica(bootstrap: str) -> list[ReplicaRecord]:
         headers = dict(record.headers)
         region, *place = (headers.get(name, b"").decode() for name in _ORIGIN)
         origin = (region, *(int(number or -1) for number in place))
-        rest = tuple(header for header in record.headers if header[0] not in _ORIGIN)
+        rest = tuple(header for header in record.headers if header[0] not in (*_ORIGIN, _GAP))
         digest = _digest(record._replace(headers=rest))
         records.append(ReplicaRecord(partition, offset, digest, origin))
     return records

@@ -1,50 +1,62 @@
 """The engine and the images, or the reason why there are none."""
 
+import contextlib
 import os
-from collections.abc import Iterator
+import shutil
+import sys
 
 import pytest
+from testcontainers.core.config import testcontainers_config
 
-os.environ["TESTCONTAINERS_RYUK_DISABLED"] = "true"  # an image of its own; read at the import
-
-from tests.harness.containers.engine import an_engine, docker, has_image
-from tests.harness.containers.images import NODE_IMAGE, build_kafka
+from dwcp.testing.containers import IMAGE
+from tests.harness.containers.engine import NoEngineError, an_engine
+from tests.harness.containers.images import build_kafka, build_node, check_runs_containers
 
 
 @pytest.fixture(scope="session")
-def engine() -> Iterator[str]:
-    """Give the engine's address, which testcontainers uses, too."""
-    with an_engine() as address:
-        if address is None:
-            pytest.skip("no container engine answers, and none can be started (root and dockerd)")
-        before = os.environ.get("DOCKER_HOST")
-        os.environ["DOCKER_HOST"] = address
+def running_engine():
+    with contextlib.ExitStack() as stack:
         try:
-            yield address
-        finally:
-            os.environ.pop("DOCKER_HOST")
-            if before is not None:
-                os.environ["DOCKER_HOST"] = before
+            engine = stack.enter_context(an_engine())
+            if engine.namespace:
+                check_runs_containers(engine.address)
+        except NoEngineError as error:
+            pytest.skip(f"no container engine: {error}")
+        yield engine
+
+
+@pytest.fixture
+def engine(running_engine, monkeypatch):
+    """The engine's address. The test runs in its network, so download in wider fixtures."""
+    monkeypatch.setenv("DOCKER_HOST", running_engine.address)
+    monkeypatch.setenv("TESTCONTAINERS_RYUK_DISABLED", "true")  # only a registry has its image
+    monkeypatch.setattr(testcontainers_config, "ryuk_disabled", True)
+    with running_engine.network():
+        yield running_engine.address
+
+
+def chosen_image(engine, variable):
+    image = os.environ.get(variable)
+    if image and engine.namespace:
+        pytest.skip(f"{variable}={image}: the private engine pulls nothing, so set DOCKER_HOST")
+    return image
 
 
 @pytest.fixture(scope="session")
-def kafka_image(engine: str) -> str:
-    """Give Kafka's image: DWCP_KAFKA_IMAGE, else one built of our jars."""
-    chosen = os.environ.get("DWCP_KAFKA_IMAGE")
-    if chosen is None:
-        return build_kafka(engine)
-    if not has_image(engine, chosen):
-        try:
-            docker(engine, "pull", chosen)
-        except RuntimeError as error:
-            pytest.skip(f"DWCP_KAFKA_IMAGE={chosen} cannot be had: {error}")
-    return chosen
+def kafka_image(running_engine):
+    """DWCP_KAFKA_IMAGE, or else one built from this machine's Java, if containers can run that."""
+    if image := chosen_image(running_engine, "DWCP_KAFKA_IMAGE"):
+        return image
+    return build_kafka(running_engine.address) if sys.platform == "linux" else IMAGE
 
 
 @pytest.fixture(scope="session")
-def node_image(engine: str) -> str:
-    """Give a node's image: DWCP_NODE_IMAGE, else the one of `make docker-images`."""
-    chosen = os.environ.get("DWCP_NODE_IMAGE", NODE_IMAGE)
-    if not has_image(engine, chosen):
-        pytest.skip(f"there is no image {chosen}: make docker-images")
-    return chosen
+def node_image(running_engine):
+    """DWCP_NODE_IMAGE, or else one built from the Dockerfile."""
+    if image := chosen_image(running_engine, "DWCP_NODE_IMAGE"):
+        return image
+    is_offline = running_engine.namespace is not None
+    has_tools = shutil.which("debootstrap") and shutil.which("dpkg-scanpackages")
+    if is_offline and not (has_tools and sys.version_info[:2] == (3, 11)):
+        pytest.skip("a base image without a registry needs debootstrap, dpkg-dev and Python 3.11")
+    return build_node(running_engine.address, is_offline=is_offline)

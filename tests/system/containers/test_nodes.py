@@ -22,10 +22,10 @@ from tests.harness.containers.kafka import kafka_container, on_host
 from tests.harness.repository import ROOT
 from tests.harness.waiting import wait_until
 
-pytestmark = [pytest.mark.containers, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.containers, pytest.mark.timeout(2_400)]  # with the build
 
 REGIONS = ("eu-west", "us-east")
-READY_S = 120.0
+READY_S = 300.0
 COMPOSE_PORTS = (6066, 6067, 6068)
 TOKENS = {"DWCP_READ_TOKEN": "r" * 32, "DWCP_WRITE_TOKEN": "w" * 32}
 
@@ -95,6 +95,7 @@ def region(
         yield node
 
 
+@pytest.mark.usefixtures("engine")
 def test_a_change_goes_from_region_to_region(
     kafka_image: str, node_image: str, tmp_path: Path, certificates: Path
 ) -> None:
@@ -150,4 +151,5 @@ def test_compose_brings_up_three_regions(engine: str, kafka_image: str, node_ima
                 f"the change on port {port}",
             )
     finally:
+        run("logs", "--tail=30")
         run("down", "--volumes")

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from connectors.kafka import batch_reader as kafka_batch_reader
+from connectors.kafka.consumer import batch_reader as kafka_batch_reader
 from connectors.log import Append, FetchedBatches, Log, LogRecord, NewRecord
 from schemas.errors import OffsetOutOfRangeError, UnknownPartitionError
 from tests.harness.clusters import Cluster, OnKafka, flat, new_topic, take, values

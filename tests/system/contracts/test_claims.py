@@ -2,8 +2,8 @@
 
 import pytest
 
+from connectors.batches.record_batch import rebuilt
 from connectors.log import Append, LogRecord, NewRecord
-from connectors.record_batch import rebuilt
 from schemas.errors import WriterFencedError
 from tests.harness.clusters import new_topic
 from tests.harness.kafka import unique_topic

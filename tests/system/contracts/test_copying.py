@@ -6,9 +6,9 @@ import os
 
 import pytest
 
+from connectors.batches.record_batch import read_records
 from connectors.errors import LogDivergedError, TopicIdChangedError
 from connectors.log import EpochOffset, TopicSpec
-from connectors.record_batch import read_records
 from schemas.errors import OffsetOutOfRangeError, UnknownPartitionError, WriterFencedError
 from tests.harness.clusters import InMemory, flat, new_topic, take, values
 from tests.harness.copying import copy, in_batches, source_records, stored

@@ -144,9 +144,10 @@ async def test_create_time_is_kept_and_made_where_there_is_none(log: Log) -> Non
 async def test_append_time_is_stamped_whatever_the_record_says(log: Log) -> None:
     topic = await new_topic(log, message_timestamp_type="LogAppendTime")
     before_ms = time.time_ns() // 1_000_000
-    await log.append(topic, 0, [NewRecord(None, b"", (), 0)])
+    appended = await log.append(topic, 0, [NewRecord(None, b"", (), 0)])
     (record,) = (await log.read(topic, 0, 0, 1)).records
 
+    assert appended.time_ms == record.record_time_ms
     assert before_ms <= record.record_time_ms <= time.time_ns() // 1_000_000
 
 
@@ -197,6 +198,15 @@ async def test_a_record_over_the_limit_is_refused_and_the_next_ones_work(
 
     assert RecordTooLargeError.is_definite
     assert await log.append(topic, 0, values("c", "d")) == [1, 2]
+
+
+async def test_a_size_can_be_checked_without_an_append(log: Log) -> None:
+    topic = await new_topic(log, max_message_bytes="20000")
+
+    await log.check_size(topic, NewRecord(None, bytes(19_000)))
+    with pytest.raises(RecordTooLargeError):
+        await log.check_size(topic, NewRecord(None, bytes(20_001)))
+    assert await log.end_offsets(topic) == {0: 0}
 
 
 async def test_many_records_may_together_be_larger_than_one_may_be(log: Log) -> None:

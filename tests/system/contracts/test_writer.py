@@ -6,10 +6,10 @@ import os
 import pytest
 from aiokafka.errors import KafkaError
 
-from connectors.batch_queue import BatchQueue
-from connectors.kafka.writer import KafkaWriter
+from connectors.batches.batch_queue import BatchQueue
+from connectors.batches.record_batch import build_batch
+from connectors.kafka.producer.writer import KafkaWriter
 from connectors.log import Append, AtomicWriter, Log, NewRecord
-from connectors.record_batch import build_batch
 from schemas.errors import (
     LogError,
     LogUnavailableError,

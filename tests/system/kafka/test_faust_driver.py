@@ -1,61 +1,71 @@
 """Faust's agents on a busy event loop."""
 
 import asyncio
+from types import SimpleNamespace
 
 import faust
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
-from streams.faust_driver import QUEUED_MAX, PromptTransport
-from streams.state.io.agents import _fold_all
-from tests.harness.waiting import pause_s
+from streams.state.agents import _apply_all
+from streams.worker import batch_delivery, faust_driver
+from streams.worker.app import AgentMonitor
+from streams.worker.faust_driver import DELIVERIES_MAX, PromptTransport
+from tests.harness.waiting import pause_s, until
 
 COUNT = 3_000
-SLOW_COUNT = 200  # the first records take a turn each
+VALUE = bytes(10_000)  # 30 fetches in all
 
 
-async def test_a_backlog_takes_few_turns_of_the_loop_and_stays_in_kafka(kafka_broker, tmp_path):
-    bootstrap, offsets, errors = kafka_broker.bootstrap, [], []
-    turns = queued = 0
-    async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
-        await log.create_topics([TopicSpec("backlog", 1, 1, {})])
-        await log.append("backlog", 0, [NewRecord(None, b"x")] * COUNT)
+async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_path, monkeypatch):
+    bootstrap, offsets, batch_sizes, errors = kafka_broker.bootstrap, [], [], []
+    topic = "backlog"
+    for module in (batch_delivery, faust_driver):
+        monkeypatch.setattr(module, "APPLIED", (topic,))
+    async with KafkaLog({"bootstrap_servers": bootstrap, "compression_type": None}) as log:
+        await log.create_topics([TopicSpec(topic, 1, 1, {})])
+        await log.append(topic, 0, [NewRecord(None, VALUE)] * COUNT)
     app = faust.App(
         "backlog",
         broker=f"kafka://{bootstrap}",
         datadir=str(tmp_path),
+        monitor=AgentMonitor(),
         web_enabled=False,
         topic_disable_leader=True,
         stream_wait_empty=False,
     )
     app.transport = PromptTransport(app.conf.broker_consumer, app)
     app.transport.assignor = RangePartitionAssignor
+    channel, is_released = (
+        app.topic(topic, value_type=bytes, value_serializer="raw"),
+        asyncio.Event(),
+    )
 
-    async def fold(_partition, record):
-        nonlocal queued
-        if record.offset < SLOW_COUNT:
-            turn = asyncio.get_running_loop().create_future()
-            asyncio.get_running_loop().call_soon(turn.set_result, None)
-            await turn
-        queued = max(queued, *(topic.queue.qsize() for topic in app.topics))
-        offsets.append(record.offset)
+    async def apply(_topic, _partition, records, _end_offset):
+        await is_released.wait()
+        offsets.extend(record.offset for record in records)
+        batch_sizes.append(len(records))
 
-    @app.agent(app.topic("backlog", value_type=bytes, value_serializer="raw"))
+    def queued():
+        return max(each.queue.qsize() for each in app.topics)
+
+    @app.agent(channel)
     async def agent(stream):
-        await _fold_all(stream, fold, errors.append)
+        await _apply_all(stream, topic, SimpleNamespace(apply=apply), errors.append)
 
     await app.start()
     try:
-        while not offsets:
-            await pause_s(0.001)
-        while len(offsets) < COUNT:
-            folded = len(offsets)
-            await asyncio.sleep(0)
-            turns += len(offsets) > folded  # how many pass idle depends on the machine
+        await until(lambda: queued() >= DELIVERIES_MAX, 60, "a full queue")
+        await pause_s(0.5)
+        assert queued() == DELIVERIES_MAX
+        is_released.set()
+        await until(lambda: len(offsets) >= COUNT, 60, "all records")
     finally:
+        is_released.set()
         await app.stop()
 
     assert (offsets, errors) == ([*range(COUNT)], [])
-    assert turns < COUNT / 3
-    assert queued <= 2 * QUEUED_MAX
+    assert len(batch_sizes) < COUNT / 10
+    assert app.monitor.events_total == app.monitor.messages_received_total == COUNT
+    assert [*app.monitor.events_by_agent.values()] == [COUNT]

@@ -11,9 +11,9 @@ import aiohttp
 import pytest
 from click.testing import CliRunner
 
-from connectors.kafka.access import Access
+from connectors.kafka.admin.access import Access
+from connectors.kafka.admin.quotas import PRODUCE
 from connectors.kafka.log import KafkaLog
-from connectors.kafka.quotas import PRODUCE
 from connectors.log import NewRecord, TopicAcl
 from connectors.producer import StateProducer
 from dwcp.cli import main
@@ -25,7 +25,7 @@ from dwcp.node.preparation import prepare_topics
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import ConfigError, NodeError
 from streams import topics
-from streams.kafka_access import copying_access, node_access, producer_access
+from streams.security.kafka_access import copying_access, node_access, producer_access
 from streams.topics import TopicSettings, log_specs, topic_specs
 from tests.harness.clusters import new_topic, values
 from tests.harness.compliance import WHOLE

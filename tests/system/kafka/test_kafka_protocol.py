@@ -6,10 +6,10 @@ import os
 
 import pytest
 
+from connectors.batches.record_batch import ZSTD, rebuilt
+from connectors.kafka.admin.quotas import PRODUCE
 from connectors.kafka.log import KafkaLog
-from connectors.kafka.quotas import PRODUCE
 from connectors.log import Append, EpochOffset, PartitionOffsets, TopicSpec
-from connectors.record_batch import ZSTD, rebuilt
 from schemas.errors import LogError, LogUnavailableError, NoLeaderError
 from tests.harness.clusters import new_topic, values
 from tests.harness.copying import copy, in_batches, source_records, stored

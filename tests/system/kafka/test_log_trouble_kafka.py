@@ -1,6 +1,6 @@
 """Log trouble on a real Kafka: topics cut, made anew, overrun, grown; one node, its own broker.
 
-Each test leaves the node without trouble for the next, but for the last.
+Each test leaves the node without trouble for the next.
 tests/simulation/test_log_trouble.py has the same in memory.
 """
 
@@ -15,9 +15,10 @@ from dwcp.client.http import get_json, get_lines
 from dwcp.demo.node import NodeProcess
 from schemas.errors import NodeError
 from schemas.registry import decode_event
-from streams.state.io.offset_reset import accept
-from streams.state.snapshot import MANIFEST_KEY
-from streams.topics import SNAPSHOTS, STATE, TopicSettings, topic_specs
+from streams.state.admin.offset_reset import accept
+from streams.state.admin.operators import dead_letters, replay_letter
+from streams.state.snapshots.format import MANIFEST_KEY
+from streams.topics import REPLICA, SNAPSHOTS, STATE, TopicSettings, topic_specs
 from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running
 from tests.harness.servers import call, pinned
@@ -182,11 +183,18 @@ async def test_retention_overrun_is_named_and_skipped(site: Site) -> None:
     await site.until_troubles()
 
 
-async def test_partitions_that_were_added_are_nobodys_and_the_others_go_on(site: Site) -> None:
-    site.kafka.grow(STATE, PARTITIONS + 2)
-    site.kafka.write(STATE, [b"x"], PARTITIONS + 1)
-    await site.until_troubles(p2="PartitionCountChanged", p3="PartitionCountChanged")
-    await site.write(40)
+async def test_writes_to_added_partitions_are_replayed_after_a_restart(site: Site) -> None:
+    for topic in (STATE, REPLICA):
+        site.kafka.grow(topic, PARTITIONS + 2)
+    site.kafka.write(STATE, [b'{"entity": "late", "add": {"/n": 1}}'], PARTITIONS + 1)
     await site.node.stop()
-    with pytest.raises(NodeError, match="4 partitions, 2 are configured"):
-        await site.start_node()
+    await site.start_node()
+    await site.until_troubles(p3="PartitionCountChanged")
+    await site.write(40)
+    await until(site.has_folded_all, WAIT_S, "a new producer's writes")
+
+    async with site.log as log:
+        for name, letter in (await dead_letters(log)).items():
+            await replay_letter(log, name, letter)
+    await site.until_troubles()
+    assert (await get_json(site.node.url, "/state/late"))["document"] == {"n": 1}

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 
+from connectors.batches.record_batch import read_records
 from connectors.kafka.log import KafkaLog
 from connectors.log import LogRecord, TopicSpec
-from connectors.record_batch import read_records
 from tests.harness.kafka import unique_topic
 from tests.harness.kafka_versions import OLD_KAFKA
 from tests.harness.regions import new_broker, running

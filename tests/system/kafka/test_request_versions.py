@@ -4,12 +4,12 @@ import asyncio
 
 import pytest
 
-from connectors.kafka.access import Access
-from connectors.kafka.capabilities import Api
+from connectors.batches.record_batch import read_records
+from connectors.kafka.admin.access import Access
 from connectors.kafka.clients import Connection
 from connectors.kafka.log import KafkaLog
+from connectors.kafka.protocol.capabilities import Api
 from connectors.log import EpochOffset
-from connectors.record_batch import read_records
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.access_errors import UnsupportedApiError
 from tests.harness.copying import copy, in_batches, source_records

@@ -9,8 +9,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from connectors.batches.record_batch import ZSTD, build_batch, read_records
 from connectors.log import NewRecord
-from connectors.record_batch import ZSTD, build_batch, read_records
 from schemas.errors import SchemaRegistryError
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.registry.client import Registry

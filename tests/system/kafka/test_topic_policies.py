@@ -14,7 +14,7 @@ from connectors.embedded import launch
 from connectors.embedded.jars import ensure_jars
 from connectors.kafka.connections import Connections
 from connectors.kafka.log import KafkaLog
-from connectors.kafka.protocol import DescribeConfigs, IncrementalAlterConfigs
+from connectors.kafka.protocol.requests import DescribeConfigs, IncrementalAlterConfigs
 from connectors.log import TopicSpec
 from dwcp.config.region import parse_config
 from dwcp.node.preparation import prepare_topics

@@ -238,7 +238,7 @@ async def test_a_stolen_token_does_not_let_another_region_write(
     """The token travels encrypted; even so a data connection must be of the session's region."""
     bea = region("bea", certificates.tls("bea"))
     wire = await dial(target.address, WAIT_S, bea.tls, "iad")
-    session = OutboundSession(bea.identity, "iad", PATIENT, time.monotonic_ns())
+    session = OutboundSession(bea.identity, "iad", PATIENT, time.monotonic_ns(), is_encrypted=True)
     wire.write(session.control_to_send())
     while not session.is_established:
         session.receive_control(await wire.read(), time.monotonic_ns(), 0)

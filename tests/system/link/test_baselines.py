@@ -75,7 +75,7 @@ async def test_a_restart_knows_what_stands_in_the_topic() -> None:
     held = ams.baselines.to_json()["held"]
     again = Baselines("ams", "ams-1", ams.log, [], LIMITS)
 
-    await again.load()
+    ams.load(again)
 
     assert [one["name"] for one in again.to_json()["held"]] == [one["name"] for one in held]
     assert made["baseline"] in {one["name"] for one in held}
@@ -85,7 +85,7 @@ async def test_garbage_in_the_topic_is_named_and_skipped() -> None:
     ams = await BaselineRegion("ams").start()
     await ams.log.append(topics.BASELINES, 0, [NewRecord(b"x" * 8, b"rubbish")])
     again = Baselines("ams", "ams-1", ams.log, [], LIMITS)
-    await again.load()
+    ams.load(again)
 
     assert again.to_json()["held"] == []
     assert json.dumps(again.to_json())

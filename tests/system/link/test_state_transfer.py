@@ -8,8 +8,9 @@ import pytest
 
 from streams import topics
 from streams.federation.peers import EVICTED, Peer
-from streams.state.io import transfer
-from streams.state.partition import BUCKET_COUNT
+from streams.state.crdt.partition import BUCKET_COUNT
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.repair import transfer
 from tests.harness.events import delete, put
 from tests.harness.links import PARTITION_COUNT, WAIT_S, Region, has_all, shipping
 from tests.harness.waiting import until
@@ -20,13 +21,13 @@ COUNT = 400
 async def filled() -> Region:
     """Return a region that holds entities."""
     region = Region("ams")
-    await region.replica.restore()
+    await region.manager.recover_all()
     await region.write(*(put(f"vm-{n}", json.dumps({"n": n})) for n in range(COUNT)))
     return region
 
 
 def holds_the_same(one: Region, other: Region) -> bool:
-    ours, theirs = one.replica.store.digest(), other.replica.store.digest()
+    ours, theirs = one.manager.view.store.digest(), other.manager.view.store.digest()
     return len(ours.partitions) == PARTITION_COUNT and ours == theirs
 
 
@@ -34,7 +35,7 @@ async def test_a_region_that_joins_late_gets_the_state_and_then_the_log() -> Non
     ams, iad = await filled(), Region("iad")
     ams.expire_log()
 
-    async with iad.listening(), shipping(ams, "iad", iad.address, replica=ams.replica) as link:
+    async with iad.listening(), shipping(ams, "iad", iad.address, gives_snapshots=True) as link:
         await until(lambda: holds_the_same(iad, ams), WAIT_S, "the state to be there")
         await ams.write(put("vm-1", '{"n": "new"}'), put("late"))
         await until(lambda: iad.count(topics.REPLICA) == 2, WAIT_S, "the log to go on")
@@ -62,8 +63,8 @@ async def test_a_long_absence_loses_nothing_and_brings_nothing_back() -> None:
     async with (
         iad.listening(),
         ams.listening(),
-        shipping(ams, "iad", iad.address, replica=ams.replica),
-        shipping(iad, "ams", ams.address, replica=iad.replica),
+        shipping(ams, "iad", iad.address, gives_snapshots=True),
+        shipping(iad, "ams", ams.address, gives_snapshots=True),
     ):
         await until(are_equal, WAIT_S, "both to hold the same")
 
@@ -77,25 +78,28 @@ async def test_a_transfer_that_was_cut_goes_on_with_what_is_missing(
     monkeypatch.setattr(transfer, "SAVED_BYTES", 1)
     ams, iad = await filled(), Region("iad")
     ams.expire_log()
-    take_bucket, taken = iad.replica.take_bucket, 0
+    merge_bucket, taken = OwnedPartition.merge_bucket, 0
 
     async def take_some(*bucket: Any) -> None:
         nonlocal taken
         if taken == 100:
             await asyncio.Event().wait()  # until the link is cut
         taken += 1
-        await take_bucket(*bucket)
+        await merge_bucket(*bucket)
 
     def left(region: Region) -> int:
-        replica = region.replica
-        return sum(len(replica.buckets_before(p, "ams", 1)) for p in range(PARTITION_COUNT))
+        states = region.manager.view.store.partitions
+        return sum(
+            len(transfer.buckets_before(states[p], "ams", 1)) for p in range(PARTITION_COUNT)
+        )
 
-    monkeypatch.setattr(iad.replica, "take_bucket", take_some)
-    async with iad.listening(), shipping(ams, "iad", iad.address, replica=ams.replica):
+    monkeypatch.setattr(OwnedPartition, "merge_bucket", take_some)
+    async with iad.listening(), shipping(ams, "iad", iad.address, gives_snapshots=True):
         await until(lambda: taken == 100, WAIT_S, "some buckets")
+    monkeypatch.setattr(OwnedPartition, "merge_bucket", merge_bucket)
     again = await iad.restarted()
     left_before = left(again)
-    async with again.listening(), shipping(ams, "iad", again.address, replica=ams.replica):
+    async with again.listening(), shipping(ams, "iad", again.address, gives_snapshots=True):
         await until(lambda: holds_the_same(again, ams), WAIT_S, "the state to be there")
 
     assert 0 < left_before < PARTITION_COUNT * BUCKET_COUNT
@@ -103,7 +107,7 @@ async def test_a_transfer_that_was_cut_goes_on_with_what_is_missing(
 
 async def test_what_one_region_has_of_a_region_that_is_gone_reaches_the_others() -> None:
     ams, iad, sin = await filled(), Region("iad"), Region("sin")
-    await sin.replica.restore()
+    await sin.manager.recover_all()
     await sin.write(put("last", '{"by": "sin"}'))
     async with ams.listening(), shipping(sin, "ams", ams.address):
         await until(has_all(ams, sin), WAIT_S, "the log of sin to be there")
@@ -115,7 +119,7 @@ async def test_what_one_region_has_of_a_region_that_is_gone_reaches_the_others()
 
     async with (
         iad.listening() as listener,
-        shipping(ams, "iad", iad.address, replica=ams.replica),
+        shipping(ams, "iad", iad.address, gives_snapshots=True),
     ):
         await until(lambda: listener.has_session("ams"), WAIT_S, "a session")
         ams.peers.known["sin"] = Peer(state=EVICTED)  # sin goes only now
@@ -133,15 +137,17 @@ async def test_when_the_region_that_gives_goes_away_another_one_gives_the_rest()
     sin.expire_log()
 
     def left() -> int:
-        replica = iad.replica
-        return sum(len(replica.buckets_before(p, "ams", 1)) for p in range(PARTITION_COUNT))
+        states = iad.manager.view.store.partitions
+        return sum(
+            len(transfer.buckets_before(states[p], "ams", 1)) for p in range(PARTITION_COUNT)
+        )
 
     async with (
         iad.listening() as listener,
-        shipping(ams, "iad", iad.address, replica=ams.replica) as first,
+        shipping(ams, "iad", iad.address, gives_snapshots=True) as first,
     ):
         await until(lambda: left() < 240, WAIT_S, "some buckets")
-        async with shipping(sin, "iad", iad.address, replica=sin.replica):
+        async with shipping(sin, "iad", iad.address, gives_snapshots=True):
             await until(lambda: listener.has_session("sin"), WAIT_S, "sin to be there")
             await first.cut()
             await until(lambda: holds_the_same(iad, sin), WAIT_S, "the state to be there")

@@ -13,6 +13,7 @@ from streams.links.shaping import Shape
 from tests.harness.links import WAIT_S, Region, has_all, shipping
 from tests.harness.waiting import until
 from transport.amst.stream_count import StreamLimits
+from transport.hde.keyed import IS_COMPILED
 
 OFTEN_NS = 20_000_000
 
@@ -93,7 +94,9 @@ async def test_a_link_that_is_too_narrow_gets_typed_differences() -> None:
             return "delta" in flow.encodings
 
         await until(write_until_it_changes, WAIT_S, "the other encoding")
-        assert "window-3 needed" in status.to_json()["mode"]["reason"]
+        assert (
+            f"{'keyed' if IS_COMPILED else 'window'}-3 needed" in status.to_json()["mode"]["reason"]
+        )
         links.keep_to(Shape())
         await until(has_all(target, source), WAIT_S, "the records to arrive")
         assert status.rewinds == 0

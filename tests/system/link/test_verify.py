@@ -7,7 +7,7 @@ import pytest
 
 from schemas.field_writes import add_to_field
 from schemas.partitioning import partition_of
-from streams.state.outcomes import Position
+from streams.state.crdt.outcomes import Position
 from tests.harness.events import APPENDED_MS, batch, patch, put
 from tests.harness.links import PARTITION_COUNT, PATIENT, Region, shipping
 from transport.session.events import LinkSettings
@@ -21,7 +21,7 @@ async def regions() -> AsyncIterator[tuple[Region, Region]]:
     ams, iad = Region("ams"), Region("iad")
     usual = LinkSettings(silence_ms=PATIENT.silence_ms)
     async with ams.listening(usual), shipping(iad, "ams", ams.address, settings=usual) as link:
-        await iad.replica.restore()
+        await iad.manager.recover_all()
         for region in (ams, iad):
             fill(region)
         await link.up()
@@ -35,7 +35,7 @@ def fill(region: Region) -> None:
         partition = partition_of(name, PARTITION_COUNT)
         changes = put(name, '{"state":"running"}'), patch(name, add_to_field("/restarts", number))
         position = Position("ams", offsets[partition], APPENDED_MS)
-        region.replica.store.partitions[partition].apply(batch(*changes), position)
+        region.manager.view.store.partitions[partition].apply(batch(*changes), position)
         offsets[partition] += 1
 
 
@@ -45,7 +45,7 @@ async def compared(region: Region) -> dict[str, Any]:
 
 
 def fingerprints(region: Region) -> list[int]:
-    return [state.fingerprint for _, state in sorted(region.replica.store.partitions.items())]
+    return [state.fingerprint for _, state in sorted(region.manager.view.store.partitions.items())]
 
 
 async def test_equal_regions_need_few_bytes_to_know(regions: tuple[Region, Region]) -> None:
@@ -61,7 +61,7 @@ async def test_a_value_that_flipped_in_memory_is_found_and_repaired(
 ) -> None:
     ams, iad = regions
     for region, cause in ((ams, "damaged here"), (iad, "damaged there")):
-        entity = region.replica.store.get("vm-17")
+        entity = region.manager.view.store.get("vm-17")
         assert entity is not None
         entity.document = '{"state":"rvnning"}'
 
@@ -84,7 +84,7 @@ async def test_a_region_that_lost_a_whole_partition_gets_it_back(
     regions: tuple[Region, Region],
 ) -> None:
     ams, iad = regions
-    lost = iad.replica.store.partitions[2]
+    lost = iad.manager.view.store.partitions[2]
     before = fingerprints(iad)
     lost.entities.clear()
     for bucket in lost.buckets:
@@ -101,14 +101,15 @@ async def test_a_region_that_lost_a_whole_partition_gets_it_back(
 
 async def test_two_values_of_one_write_are_reported(regions: tuple[Region, Region]) -> None:
     ams, iad = regions
-    entity = iad.replica.store.get("vm-3")
+    entity = iad.manager.view.store.get("vm-3")
     assert entity is not None
     entity.document = '{"state":"stopped"}'
-    entity.hash += entity.rehashed() - entity.fingerprint  # as restored from a damaged snapshot
+    damaged_hash = (entity.hash + entity.rehashed() - entity.fingerprint) % (1 << 64)
+    entity.set_register(entity.version, entity.document, damaged_hash)  # as a snapshot may be
 
     found = await compared(ams)
 
     assert [one["undecided"] for one in found["findings"]] == [("",)]
-    other = ams.replica.store.get("vm-3")
+    other = ams.manager.view.store.get("vm-3")
     assert other is not None
     assert other.document == entity.document

@@ -12,10 +12,10 @@ import pytest
 import yaml
 from aiokafka.conn import AIOKafkaConnection, CloseReason
 
+from connectors.batches.record_batch import CODEC_MASK, read_header
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.settings import Listener
 from connectors.kafka.log import KafkaLog
-from connectors.record_batch import CODEC_MASK, read_header
 from dwcp.config.region import parse_config
 from dwcp.node.access import kafka_client
 from schemas.access_errors import KafkaAccessError

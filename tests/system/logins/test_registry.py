@@ -77,7 +77,7 @@ async def test_a_given_token_is_sent_read_anew_and_never_shown(stores, tmp_path,
 
 
 async def test_a_fetched_token_is_shared_until_it_is_refused(stores, issuer, oauth, monkeypatch):
-    monkeypatch.setattr("connectors.kafka.tokens.FETCH_INTERVAL_S", 0)
+    monkeypatch.setattr("connectors.kafka.auth.tokens.FETCH_INTERVAL_S", 0)
     oauth["extensions"] = {"logicalCluster": "lsrc-1", "identityPoolId": "pool-2"}
     async with served(stores.server) as server:
         client = registry(url=server.url, ca=stores.ca, oauth=oauth)

@@ -9,8 +9,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from connectors.kafka.oauth import UNKNOWN_LIFETIME_S, TokenEndpoint
-from connectors.kafka.tokens import (
+from connectors.kafka.auth.oauth import UNKNOWN_LIFETIME_S, TokenEndpoint
+from connectors.kafka.auth.tokens import (
     FetchedTokens,
     GivenTokens,
     LoginRefusedError,

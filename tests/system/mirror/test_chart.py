@@ -10,6 +10,7 @@ from dwcp.certs.authority import Authority
 from dwcp.client.http import NodeAccess, get_text
 from tests.harness.chart import REGION_VALUES, TOKENS, Pod, render
 from tests.harness.mirror_run import two_clusters
+from tests.harness.polling import eventually
 
 __all__ = ["two_clusters"]
 pytestmark = pytest.mark.timeout(400)
@@ -59,6 +60,10 @@ def test_two_pods_share_a_mirrormaker_file(two_clusters, tmp_path):
 
 
 def test_the_nodes_of_two_releases_link(two_clusters, tmp_path):
+    target = two_clusters.b
+    for name in {name for name in target.topics() if name.startswith("dwcp.")}:
+        target.delete(name)  # it would keep the partition count of the pods above
+    eventually(lambda: "dwcp.mirror" not in target.topics(), "a new region")
     authority = Authority(tmp_path)
     authority.init("chart")
     links = {region: f"127.0.0.1:{free_port()}" for region in "ab"}

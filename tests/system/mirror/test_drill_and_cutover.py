@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from confluent_kafka import KafkaException, Producer
 
-from connectors.kafka.access import Access
+from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
 from tests.harness.acls import acls, of_rows
 from tests.harness.mirror_run import IDENTITY, TwoClusters

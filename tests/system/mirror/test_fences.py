@@ -11,12 +11,12 @@ from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import WriterFencedError
 from streams import topics
-from streams.app import follow_assignment
-from streams.faust_driver import PromptTransport
 from streams.mirror.positions.records import Position
 from streams.mirror.positions.slot_contents import PendingWrite
 from streams.ownership.assignment import CAPABILITIES, Member
 from streams.ownership.io.assignor import SharingAssignor
+from streams.worker.app import follow_assignment
+from streams.worker.faust_driver import PromptTransport
 from tests.harness.kafka import unique_topic
 from tests.harness.position_stores import Writers, lone_store
 from tests.harness.waiting import until

@@ -16,10 +16,11 @@ from confluent_kafka.admin import OffsetSpec
 
 from connectors.embedded.host import free_port
 from connectors.kafka.log import KafkaLog
-from connectors.kernel.selection import KERNEL_NAME
 from dwcp.config.region import parse_config
 from dwcp.node.preparation import prepare_topics
 from schemas.errors import TopicMismatchError
+from schemas.kernels import kernel_name
+from schemas.state_records import MARK
 from streams.mirror.protocol.mirrormaker_records import read_checkpoint
 from streams.topics import TopicSettings, topic_specs
 from tests.harness.mirror_run import IDENTITY, MirrorRun, two_clusters
@@ -34,7 +35,7 @@ MIRRORED = ("orders", "orders-eu", "C_orders", "orders.internal", "pay.in", "pay
 SKIPPED = ("orders-test1", "B_orders", "C_B_orders", "__orders", "mm2-orders_internal", "pay.in2")
 MIRROR_RUN_TOPICS = {"dwcp.audit", "dwcp.mirror", "dwcp.region", "dwcp.settings"}
 NOT_IMPORTED = (
-    *("streams.state", "streams.gossip", "streams.verify", "streams.move", "streams.placement"),
+    *("streams.state", "streams.move", "streams.placement"),
     *("streams.links.io", "streams.consensus.agent", "streams.forecast.agent", "transport.session"),
     *("numpy", "river", "networkx", "pysyncobj", "crdts"),
 )
@@ -121,8 +122,8 @@ def test_both_directions_with_a_failover_and_a_failback(two_clusters):
         run.until(lambda: unread(a, "events") == [b"a2"], "the group's offset back in A")
         assert dwcp("mirror", "failback", "billing", "--to", "A")["exact"]
         rows = dwcp("mirror", "status")["topics"]
-        assert run.get("/status")["batch_kernel"] == KERNEL_NAME
-        assert set(dwcp("mirror", "status")["batch_kernel"].values()) == {KERNEL_NAME}
+        assert run.get("/status")["batch_kernel"] == kernel_name()
+        assert set(dwcp("mirror", "status")["batch_kernel"].values()) == {kernel_name()}
     assert {row["target"]: row["state"] for row in rows} == {"A.events": "up", "B.events": "up"}
 
 
@@ -330,10 +331,11 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
 
         # The writes that the last release took at this process create their topics when they come.
         (stored,) = new.post("/state", {"entity": "vm-1", "document": {}})["stored"]
-        assert stored["offset"] == 0
-        assert len(b.values("dwcp.state", stored["partition"])) == 1
-        new.post("/logs/raft", {"entries": [{"term": 1, "index": 1, "data": "YQ=="}]})
-        assert [entry["data"] for entry in new.get("/logs/raft")["entries"]] == ["YQ=="]
+        *marks, change = b.values("dwcp.state", stored["partition"])  # a mark tells Kafka's time
+        assert (marks, stored["offset"]) == ([MARK], 1)
+        assert b"vm-1" in change
+        new.post("/logs/late", {"entries": [{"term": 1, "index": 1, "data": "YQ=="}]})
+        assert [entry["data"] for entry in new.get("/logs/late")["entries"]] == ["YQ=="]
 
         # Kafka keeps the first member as the group's leader.
         with two_clusters.mirror_run(path, prefix=old) as released:

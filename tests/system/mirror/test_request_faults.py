@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from connectors.record_batch import JOINED_BYTES
+from connectors.batches.record_batch import JOINED_BYTES
 from schemas.partitioning import partition_of
 from tests.harness.faults.faulty_kafka import FaultyKafka
 from tests.harness.faults.kafka_proxy import Action, Api

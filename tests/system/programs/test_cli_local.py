@@ -104,7 +104,7 @@ def test_a_node_that_is_not_there_is_started_by_up() -> None:
 @pytest.mark.usefixtures("urls")
 def test_a_context_goes_before_the_local_regions(command, monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
-    monkeypatch.setattr("dwcp.cli.kafka_option._client", lambda *_: sys.exit(0))
+    monkeypatch.setattr("dwcp.cli.kafka_option.client_settings", lambda *_: sys.exit(0))
     url = f"http://{LOOPBACK}:{free_port()}"
     run("context", "add", "eu-west", "--url", url)
 
@@ -114,7 +114,7 @@ def test_a_context_goes_before_the_local_regions(command, monkeypatch, tmp_path)
 @pytest.mark.parametrize("command", ["quota list", "quota list --region B", "audit list"])
 def test_every_kind_of_command_finds_mirror_run(command, monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    monkeypatch.setattr("dwcp.cli.kafka_option._client", lambda *_: sys.exit(0))
+    monkeypatch.setattr("dwcp.cli.kafka_option.client_settings", lambda *_: sys.exit(0))
     with reserved_port(free_port()) as port:
         announce(port, "b", url := f"http://{LOOPBACK}:{port}", {"B": "b"})
 

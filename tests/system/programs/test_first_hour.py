@@ -4,25 +4,23 @@ DWCP_INSTALLS chooses the ways to install; `make test-install` tries all that fe
 The default lends them from this environment: pip would spend a minute on parsing the index.
 """
 
-import itertools
 import json
 import os
 import re
 import shlex
+import signal
 import subprocess
 import sys
-import sysconfig
-import tomllib
 import zipfile
 from collections.abc import Iterator
-from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
-from packaging.requirements import Requirement
 
-from connectors.kernel.compiler import library_name
 from dwcp.client.http import post_json
+from dwcp.local import KAFKA_PORT, WEB_PORT
+from schemas.kernels import library_of, sources
+from tests.harness.installing import lend_dependencies
 from tests.harness.kernels import HAS_COMPILER
 from tests.harness.markdown import fenced, transcript
 from tests.harness.repository import PACKAGES, ROOT, name_of, shipped_files
@@ -107,23 +105,6 @@ class Stranger:
         wait_until(is_printed, 120, f"`{command}` to print {expected!r}")
 
 
-def lend_dependencies(environment):
-    """Link the packages that pyproject.toml requires, and no others, into an environment."""
-    packages = Path(sysconfig.get_path("purelib", "venv", {"base": environment}))
-    packages.mkdir(parents=True)
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    wanted, links = [(line, "") for line in project["dependencies"]], {}
-    for line, extra in wanted:  # it grows
-        required = Requirement(line)
-        if not required.marker or required.marker.evaluate({"extra": extra}):
-            package = distribution(required.name)
-            links |= {path.parts[0]: package.locate_file(path.parts[0]) for path in package.files}
-            more = itertools.product(package.requires or (), ("", *required.extras))
-            wanted += set(more).difference(wanted)
-    for name in links.keys() - {"..", "__pycache__"}:
-        (packages / name).symlink_to(links[name])
-
-
 @pytest.fixture(scope="module", params=os.environ.get("DWCP_INSTALLS", "lent").split())
 def stranger(request, tmp_path_factory) -> Iterator[Stranger]:
     made = Stranger(folder := tmp_path_factory.mktemp("stranger"))
@@ -163,6 +144,33 @@ async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger, regi
     assert "orders" in stranger.types("dwcp mirror status")
 
 
+def test_new_local_regions_follow_merge_rules_2(stranger, regions):
+    nodes = json.loads(stranger.types("dwcp status --json"))["nodes"]
+    assert [node["merge_rules"]["in_force"] for node in nodes] == [2, 2]
+    assert "\ndwcp_merge_rules 2.0\n" in stranger.types(f"curl -s {regions[0]['url']}/metrics")
+
+
+def test_the_readme_s_faust_agent_prints_a_write_of_the_other_region(stranger, regions):
+    text = (ROOT / "README.md").read_text()
+    assert f":{KAFKA_PORT}" in text
+    assert f":{WEB_PORT + 1}" in text
+    text = text.replace(f"127.0.0.1:{KAFKA_PORT}", regions[0]["bootstrap"])
+    text = text.replace(f"http://127.0.0.1:{WEB_PORT + 1}", regions[1]["url"])
+    folder = stranger.home / "inventory"
+    folder.mkdir()
+    (folder / "inventory.py").write_text(fenced(text, "python")[0])
+    (log := folder / "log").touch()
+    write, start_worker = fenced(text, "sh")[0].splitlines()
+    expected = re.search(r"It prints `(.*?)`", text)[1]
+
+    stranger.types(write)
+    pid = stranger.types(f"cd inventory; {start_worker} >log 2>&1 & echo $!")
+    try:
+        wait_until(lambda: expected in log.read_text(), 120, f"{expected} in {log}")
+    finally:
+        os.kill(int(pid), signal.SIGKILL)
+
+
 def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
     wheels = [*stranger.home.parent.glob("dwcp/dist/*.whl")]
     if not wheels:
@@ -170,8 +178,8 @@ def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
     with zipfile.ZipFile(wheels[0]) as wheel:
         names = {name for name in wheel.namelist() if ".dist-info/" not in name}
 
-    library = [f"connectors/kernel/{library_name()}"] * HAS_COMPILER
-    assert names == {*map(name_of, shipped_files()), *library}
+    libraries = [*map(library_of, sources())] * HAS_COMPILER
+    assert names == {*map(name_of, [*shipped_files(), *libraries])}
 
 
 def test_the_benchmarks_of_the_first_release_run(stranger):

@@ -57,7 +57,7 @@ def test_strange_documents_go_through_every_codec(tmp_path: Path) -> None:
     path = written(tmp_path, STRANGE * 3)
     report = report_of(bench("--input", path, "--batch", "1", "--batch", "5", "--repeats", "2"))
 
-    assert {row["level"] for row in report["rows"]} >= {"window", "delta", "zstd-3"}
+    assert {row["level"] for row in report["rows"]} >= {"window", "keyed", "delta", "zstd-3"}
     assert {row["batch"] for row in report["rows"]} == {1, 5}
     for row in report["rows"]:
         assert row.keys() >= KEYS
@@ -75,6 +75,16 @@ def test_a_stream_is_written_as_input_and_measured(tmp_path: Path) -> None:
     assert rows["delta"]["known_bytes_per_event"] * 2 < rows["window"]["known_bytes_per_event"]
     for row, other in zip(report["rows"], again["rows"], strict=True):
         assert row["encoded_bytes"] == other["encoded_bytes"]
+
+
+@pytest.mark.parametrize(("shape", "gain"), [("put", 8), ("json", 8), ("batch", 8), ("patch", 2)])
+def test_keyed_sends_a_fraction_of_zstd_batches_for_a_fleet(shape: str, gain: int) -> None:
+    sizes = ("--entities", "500", "--events", "1000")
+    report = report_of(bench("--fleet", shape, *sizes, "--codec", "keyed", "--codec", "zstd-1"))
+
+    keyed, zstd = (row["known_bytes_per_event"] for row in report["rows"])
+    assert report["events"] == 1_500
+    assert keyed * gain < zstd
 
 
 @pytest.mark.parametrize(("text", "said"), [("", "no event"), ("{nonsense\n", "line 1")])

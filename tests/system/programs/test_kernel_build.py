@@ -11,7 +11,7 @@ from connectors.kernel.compiler import SOURCE, library_name
 from tests.harness.kernels import needs_compiler
 from tests.harness.repository import ROOT
 
-SHOW = ("-c", "from connectors.kernel.selection import KERNEL_NAME; print(KERNEL_NAME)")
+SHOW = ("-c", "from schemas.kernels import kernel_name; print(kernel_name())")
 
 
 def python(folder, *words, **variables):
@@ -27,6 +27,9 @@ def clone(tmp_path):
     ignored = shutil.ignore_patterns("*.so", "__pycache__")
     shutil.copytree(SOURCE.parent, tmp_path / "connectors" / "kernel", ignore=ignored)
     (tmp_path / "connectors" / "__init__.py").touch()
+    (tmp_path / "schemas").mkdir()
+    for name in ("__init__.py", "kernels.py"):
+        shutil.copy(ROOT / "schemas" / name, tmp_path / "schemas")
     return tmp_path
 
 
@@ -41,6 +44,17 @@ def test_a_library_is_used_until_its_source_changes(clone):
 
     assert python(clone, *SHOW).stdout == "python\n"
     assert "install DWCP again" in python(clone, *SHOW, DWCP_KERNEL="compiled").stderr
+
+
+@needs_compiler
+def test_every_kernel_is_built_and_one_that_falls_back_is_not_hidden(clone):
+    second = shutil.copytree(clone / "connectors" / "kernel", clone / "transport" / "kernel")
+    assert python(clone, "-m", "connectors.kernel.compiler").returncode == 0
+    assert python(clone, *SHOW).stdout == "compiled\n"
+
+    (second / library_name()).unlink()
+
+    assert python(clone, *SHOW).stdout == "python\n"
 
 
 def test_a_library_of_another_platform_is_passed_over(clone):
@@ -62,8 +76,10 @@ def test_without_a_compiler_the_wheel_is_pure_and_the_build_says_so(tmp_path):
 
 @needs_compiler
 @pytest.mark.skipif(sys.platform != "linux", reason="the sanitizer is loaded by LD_PRELOAD")
-@pytest.mark.parametrize("options", [(), ("--crc-by-tables",)], ids=["instruction", "tables"])
+@pytest.mark.parametrize("options", ["batches", "batches --crc-by-tables", "events", "keyed"])
 def test_the_sanitizers_find_nothing(options):
-    done = python(ROOT, "-m", "tests.soak.fuzz.kernel", "--count", "200", *options)
+    words = f"-m tests.soak.fuzz.kernel --count 200 --kernel {options}".split()
+    done = python(ROOT, *words)
 
-    assert (done.returncode, done.stdout) == (0, "the kernels agree on 200 fetches\n"), done.stderr
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.startswith("the kernels agree on 200 ")

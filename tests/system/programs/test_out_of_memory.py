@@ -102,21 +102,21 @@ def test_input_that_was_refused_for_its_size_does_not_end_the_process():
     ("size_mib", "call"),
     [
         (40, "len(state.apply(data, position).rejected)"),  # fastavro copies the document
-        (8, "check_change(change, position.time_ms)"),  # orjson wants a multiple of it
+        (8, "check_change(change, position.time_ms)"),  # orjson, for 1e3, wants a multiple of it
         (0, "decompress(4, packed, 1_000)"),  # zstd wants its window
     ],
 )
 def test_a_good_record_is_not_refused_for_lack_of_memory(size_mib, call):
     done = python(f"""
 import zstandard
-from connectors.decompression import decompress
+from connectors.batches.decompression import decompress
 from schemas.changes import check_change
 from schemas.registry import decode_event
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
 from tests.harness.events import event, put
 
-document = '{{"text": "' + "x" * {size_mib << 20} + '"}}'
+document = '{{"n": 1e3, "text": "' + "x" * {size_mib << 20} + '"}}'
 data = event(put("a") | {{"document": document, "hybrid_timestamp": None}})
 _, change = decode_event(data)
 position = Position(change["origin_region"], 0, 1_800_000_000_000, None)

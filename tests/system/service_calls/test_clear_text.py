@@ -4,14 +4,14 @@ import json
 
 import pytest
 
-from connectors.jwe import START, Key
+from connectors.ciphertext.jwe import START, Key
 from connectors.log import LogRecord, NewRecord, RecordRange, TopicSpec
 from streams import topics
 from streams.clear_text.io.monitor import ClearTextMonitor
 from streams.clear_text.io.search import RemainsSearch
-from streams.gossip.directory import RegionEntry
-from streams.gossip.subscription import Policy
-from streams.residency import Residency
+from streams.security.residency import Residency
+from streams.state.gossip.directory import RegionEntry
+from streams.state.gossip.subscription import Policy
 from tests.harness.waiting import until
 
 SEALED = Key("k", bytes(32)).encrypt(b"{}")
@@ -47,7 +47,7 @@ async def test_monitor_counts_old_and_new_clear_text_until_it_is_rewritten(world
         await world.east.client.get(entity, token=await world.east.client.put(entity, document))
 
     await put("staff/old", {"name": "Ann"})
-    monitor = ClearTextMonitor(world.east.replica, ["staff"])
+    monitor = ClearTextMonitor(world.east.manager.view, ["staff"])
     world.east.spawn(monitor.run())
     await put("staff/new", {"name": "Bo"})
     await put("vms/1", {"of": "staff/new"})
@@ -61,10 +61,10 @@ async def test_monitor_counts_old_and_new_clear_text_until_it_is_rewritten(world
 async def test_search_names_each_place_and_each_region_that_it_cannot_ask(world):
     east, west = world.east, world.west
     search, *_ = [RemainsSearch(r.name, r.log, r.mirror, r.queries) for r in world.regions]
-    partition = east.replica.store.partition_of("patients/1/x")
+    partition = east.manager.view.store.partition_of("patients/1/x")
     await east.log.append(topics.STATE, partition, [NewRecord(b"patients/1", b"Ann")])
     await east.client.get("patients/1/x", token=await east.client.put("patients/1/x", {"a": 1}))
-    await east.replica.snapshot_partition(partition)
+    await east.manager.get(partition).snapshot()
     await west.client.put("patients/10", {"name": "Bo"})
     await west.client.put("patients/1", {"jwe": SEALED})
     await west.log.create_topics([TopicSpec("east.visits", 1)])

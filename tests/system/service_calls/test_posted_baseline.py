@@ -40,7 +40,7 @@ async def test_it_reaches_the_peer_and_outlives_the_timer_and_a_restart_until_wi
     assert east.baselines.baseline(rejoined) == DATA.encode()
 
     east.baselines = Baselines("east", "east-2", east.log, [], LIMITS)
-    await east.baselines.load()
+    east.load(east.baselines)
     assert await east.baselines.make() == {"baseline": name}
     assert (await post(east, {}))["baseline"] not in (name, None)
 

@@ -2,22 +2,19 @@
 
 import asyncio
 import contextlib
-import json
 import random
 
 import pytest
-from aiokafka import AIOKafkaProducer, TopicPartition
+from aiokafka import TopicPartition
 
 from connectors.kafka import offset_writer
-from connectors.kafka.log import KafkaLog
-from connectors.kafka.offset_writer import Derived, OffsetWriter, RecordMissedError
-from connectors.log import Append, NewRecord, TopicSpec
-from dwcp.faust import App, Change
+from connectors.kafka.offset_writer import RecordMissedError
+from connectors.log import NewRecord, TopicSpec
+from dwcp.faust import Change
 from schemas.errors import LogError
-from tests.harness.kafka import unique_topic
+from tests.harness.faust_kafka import Kafka
 from tests.harness.log_vectors import batch
-from tests.harness.stock import StockKafka
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 
 @pytest.fixture
@@ -32,68 +29,19 @@ async def kafka(kafka_broker, tmp_path, monkeypatch):
         yield kafka
 
 
-class Kafka:
-    def __init__(self, bootstrap, folder, stack):
-        self._bootstrap, self._folder, self._stack = bootstrap, folder, stack
-        self.client = {"bootstrap_servers": bootstrap}
-        self.log = KafkaLog(self.client)
-        self.group, self.source, self.target = map(unique_topic, ("app", "source", "target"))
-
-    def writer(self):
-        writer = OffsetWriter(self.client, self.group, self.source, 0)
-        self._stack.push_async_callback(writer.close)
-        return writer
-
-    def derived(self, *offsets, padding=b""):
-        return [
-            Derived(offset, [Append(self.target, 0, [NewRecord(None, b"%d" % offset + padding)])])
-            for offset in offsets
-        ]
-
-    async def transaction(self, name):
-        producer = AIOKafkaProducer(**self.client, transactional_id=name)
-        await producer.start()
-        self._stack.push_async_callback(producer.stop)
-        await producer.begin_transaction()
-        return producer
-
-    async def expect(self, values):
-        async def written():
-            values = await asyncio.to_thread(StockKafka(self._bootstrap).values, self.target)
-            return [*map(json.loads, values)]
-
-        async def has_all():
-            return len(await written()) >= len(values)
-
-        await until(has_all, 60, "the commit")
-        assert await written() == values
-
-    async def feed(self, *values):
-        await self.log.append(self.source, 0, [NewRecord(None, value) for value in values])
-
-    def app(self):
-        app = App(
-            self.group,
-            broker=f"kafka://{self._bootstrap}",
-            datadir=self._folder,
-            web_enabled=False,
-            topic_disable_leader=True,
-            stream_recovery_delay=0,
-        )
-        self._stack.push_async_callback(app.stop)
-        return app
-
-
 async def test_writers_that_take_turns_write_for_each_record_once(kafka, monkeypatch):
     monkeypatch.setattr(offset_writer, "RETRY_S", 0.1)
+    await kafka.feed(*[b""] * 10)
     paused, successor = kafka.writer(), kafka.writer()
 
     await paused.write(kafka.derived(0, 1))
     await successor.write(kafka.derived(0, 1, 2))
     await paused.write(kafka.derived(2, 3))
     await successor.write(kafka.derived(3, 4, 3, 4, 5))
+    await paused.write(kafka.derived(6, 7))
+    await successor.write(kafka.derived(8))
 
-    await kafka.expect([0, 1, 2, 3, 4, 5])
+    await kafka.expect([*range(9)])
 
 
 async def test_what_a_killed_writer_had_not_committed_is_written_again(kafka):
@@ -126,6 +74,7 @@ async def test_the_offset_passes_a_marker_but_no_record_that_was_left_out(kafka)
 
 
 async def test_a_refused_record_commits_nothing(kafka, monkeypatch):
+    await kafka.feed(b"0", b"1", b"2")
     writer = kafka.writer()
     await writer.write(kafka.derived(0))
     with monkeypatch.context() as patch:
@@ -150,13 +99,8 @@ async def test_a_bad_event_ends_the_worker_after_those_before_it(kafka):
     await until(lambda: app.crashed, 60, "the end")
 
     assert "offset 2" in app.crash_reason.exceptions[0].__notes__[0]
-    await kafka.expect([{"entity": "a", "type": "", "add": {"/n": n}} for n in (1, 2)])
-    async with kafka.log.consumer_groups() as groups:
-
-        async def stands_at_the_event():
-            return await groups.offsets(kafka.group) == {(kafka.source, 0): 2}
-
-        await until(stands_at_the_event, 60, "the group's offset")
+    await kafka.expect_counted([1, 2])
+    await kafka.until_committed([2])
 
 
 async def test_exactly_once_refuses_a_topic_whose_offsets_faust_commits(kafka):
@@ -194,3 +138,151 @@ async def test_a_log_is_judged_from_its_start_and_without_aborted_records(kafka)
     await until(lambda: bool(seen), 60, "an entry")
 
     assert seen == [([(4, 2, b"")], range(2, 4))]
+
+
+async def test_commits_pass_markers_and_aborted_records(kafka):
+    app = await kafka.reader(values := [])
+    await kafka.feed_transactions(range(20))
+    await kafka.until_committed([40])
+    await app.stop()
+
+    await kafka.feed(b"20")
+    await kafka.reader(later_values := [])
+    await kafka.until_committed()
+
+    assert (values, later_values) == ([*range(0, 20, 2)], [20])
+
+
+async def test_a_compacted_topic_is_committed_to_its_end(kafka):
+    eager = {"segment.ms": "50", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "0"}
+    kafka.stock.alter(kafka.source, eager | {"cleanup.policy": "compact"})
+    await kafka.log.append(kafka.source, 0, [NewRecord(b"kept", b"100")])
+    await kafka.feed_transactions(range(4), b"key")
+
+    async def is_compacted():
+        await kafka.log.append(kafka.source, 0, [NewRecord(b"key", b"200")])
+        await pause_s(0.2)
+        return b"2" not in kafka.stock.values(kafka.source)
+
+    await until(is_compacted, 60, "compaction")
+    await kafka.reader(values := [])
+    await kafka.until_committed()
+
+    assert set(values) == {100, 200}
+
+
+async def test_no_commit_passes_an_event_in_progress(kafka):
+    await kafka.feed_transactions(range(8))
+    app, may_finish, finished = kafka.app(), asyncio.Event(), []
+
+    @app.agent(app.topic(kafka.source), concurrency=2)
+    async def work(stream):
+        async for value in stream:
+            if value == 2:
+                await may_finish.wait()
+            finished.append(value)
+
+    await app.start()
+    try:
+        await until(lambda: finished == [0, 4, 6], 60, "the other events")
+        await kafka.until_committed([4])
+    finally:
+        may_finish.set()
+    await kafka.until_committed([16])
+
+
+async def test_exactly_once_leaves_no_lag_after_markers_and_aborted_records(kafka):
+    await kafka.feed_transactions([1])
+    await kafka.counter()
+    await kafka.until_committed([2])
+
+    await kafka.feed_transactions(range(2, 6))
+
+    await kafka.until_committed([10])
+    await kafka.expect_counted([2, 4])
+
+
+async def test_a_writer_starts_again_in_a_recreated_topic(kafka):
+    await kafka.feed(b"0", b"1")
+    writer = kafka.writer()
+    await writer.write(kafka.derived(0, 1))
+
+    kafka.recreate(range(3))
+    await writer.write(kafka.derived(0, 1, 2))
+
+    await kafka.expect([0, 1, 0, 1, 2])
+
+
+async def test_a_writer_names_an_offset_beyond_the_end(kafka, monkeypatch):
+    monkeypatch.setattr(offset_writer, "ATTEMPTS_MAX", 1)
+    await kafka.feed(b"0")
+    kafka.stock.commit(kafka.group, kafka.source, 5)
+
+    with pytest.raises(LogError, match="committed 5: reset the group's offset"):
+        await kafka.writer().write(kafka.derived(0))
+
+
+@pytest.mark.parametrize("is_once", [False, True], ids=["plain", "exactly_once"])
+async def test_a_recreated_topic_is_read_from_its_start(kafka, is_once):
+    values = []
+
+    async def start():
+        return await kafka.counter() if is_once else await kafka.reader(values)
+
+    kafka.stock.grow(kafka.source, 3)  # its successors have one partition
+    await kafka.feed(b"0", b"1")
+    app = await start()
+    await kafka.until_committed()
+    for numbers in (range(2, 7), range(7, 14), range(14, 16)):  # longer, longer, shorter
+        kafka.recreate(numbers)
+        await kafka.until_committed()
+    kafka.stock.delete(kafka.source)
+    await until(lambda: not app.consumer.assignment(), 60, "the revocation")
+    kafka.stock.create(kafka.source)
+    kafka.stock.write(kafka.source, [b"16"])
+    await kafka.until_committed()
+    assert not app.crashed
+    await app.stop()
+
+    late = kafka.stock.committed(kafka.group, kafka.source)[0]
+    kafka.recreate(range(17, 20))
+    kafka.stock.commit(kafka.group, kafka.source, late.offset, metadata=late.metadata)
+    await start()
+    await kafka.until_committed()
+
+    await kafka.expect_counted(range(20) if is_once else [])
+    assert is_once or values == [*range(20)]
+
+
+async def test_an_agent_that_raises_does_not_stall_the_commits(kafka):
+    await kafka.feed(*(b"%d" % number for number in range(6)))
+    app, values = kafka.app(), []
+
+    @app.agent(app.topic(kafka.source))
+    async def fragile(stream):
+        async for value in stream:
+            assert value != 2
+            values.append(value)
+
+    await app.start()
+    await kafka.until_committed()
+
+    assert values == [0, 1, 3, 4, 5]
+
+
+async def test_a_refused_changelog_record_ends_the_worker_without_a_commit(kafka):
+    await kafka.feed(b"5000")
+    app = kafka.app()
+    table = app.Table("sizes", partitions=1, extra_topic_configs={"max.message.bytes": "2000"})
+
+    @app.agent(app.topic(kafka.source))
+    async def keep(stream):
+        async for size in stream:
+            table["key"] = "x" * size
+
+    await app.start()
+    await until(lambda: app.crashed, 60, "the end")
+    await app.stop()
+
+    assert "max.message.bytes" in str(app.crash_reason)
+    assert kafka.stock.unread(kafka.group, kafka.source)[0]

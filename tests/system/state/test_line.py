@@ -13,7 +13,7 @@ from dwcp.client.http import get_json, post_json
 from dwcp.client.keys import Keys
 from dwcp.config.encryption import add_master_key
 from streams import topics
-from streams.replication import read_origin
+from streams.state.records.replication import read_origin
 from tests.harness.asking import eventually, shown, until_document
 from tests.harness.cli import dwcp
 from tests.harness.faults.proxy import FaultyLink

@@ -15,7 +15,7 @@ from dwcp.cli.erase import erase
 from dwcp.client.http import get_json, get_lines
 from dwcp.demo.cluster import DemoRegion
 from dwcp.demo.node import NodeProcess
-from streams.replication import Origin, read_origin
+from streams.state.records.replication import Origin, read_origin
 from streams.topics import REPLICA
 from tests.harness.asking import WAIT_S, eventually
 from tests.harness.faults.signals import pause, resume

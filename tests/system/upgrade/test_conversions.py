@@ -9,11 +9,11 @@ import pytest
 from connectors.log import NewRecord, RecordRange
 from schemas.field_writes import add_to_field
 from streams import topics
-from streams.replication import replica_records
-from streams.state.conversion import without_originals
-from streams.state.io.operators import skip_record
-from streams.state.io.replica import Replica
+from streams.state.admin.operators import skip_record
+from streams.state.records.conversion import without_originals
+from streams.state.records.replication import replica_records
 from tests.harness.conversions import Origin, exact, faust_json, framed
+from tests.harness.partitions import DrivenManager
 from tests.harness.releases import SECOND, THIRD, unpack_release
 from tests.harness.repository import ROOT
 
@@ -56,7 +56,7 @@ def copies(ams, prepare=lambda part: part):
 def assert_alike(old, ams):
     assert not old["is_paused"]
     assert old["document"] == ams.document
-    assert old["fingerprint"] == ams.replica.store.partitions[0].fingerprint
+    assert old["fingerprint"] == ams.manager.view.store.partitions[0].fingerprint
 
 
 async def test_over_a_link_a_release_applies_every_form(released):
@@ -90,11 +90,13 @@ async def test_a_release_that_reads_an_exact_fingerprint_waits_and_may_skip_it(r
 async def test_originals_that_a_release_has_sent_change_nothing_here():
     ams = await converted(framed(ADD), exact(ADD), faust_json(add={"/n": 1}))
     peer = copies(ams)
-    iad = Replica("iad", 1, peer.log)
+    iad = DrivenManager("iad", 1, peer.log)
 
-    await iad.restore()
+    await iad.recover_all()
 
-    assert iad.store.partitions[0].fingerprint == ams.replica.store.partitions[0].fingerprint
+    assert (
+        iad.view.store.partitions[0].fingerprint == ams.manager.view.store.partitions[0].fingerprint
+    )
     assert (iad.pauses, iad.letters.written) == ({}, {})
     assert peer.records() == []
 

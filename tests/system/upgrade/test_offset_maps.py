@@ -4,9 +4,9 @@ import json
 import subprocess
 import sys
 
+from connectors.batches.record_batch import rebuilt
 from connectors.log import LogRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
-from connectors.record_batch import rebuilt
 from streams import topics
 from streams.mirror.positions import slot_contents
 from streams.mirror.positions.records import Position

@@ -11,17 +11,19 @@ import dwcp
 from dwcp.client.http import get_json, post_json
 from tests.harness.asking import eventually
 from tests.harness.regions import Regions, running
-from tests.harness.releases import SECOND, THIRD, unpack_release
+from tests.harness.releases import FOURTH, SECOND, THIRD, unpack_release
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import Load, StateLoad, TopicLoad
 
-OLD, RECENT, NEW = "0.1.0", "0.2.0", dwcp.__version__
+OLD, RECENT, LAST, NEW = "0.1.0", "0.2.0", "0.3.0", dwcp.__version__
 # Region, node, the version it restarts with, and whether it is killed rather than stopped.
 STEPS = [
     ("west", 0, NEW, False),  # an old group leader
     ("west", 1, NEW, True),  # west spreads its work, and east is still old
     ("east", 0, RECENT, False),
     ("west", 0, RECENT, True),  # it shares the work with a new node
+    ("east", 0, LAST, False),
+    ("west", 0, LAST, False),  # it takes partitions back from a new node
     ("east", 0, NEW, False),
     ("west", 0, NEW, False),
     ("west", 1, OLD, True),  # a new group leader
@@ -94,6 +96,7 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
     environments = {
         OLD: unpack_release(SECOND, tmp_path).env,
         RECENT: unpack_release(THIRD, tmp_path).env,
+        LAST: unpack_release(FOURTH, tmp_path).env,
         NEW: {},
     }
     # On a busy machine, 0.1.0 cannot commit a backlog within the default 10 s, and never recovers.

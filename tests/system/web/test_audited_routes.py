@@ -4,7 +4,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from connectors.memory import MemoryCluster, MemoryLog
-from streams.audit import read_acts
+from streams.security.audit import read_acts
 from streams.topics import TopicSettings, topic_specs
 from streams.web.server.audit import add_audit
 

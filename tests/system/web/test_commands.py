@@ -17,7 +17,7 @@ from schemas.errors import NodeError
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.mirror.settings import MirrorSettings
-from streams.web.mirror import add_routes
+from streams.web.mirror.routes import add_routes
 from streams.web.server.forwarding import FORWARDED
 from tests.harness.memory_region import (
     MemoryRegion,

@@ -7,8 +7,8 @@ import pytest
 from aiohttp import web
 from click.testing import CliRunner
 
+from connectors.ciphertext.jwe import Key
 from connectors.encryption import Encryption
-from connectors.jwe import Key
 from connectors.producer import StateProducer
 from dwcp.cli.erase import erase
 from streams import topics

@@ -7,6 +7,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
+from connectors.follower import Follower
 from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryLog
 from connectors.records import records_until
@@ -14,15 +15,14 @@ from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.placement.agent import (
     Placing,
-    follow,
     link_rates,
     look_at_due,
     newest_events,
     take_graph,
 )
 from streams.placement.placements import Placements
-from streams.state.dead_letters import read_dead_letter
-from streams.state.io.dead_letter_writer import DeadLetterWriter
+from streams.state.records.dead_letter_writer import DeadLetterWriter
+from streams.state.records.dead_letters import read_dead_letter
 from streams.web.placements import add_routes
 from tests.harness.memory_region import (
     in_background,
@@ -65,7 +65,7 @@ class Agent:
         await look_at_due(self.placements, self.placing)
 
     def running(self):
-        return in_background(follow(self.log, self.take))
+        return in_background(Follower(self.log, topics.TASKS).each(self.take))
 
     async def write(self, graph: Record) -> None:
         value = encode_event("TaskGraph", graph)

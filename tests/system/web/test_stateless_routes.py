@@ -5,7 +5,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from connectors.memory import MemoryLog
-from connectors.memory_cluster import MemoryCluster
+from connectors.memory.cluster import MemoryCluster
 from streams.web import keys
 from streams.web.modules import add_stateless_routes
 from streams.web.routes import errors_as_json

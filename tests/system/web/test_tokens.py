@@ -195,7 +195,7 @@ def chosen(monkeypatch):
         bootstraps.append(bootstrap)
         raise SystemExit(0)
 
-    monkeypatch.setattr("dwcp.cli.kafka_option._client", note)
+    monkeypatch.setattr("dwcp.cli.kafka_option.client_settings", note)
     return bootstraps
 
 

@@ -14,7 +14,7 @@ from dwcp_client import Client, DwcpError, FakeClient
 from dwcp.cli.state import watch
 from streams import topics
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.io.merged_topic import MergedTopic
+from streams.state.merged.topic import MergedTopic
 from streams.web.state import resuming, watching
 from tests.harness.waiting import until
 from tests.harness.web_node import WebNode, entity
@@ -24,10 +24,11 @@ from tests.harness.web_node import WebNode, entity
 async def publishing(node):
     """Return a second server of the node, with the topic on."""
     failures = []
-    merged = MergedTopic(node.replica, node.log, failures.append)
+    merged = MergedTopic(node.manager, failures.append)
     await merged.start(topics.merged_spec(topics.TopicSettings()))
     merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
-    merged.hold(range(4))
+    node.manager.announced = frozenset(node.manager.active)
+    merged.follow_partitions()
     await until(lambda: not merged.to_json()["waiting"], 60, "the filled topic")
     async with WebNode(node.region, is_folding=False, merged=merged) as second:
         yield second.client
@@ -143,7 +144,7 @@ async def test_a_plain_watch_keeps_nothing_for_a_client_that_is_too_far_behind(
     monkeypatch.setattr(
         watching, "WATCH_PENDING_BYTES_MAX" if is_forwarded else "WATCH_PENDING_MAX", 30
     )
-    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), node.replica)
+    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), node.manager.view)
     if is_forwarded:
         await unread._follow(SimpleNamespace(lines=lines), "url", [])
     else:

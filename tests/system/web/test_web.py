@@ -134,7 +134,7 @@ async def test_a_client_that_leaves_a_streamed_answer_is_no_error(node, monkeypa
         pass
 
     await until(lambda: not node.client.server.runner.server.connections, 60, "the handler's end")
-    await until(lambda: not node.replica.watchers, 60, "the watcher's end")
+    await until(lambda: not node.manager.view.watchers, 60, "the watcher's end")
     assert [record.message for record in caplog.records if record.exc_info] == []
 
 
@@ -143,9 +143,9 @@ async def test_a_watcher_that_left_is_forgotten(
 ) -> None:
     monkeypatch.setattr(watching, "KEEP_ALIVE_S", 0.02)
     async with node.client.get("/watch"):
-        assert len(node.replica.watchers) == 1
+        assert len(node.manager.view.watchers) == 1
 
-    await until(lambda: not node.replica.watchers, 60, "the watcher's end")
+    await until(lambda: not node.manager.view.watchers, 60, "the watcher's end")
 
 
 async def test_too_many_watchers_are_told_so(node: WebNode) -> None:
@@ -153,11 +153,11 @@ async def test_too_many_watchers_are_told_so(node: WebNode) -> None:
         pass
 
     others: list[Any] = [lambda entities, n=n: watcher((entities, n)) for n in range(64)]
-    node.replica.watchers.update(others)
+    node.manager.view.watchers.update(others)
     status, body = await node.get("/watch")
 
     assert (status, body["error"]["reason"]) == (503, "TooManyWatchers")
-    assert len(node.replica.watchers) == 64
+    assert len(node.manager.view.watchers) == 64
 
 
 async def test_a_watcher_that_reads_too_slowly_is_told_so(
@@ -166,7 +166,7 @@ async def test_a_watcher_that_reads_too_slowly_is_told_so(
     """It reads nothing while more is written than all buffers hold, and then 6 entities more."""
     monkeypatch.setattr(watching, "WATCH_PENDING_MAX", 5)
     async with node.client.get("/watch") as response:
-        (watcher,) = node.replica.watchers
+        (watcher,) = node.manager.view.watchers
         document = json.dumps({"text": "x" * 5_000_000})
         watcher([entity(f"large-{n}", document) for n in range(5)])
         await until(lambda: unsent_bytes(node) > 1_000_000, 60, "a full buffer")
@@ -175,7 +175,7 @@ async def test_a_watcher_that_reads_too_slowly_is_told_so(
             lines = (await response.text()).splitlines()
 
     assert json.loads(lines[-1])["error"]["reason"] == "TooSlow"
-    assert not node.replica.watchers
+    assert not node.manager.view.watchers
 
 
 def unsent_bytes(node):
@@ -299,7 +299,8 @@ async def test_a_log_that_fails_is_an_answer_to_try_later(
     with patch.object(node.log, "append", AsyncMock(side_effect=error)):
         status, body = await node.post("/state", put("vm-1", {}))
 
-    assert (status, body) == (503, {"error": {"reason": reason, "message": str(error)}})
+    assert (status, body["error"]) == (503, {"reason": reason, "message": str(error)})
+    assert body["maybe_stored"] == [0] * (reason == "OutcomeUnknown")
     assert await node.write(put("vm-1", {}))
 
 

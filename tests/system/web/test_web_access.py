@@ -267,6 +267,7 @@ async def test_more_requests_than_allowed_are_told_to_come_later() -> None:
         assert (await server.ask("POST", "/state", WRITE))[0] == 429
         status, answer = await server.ask("GET", "/state", READ)
         assert (status, answer["error"]["reason"]) == (429, "TooManyRequests")
+        assert (await server.ask("GET", "/"))[0] == 200  # the liveness probe
         server.slow.set()
         assert {status for status, _ in await asyncio.gather(*reads, *writes)} == {200}
         assert (await server.ask("GET", "/state", READ))[0] == 200

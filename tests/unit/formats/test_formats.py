@@ -10,14 +10,15 @@ from fastavro.schema import parse_schema
 from connectors.log import LogRecord
 from schemas import registry
 from schemas.errors import PeerRefusedError
-from schemas.registry import decode_bare, encode_bare, event_header, fingerprint_of, wire_schema
+from schemas.registry import decode_bare, encode_bare, fingerprint_of, wire_schema
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.records import Position, map_record, position_record, read_positions
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 from streams.ownership import assignment
-from streams.state.snapshot import SnapshotReader
+from streams.state.snapshots.format import SnapshotReader
+from tests.harness.events import header_before_switch
 from tests.harness.sessions import AMS, IAD, frames, inbound, outbound, tell
 from transport.frame import Frame, FrameType, encode_frame
 from transport.messages import PROTOCOL_MAX, message_frame, read_message
@@ -39,7 +40,7 @@ def test_without_capabilities_a_message_has_the_released_format(name):
 
 @pytest.mark.parametrize("name", GOLDEN["event_headers"])
 def test_stored_events_can_be_read_after_a_rollback(name):
-    assert event_header(name).hex() == GOLDEN["event_headers"][name]
+    assert header_before_switch(name).hex() == GOLDEN["event_headers"][name]
 
 
 @pytest.mark.parametrize(("offered", "chosen"), [(1, 1), (2, 2), (99, PROTOCOL_MAX)])

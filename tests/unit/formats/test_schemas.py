@@ -312,6 +312,43 @@ GOLDEN_RECORDS: dict[str, Record] = {
         "document": '{"cpus":4}',
         "version": 1 << 50,
     },
+    "RulesSwitch.1": {"merge_rules": 2},
+    "Amendment.1": {
+        "entity_id": "vm-1",
+        "hybrid_timestamp": 1 << 56,
+        "steps": [
+            {
+                "operation": "reset",
+                "path": "/n",
+                "value": '["ams/7/0/0", 2, 5]',
+                "field_type": "sum",
+                "region": "ams",
+                "offset": 9,
+                "index": 1,
+            }
+        ],
+    },
+    "SnapshotBucket.4": {
+        "entities": [],
+        "vector": [{"region": "ams", "offset": 9}],
+        "chunk": 0,
+        "chunk_count": 1,
+        "switches": [{"region": "ams", "offset": 3}],
+        "plain": [
+            {
+                "entity_type": "vm",
+                "region": "ams",
+                "entity_ids": ["vm-17"],
+                "documents": ["{}"],
+                "numbers": [
+                    bytes.fromhex(
+                        "350000070000000000080000000000000001000000e9394084ccc1d75c"
+                        "05000000000000000600000000000000"
+                    )
+                ],
+            }
+        ],
+    },
     "RecordSkipped.1": {"offset": 1 << 40},
     "ServiceLogBatch.1": {
         "log": "raft",

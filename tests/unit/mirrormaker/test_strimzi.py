@@ -102,6 +102,19 @@ def test_a_cluster_s_config_wins(imported, without):
     }
 
 
+def test_all_trusted_certificates_and_patterns_are_kept(imported):
+    resource = yaml.safe_load(V1BETA2)
+    resource["spec"]["clusters"][0]["tls"]["trustedCertificates"] = [
+        {"secretName": "a", "pattern": "*.crt"},
+        {"secretName": "b", "certificate": "b.pem"},
+        {"secretName": "c", "certificate": "c.pem"},
+    ]
+    client = imported(yaml.safe_dump(resource)).config["mirror"]["sources"]["east"]["client"]
+
+    assert client["ca"] == "/etc/dwcp/secrets/b/b.pem"
+    assert client["ca_files"] == ["/etc/dwcp/secrets/c/c.pem", "/etc/dwcp/secrets/a/*.crt"]
+
+
 def test_config_may_replace_a_part_of_the_login(imported):
     mechanism = source_client(imported, {"sasl.mechanism": "SCRAM-SHA-256"})
     jaas = source_client(imported, {"sasl.jaas.config": SCRAM["sasl.jaas.config"]})

@@ -5,10 +5,8 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
-from connectors.batch_queue import BatchQueue
-from connectors.errors import CorruptBatchError, UnreadableBatchError
-from connectors.log import LogRecord
-from connectors.record_batch import (
+from connectors.batches.batch_queue import BatchQueue
+from connectors.batches.record_batch import (
     HEADER_BYTES,
     ZSTD,
     expanded,
@@ -20,6 +18,8 @@ from connectors.record_batch import (
     scan_fetch,
     sealed,
 )
+from connectors.errors import CorruptBatchError, UnreadableBatchError
+from connectors.log import LogRecord
 from streams.mirror.protocol.units import Range, UnitReader, UnitWriter
 
 TP = ("orders", 0)

@@ -9,9 +9,14 @@ from hypothesis import strategies as st
 from schemas.changes import StateChange, dump_document
 from schemas.patching import diff_texts, patched_text
 from schemas.registry import encode_event
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
-from streams.state.snapshot import SnapshotReader, encode_bucket, encode_manifest, take_dirty
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.snapshots.format import (
+    SnapshotReader,
+    encode_bucket,
+    encode_manifest,
+    take_dirty,
+)
 from tests.harness.events import APPENDED_MS, delete, patch, put
 from tests.harness.strategies import json_values
 
@@ -58,9 +63,9 @@ def test_a_replay_refuses_what_was_refused_and_ends_where_it_was(
     seed: int, data: st.DataObject
 ) -> None:
     records = log_of(Random(seed), 40)
-    manifest_at = data.draw(st.integers(0, 40), "manifest")
-    taken_at = data.draw(st.integers(manifest_at, 40), "buckets")
-    crash_at = data.draw(st.integers(taken_at, 40), "crash")
+    manifest_at = data.draw(st.integers(0, 40), label="manifest")
+    taken_at = data.draw(st.integers(manifest_at, 40), label="buckets")
+    crash_at = data.draw(st.integers(taken_at, 40), label="crash")
     live = PartitionState(0, 1)
     reader = SnapshotReader(restored := PartitionState(0, 1))
 

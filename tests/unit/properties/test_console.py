@@ -6,7 +6,7 @@ from aiohttp.test_utils import make_mocked_request
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streams.state.store import Digest, PartitionDigest
+from streams.state.crdt.store import Digest, PartitionDigest
 from streams.web.console.merging import join_columns, join_nodes, join_regions
 from streams.web.console.recorder import Recorder
 from streams.web.console.series import SECONDS_MAX, Positions, Series

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from schemas.changes import remove_field, set_field
 from schemas.clocks import pack_stamp
 from schemas.field_writes import add_to_field
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
 from tests.harness.events import APPENDED_MS, event, patch
 from tests.harness.folding import orders
 from tests.harness.strategies import REGIONS

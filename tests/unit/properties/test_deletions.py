@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from schemas.changes import AGE_MS_MAX, FieldDelta, StateChange
 from schemas.clocks import pack_stamp
-from streams.state.outcomes import Position
-from streams.state.partition import BUCKET_COUNT, PartitionState
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
 from tests.harness.events import APPENDED_MS, batch, delete, patch, put
 from tests.harness.folding import orders
 from tests.harness.strategies import REGIONS

@@ -9,9 +9,9 @@ from connectors.log import LogRecord, RecordRange
 from schemas.changes import StateChange, check_change
 from schemas.errors import EventError, MalformedMessageError
 from schemas.registry import decode_event, encode_event, event_header
-from streams.replication import decode_batch, encode_batch
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.records.replication import decode_batch, encode_batch
 from tests.harness.events import APPENDED_MS, batch, event
 from tests.harness.strategies import changes
 

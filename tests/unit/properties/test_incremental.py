@@ -8,7 +8,7 @@ from aiokafka.protocol.types import Array, Int8, Int32, Schema, String
 from hypothesis import given
 from hypothesis import strategies as st
 
-from connectors.kafka.wire import Remembered, TopicRows, UsualTail
+from connectors.kafka.protocol.wire import Remembered, TopicRows, UsualTail
 from connectors.log import LogRecord
 from streams.mirror.groups.rotation import PER_ROUND_MIN, RECENT_ROUNDS, ROUNDS, Rotation
 from streams.mirror.positions.offset_map import OffsetMap, Span

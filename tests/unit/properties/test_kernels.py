@@ -5,13 +5,8 @@ import random
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatch
 
-from connectors import record_batch
-from connectors.errors import CorruptBatchError
-from connectors.kernel import reference, selection
-from connectors.kernel.compiler import SOURCE, library_name
-from connectors.kernel.layout import HEADER_BYTES, Offsets
-from connectors.log import LogRecord
-from connectors.record_batch import (
+from connectors.batches import record_batch
+from connectors.batches.record_batch import (
     SMALL_BYTES,
     pieces,
     read_header,
@@ -20,6 +15,11 @@ from connectors.record_batch import (
     scan_fetch,
     sealed,
 )
+from connectors.errors import CorruptBatchError
+from connectors.kernel import reference, selection
+from connectors.kernel.compiler import SOURCE, library_name
+from connectors.kernel.layout import HEADER_BYTES, Offsets
+from connectors.log import LogRecord
 from tests.harness.kernels import assert_same_results, needs_compiler, random_fetch
 
 

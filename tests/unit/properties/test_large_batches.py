@@ -6,8 +6,8 @@ from itertools import pairwise, takewhile
 from hypothesis import given
 from hypothesis import strategies as st
 
+from connectors.batches.record_batch import read_records, rebuilt
 from connectors.log import LogRecord
-from connectors.record_batch import read_records, rebuilt
 from streams.mirror.protocol.units import Range, fitted, largest_batch
 
 LIMIT = 500

@@ -5,10 +5,10 @@ from random import Random
 from hypothesis import given
 
 from schemas.registry import decode_event
-from streams.state.entity_records import vector_of
-from streams.state.merging import merge_bucket
-from streams.state.partition import BUCKET_COUNT, PartitionState
-from streams.state.snapshot import encode_bucket
+from streams.state.crdt.entity_records import vector_of
+from streams.state.crdt.merging import merge_bucket
+from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.snapshots.format import encode_bucket
 from tests.harness.folding import Log, deliver, logs, orders, seen
 
 

@@ -10,13 +10,9 @@ import pytest
 from aiokafka.codec import gzip_encode, lz4_encode, snappy_encode
 from aiokafka.record.legacy_records import LegacyRecordBatch, LegacyRecordBatchBuilder
 
-from connectors import old_formats, record_batch
-from connectors.compression import ENCODERS
-from connectors.errors import CorruptBatchError, UnreadableBatchError
-from connectors.kernel import reference
-from connectors.kernel.layout import APPEND_TIME, CODEC_MASK, HEADER, TRANSACTIONAL
-from connectors.log import LogRecord
-from connectors.record_batch import (
+from connectors.batches import old_formats, record_batch
+from connectors.batches.compression import ENCODERS
+from connectors.batches.record_batch import (
     first_batch_bytes,
     read_header,
     read_records,
@@ -26,6 +22,10 @@ from connectors.record_batch import (
     sealed,
     split_batches,
 )
+from connectors.errors import CorruptBatchError, UnreadableBatchError
+from connectors.kernel import reference
+from connectors.kernel.layout import APPEND_TIME, CODEC_MASK, HEADER, TRANSACTIONAL
+from connectors.log import LogRecord
 
 GZIP, SNAPPY, LZ4 = 1, 2, 3
 PACKERS = [

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from connectors import record_batch as batches
+from connectors.batches import record_batch as batches
 from connectors.kernel.reference import parse_records
 from connectors.log import LogRecord
 from schemas.errors import LogError

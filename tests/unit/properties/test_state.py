@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 
 from schemas.changes import StateChange, check_change
 from schemas.ids import Version
-from streams.state.entity import Entity
-from streams.state.partition import PartitionState
-from streams.state.snapshot import (
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.partition import PartitionState
+from streams.state.snapshots.format import (
     MANIFEST_KEY,
     SnapshotReader,
     bucket_key,

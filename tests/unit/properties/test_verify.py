@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from schemas.changes import StateChange
 from schemas.registry import decode_bare, encode_bare
-from streams.state.entity import FINGERPRINT_MASK, Entity
-from streams.state.outcomes import Position
-from streams.state.partition import PartitionState
-from streams.state.store import StateStore
-from streams.verify.comparing import Comparing, Verdict
+from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.store import StateStore
+from streams.state.repair.comparing import Comparing, Verdict
 from tests.harness.events import APPENDED_MS, batch
 from tests.harness.folding import orders
 from tests.harness.strategies import REGIONS, changes
@@ -37,8 +37,7 @@ class Region:
     def __init__(self, name: str, logs: Logs) -> None:
         self.name = name
         self.state = PartitionState(0, 1)
-        self.store = StateStore(name, 1)
-        self.store.partitions[0] = self.state
+        self.store = StateStore(name, 1, {0: self.state})
         self.comparing = Comparing(self.store, lambda _: None)
         self._logs = logs
 
@@ -112,7 +111,7 @@ def restore_damaged(region: Region, entity: Entity) -> None:
     before = entity.fingerprint
     flip(region, entity)
     added = entity.rehashed() - before
-    entity.hash += added
+    entity.set_register(entity.version, entity.document, (entity.hash + added) % (1 << 64))
     region.state.account(entity, added, was_visible=entity.is_visible)
 
 

@@ -76,11 +76,18 @@ spec:
             {{- if .Values.link.secret }}
             - {name: link, containerPort: {{ include "dwcp.linkListen" . | splitList ":" | last }}}
             {{- end }}
-          # Only readiness depends on Kafka once the pod runs: a restart would not end an outage.
           startupProbe: {tcpSocket: {port: http}, periodSeconds: 5, failureThreshold: 120}
-          livenessProbe: {tcpSocket: {port: http}, periodSeconds: 20, timeoutSeconds: 5}
+          # Over HTTP, because the kernel accepts connections for a frozen process too. It does not
+          # depend on Kafka: a restart would not end an outage.
+          livenessProbe:
+            httpGet: {path: /, port: http, scheme: {{ include "dwcp.webScheme" . | upper }}}
+            periodSeconds: 20
+            timeoutSeconds: 10
+            failureThreshold: 3
+            terminationGracePeriodSeconds: 10
+          # An update stops at a pod whose settings for a source have never worked.
           readinessProbe:
-            httpGet: {path: /ready, port: http, scheme: {{ include "dwcp.webScheme" . | upper }}}
+            httpGet: {path: "/ready?sources=true", port: http, scheme: {{ include "dwcp.webScheme" . | upper }}}
             timeoutSeconds: 5
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{- toYaml .Values.resources | nindent 12 }}

@@ -286,6 +286,7 @@ function One({ overview, from, to, momentMs }) {
             ["Payload", bytes(link.raw_bytes)],
             ["Sent", bytes(link.sent_bytes)],
             ["Saved", savedShare(link.raw_bytes, link.sent_bytes)],
+            ["Encoding of state", link.encoding || "–"],
             ["Round-trip time", link.rtt_ms == null ? "–" : milliseconds(link.rtt_ms)],
             ...(forecast ? [["Capacity, next 30 s", carries(forecast)]] : []),
           ]} />

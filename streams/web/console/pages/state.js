@@ -12,6 +12,7 @@ import {
   Pages,
   plural,
   post,
+  prose,
   span,
   useLive,
   usePages,
@@ -93,6 +94,13 @@ function Found({ list }) {
     <${Pages} list=${list} />`;
 }
 
+/** The merge rules in force here, and who is waited for. */
+function Rules({ rules }) {
+  if (!rules?.in_force) return null;
+  const lines = [`Merge rules ${rules.in_force} are in force.`, ...rules.troubles, ...rules.notes];
+  return lines.map((line) => html`<p class="note" key=${line}>${prose(line)}</p>`);
+}
+
 function Search({ overview }) {
   const [search, setSearch] = useState("");
   const list = usePages("/entities", { search, limit: 25 }, 3000);
@@ -105,6 +113,7 @@ function Search({ overview }) {
           ${plural(region?.entities ?? 0, "entity", "entities")} in ${overview.region}, at most${" "}
           ${span(age(overview))} old.
         </p>
+        <${Rules} rules=${overview.merge_rules} />
       </div>
       <input type="search" aria-label="Find an entity" placeholder="Search by id"
         value=${search} onInput=${(event) => setSearch(event.target.value)} />
@@ -201,12 +210,13 @@ function Entity({ entity, overview }) {
       <h1>${entity}</h1>
       <p class="verdict">There is no such entity in ${overview.region}, or it was deleted.</p>`;
   if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
+  const howOld = data.staleness_s === null ? "of unknown age" : `at most ${span(data.staleness_s)} old`;
   const answers = Object.entries(others?.answers ?? {});
   return html`
     <p class="note">${back} / ${data.type}</p>
     <div class="top"><div>
       <h1>${entity}</h1>
-      <p class="verdict">This answer is <b>at most ${span(data.staleness_s ?? age(overview))} old.</b></p>
+      <p class="verdict">This answer is <b>${howOld}.</b></p>
     </div></div>
     <div class="columns narrow">
       <div>
@@ -238,5 +248,11 @@ function Entity({ entity, overview }) {
 
 export default function State({ overview, args: [entity] }) {
   if (!entity) return html`<${Search} overview=${overview} />`;
+  if (entity === "." || entity === "..")
+    return html`
+      <p class="note"><a href="#/state">State</a></p>
+      <h1>${entity}</h1>
+      <p class="verdict">A browser cannot put this id into a URL. Read it from the command line:</p>
+      <${Command} words=${["state", "get", "--url", location.origin]} name=${entity} />`;
   return html`<${Entity} key=${entity} entity=${entity} overview=${overview} />`;
 }

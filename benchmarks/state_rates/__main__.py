@@ -1,0 +1,100 @@
+"""What does a change of state cost?
+
+    make bench-state ARGS="--shapes put --fleets 20000 --rivals floor,zstd --json"
+    python -m benchmarks.state_rates [--changes 30000] [--rounds 3] [--delays 200] [--json]
+
+`fleet`, which `make bench-state` runs, is the whole path through two regions: default settings,
+merge rules 2 and the merged topic, TLS over 100 Mbit/s and 25 ms each way, and confluent-kafka as
+the writer. It exits with 1 if a region or its merged topic differs from what was written.
+
+`kinds` is one node without peers, with and without the merged topic, written by `StateProducer`.
+"""
+
+import argparse
+import asyncio
+import json
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from benchmarks.state_rates import kinds
+from benchmarks.state_rates.aims import judge
+from benchmarks.state_rates.fleet import Shape
+from benchmarks.state_rates.rivals import Rival
+from benchmarks.state_rates.runs import Plan, run_plan
+from benchmarks.state_rates.tables import show
+from connectors.embedded.jars import KAFKA_VERSION
+from dwcp.machine import machine
+
+DEFAULTS = {
+    "kinds": {"changes": 30_000, "rounds": 3, "delays": 200},
+    "fleet": {"changes": 60_000, "rounds": 1, "delays": 2_000},
+}
+
+
+def main() -> None:
+    """Run and report."""
+    parser = _parser()
+    parser.set_defaults(**DEFAULTS[parser.parse_args().part])
+    options = parser.parse_args()
+    report = {"machine": machine(kafka=KAFKA_VERSION), "changes": options.changes}
+    if options.part == "kinds":
+        report |= kinds.run(options.changes, options.rounds, options.delays)
+    else:
+        if options.nodes > options.partitions:
+            parser.error(f"--nodes {options.nodes}: give each a partition, with --partitions")
+        plan = Plan(**{name: getattr(options, name) for name in Plan._fields})
+        report |= asyncio.run(run_plan(plan))
+        report["aims"] = judge(report["rows"], report["delays"], report["one_node_rows"])
+        show(report)
+    if options.json:
+        sys.stdout.write(json.dumps(report) + "\n")
+    if any(row.get("wrong") for row in (*report["rows"], *report.get("one_node_rows", ()))):
+        sys.exit(1)
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        "python -m benchmarks.state_rates",
+        description=__doc__,
+        formatter_class=argparse.RawTextHelpFormatter,
+    )
+    parser.add_argument("part", nargs="?", choices=DEFAULTS, default="kinds")
+    parser.add_argument("--changes", type=_count, help="of each shape or kind")
+    parser.add_argument("--rounds", type=_count, help="the table has their medians")
+    parser.add_argument("--delays", type=int, help="changes to time; 0: none")
+    parser.add_argument("--json", action="store_true")
+    add = parser.add_argument_group("fleet").add_argument
+    add("--shapes", type=_some_of(list(Shape)), default=list(Shape), help=",".join(Shape))
+    add("--fleets", type=_counts, default=[20_000, 200_000], help="20000,200000")
+    rivals = f"{','.join(Rival)}, or ''; `release` gives the last release's delays"
+    add("--rivals", type=_some_of(list(Rival)), default=list(Rival), help=rivals)
+    add("--nodes", type=_count, default=1, help="in each region; beside one, if more")
+    add("--partitions", type=_count, default=4, help="of the state topics")
+    add("--release", metavar="COMMIT", help="run that commit's nodes instead, such as 4d0c8a2")
+    add("--profile", type=Path, metavar="FOLDER", help="sample the nodes' stacks; needs ptrace")
+    return parser
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text!r}: give a whole number from 1")
+    return int(text)
+
+
+def _counts(text: str) -> list[int]:
+    return sorted({_count(word) for word in text.split(",")})
+
+
+def _some_of(choices: Sequence[str]) -> Callable[[str], list[str]]:
+    def parse(text: str) -> list[str]:
+        words = set(text.split(",")) - {""}
+        if unknown := words.difference(choices):
+            raise argparse.ArgumentTypeError(f"{min(unknown)!r}: choose of {','.join(choices)}")
+        return [choice for choice in choices if choice in words]
+
+    return parse
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,109 @@
+"""What DWCP aims at with default settings, and whether a run meets it."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from benchmarks.state_rates.fleet import Shape
+
+Row = dict[str, Any]
+
+SMALL_FLEET: Final = 20_000
+LARGE_FLEET: Final = 200_000
+FLOORS_MAX: Final = {Shape.PUT: 4.5, Shape.JSON: 4.5, Shape.PATCH: 4.5, Shape.BATCH: 4.0}
+ZSTD_GAIN_MIN: Final = {SMALL_FLEET: 8, LARGE_FLEET: 4}
+EVENT_GAIN_MIN: Final = {SMALL_FLEET: 30}
+ENTITY_BYTES_MAX: Final = 400
+SHARE_SLACK: Final = 1.2  # about half: each of two nodes takes at most 0.6
+
+
+def judge(rows: Sequence[Row], delays: Sequence[Row], lone_rows: Sequence[Row] = ()) -> list[Row]:
+    """Return a verdict on each aim that concerns the run; a wrong result fails its row's aims."""
+    verdicts = [
+        verdict | ({"verdict": "failed"} if row["wrong"] else {})
+        for row in rows
+        for verdict in _of_row(row)
+    ]
+    for row, lone in zip(rows, lone_rows, strict=bool(lone_rows)):
+        verdicts += _of_shares(row, lone)
+    restart = _verdict("CPU to restart, of 4d0c8a2's", "see make bench-restart", None, most=0.33)
+    return [*verdicts, _memory(rows), *_of_delays(delays), restart]
+
+
+def _of_row(row: Row) -> Iterator[Row]:
+    case, wire_bytes = f"{row['name']}, {row['fleet']:,}", row["wire_bytes"]
+    cpu_us = max(_by_region(row, "cpu_us").values())
+    floors = cpu_us / row["floor_cpu_us"] if "floor_cpu_us" in row else None
+    yield _verdict("the busier region's CPU, in floors", case, floors, most=FLOORS_MAX[row["name"]])
+    if row["name"] == Shape.PATCH:  # it is a delta already
+        return
+    if least := ZSTD_GAIN_MIN.get(row["fleet"]):
+        gain = row["zstd_bytes"] / wire_bytes if "zstd_bytes" in row else None
+        yield _verdict("zstd batches ÷ wire bytes", case, gain, least=least)
+    if least := EVENT_GAIN_MIN.get(row["fleet"]):
+        yield _verdict("event ÷ wire bytes", case, row["event_bytes"] / wire_bytes, least=least)
+
+
+def _by_region(row: Row, figure: str) -> dict[str, float]:
+    sums: defaultdict[str, float] = defaultdict(float)
+    for node, figures in row["nodes"].items():
+        sums[node.rpartition("-")[0]] += figures[figure]
+    return sums
+
+
+def _of_shares(row: Row, lone: Row) -> Iterator[Row]:
+    """Compare the busiest of several nodes in a region with one that has it all."""
+
+    def grown_mb(of: Row) -> float:
+        return float(max(n["memory_mb"] - n["idle_memory_mb"] for n in of["nodes"].values()))
+
+    case = f"{row['name']}, {row['fleet']:,}"
+    most = round(SHARE_SLACK * len(lone["nodes"]) / len(row["nodes"]), 2)
+    for name, part, whole in (
+        ("CPU", row["node_cpu_us"], lone["node_cpu_us"]),
+        ("memory above idle", grown_mb(row), grown_mb(lone)),
+    ):
+        share = part / whole if whole > 0 else None
+        yield _verdict(f"a node's {name}, of a lone node's", case, share, most=most)
+
+
+def _memory(rows: Sequence[Row]) -> Row:
+    """Compare two fleets, so that what a node needs anyway is left out."""
+    name = "bytes of memory for an entity, beyond its text"
+    alike = sorted((r for r in rows if r["name"] == rows[0]["name"]), key=lambda r: r["fleet"])
+    if len(alike) <= 1:
+        return _verdict(name, "needs two fleets", None, most=ENTITY_BYTES_MAX)
+    small, large = alike[0], alike[-1]
+    small_mb, large_mb = _by_region(small, "memory_mb"), _by_region(large, "memory_mb")
+    growth_mb = max(large_mb[region] - small_mb[region] for region in large_mb)
+    entity_bytes = 1e6 * growth_mb / (large["fleet"] - small["fleet"])
+    case = f"{large['name']}, from {small['fleet']:,} to {large['fleet']:,}"
+    return _verdict(name, case, entity_bytes - large["document_bytes"], most=ENTITY_BYTES_MAX)
+
+
+def _of_delays(delays: Sequence[Row]) -> Iterator[Row]:
+    ours = next((row for row in delays if not row["release"]), None)
+    released = next((row for row in delays if row["release"]), None)
+    if ours is None or released is None:
+        yield _verdict("delays, of the last release's", "needs the rival `release`", None, most=1)
+        return
+    for figure, name in (("visible_ms", "visible in the peer"), ("merged_ms", "in its topic")):
+        for percentile, delay_ms in ours[figure].items():
+            case = f"{percentile}, {ours['fleet']:,}, beside {released['release']}"
+            yield _verdict(f"ms until {name}", case, delay_ms, most=released[figure][percentile])
+
+
+def _verdict(
+    name: str, case: str, value: float | None, *, least: float = 0, most: float = 0
+) -> Row:
+    if value is None:
+        verdict = "not measured"
+    else:
+        verdict = "met" if (value >= least if least else value <= most) else "missed"
+    return {
+        "name": name,
+        "case": case,
+        "value": None if value is None else round(value, 2),
+        "aim": f">= {least:g}" if least else f"<= {most:g}",
+        "verdict": verdict,
+    }

@@ -1,0 +1,142 @@
+"""The order of a run. Each fleet gets new regions; each shape writes all VMs, then is measured."""
+
+import asyncio
+import contextlib
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from statistics import fmean, median
+from typing import Any, NamedTuple
+
+from benchmarks.state_rates.delays import CHANGES_PER_S, time_changes
+from benchmarks.state_rates.fleet import Fleet, Message, Shape
+from benchmarks.state_rates.profiles import sampling
+from benchmarks.state_rates.regions import ORIGIN, Regions, two_regions
+from benchmarks.state_rates.rivals import Rival, measure_rivals
+from benchmarks.state_rates.tools import tool
+from tests.harness.releases import RELEASES
+
+Row = dict[str, Any]
+_BEGAN_S = time.monotonic()
+
+
+class Plan(NamedTuple):
+    """The command's options."""
+
+    shapes: Sequence[Shape]
+    fleets: Sequence[int]
+    rivals: Sequence[Rival]
+    changes: int
+    rounds: int
+    delays: int
+    nodes: int
+    partitions: int
+    release: str | None
+    profile: Path | None
+
+
+async def run_plan(plan: Plan) -> dict[str, Any]:
+    """Return a row for each fleet and shape, and each fleet's delays."""
+    if Rival.QUIX in plan.rivals or plan.profile:
+        tool("python")  # installing it later would disturb a measurement
+    if plan.profile:
+        plan.profile.mkdir(parents=True, exist_ok=True)
+    rows, delays, lone_rows = [], [], []
+    for size in plan.fleets:
+        fleet_rows, fleet_delays = await _run_fleet(plan, size)
+        rows += fleet_rows
+        delays += fleet_delays
+        if plan.nodes > 1:
+            lone = plan._replace(nodes=1, rivals=(), delays=0, profile=None)
+            lone_rows += (await _run_fleet(lone, size))[0]
+    merged_delays_ms = {f"{row['fleet']:,} entities": row["merged_ms"] for row in delays}
+    if Rival.RELEASE in plan.rivals and plan.delays and not plan.release:
+        released = plan._replace(shapes=(), release=RELEASES[-1])
+        delays += (await _run_fleet(released, plan.fleets[0]))[1]
+    report = {"release": plan.release, "rows": rows, "one_node_rows": lone_rows, "delays": delays}
+    return report | {"merged_delay_ms": merged_delays_ms}
+
+
+async def _run_fleet(plan: Plan, size: int) -> tuple[list[Row], list[Row]]:
+    _progress(f"{size:,} VMs: starting {plan.release or 'this tree'}, {plan.nodes} in each region")
+    fleet, rows, delays = Fleet(size, ORIGIN, plan.partitions), [], []
+    async with two_regions(plan.nodes, plan.partitions, plan.release) as regions:
+        idle_mb = regions.memory_mb()
+        for shape in plan.shapes:
+            if shape is not Shape.PATCH:
+                await _write_all(regions, fleet, shape)
+                rows.append(await _run_shape(plan, regions, fleet, shape))
+        if not rows:
+            await _write_all(regions, fleet, Shape.PUT)
+        if plan.delays:
+            _progress(f"timing {plan.delays:,} changes at {CHANGES_PER_S} a second")
+            percentiles = await time_changes(regions, fleet, plan.delays)
+            delays.append({"fleet": size, "release": plan.release, **percentiles})
+        if Shape.PATCH in plan.shapes:
+            rows.append(await _run_shape(plan, regions, fleet, Shape.PATCH))
+    for row in rows:
+        for name, node in row["nodes"].items():
+            node["idle_memory_mb"] = round(idle_mb[name])
+    return rows, delays
+
+
+async def _write_all(regions: Regions, fleet: Fleet, shape: Shape) -> None:
+    _progress(f"{shape}: writing each VM once")
+    messages = await asyncio.to_thread(fleet.messages, shape, fleet.ids)
+    await regions.write(messages, fleet.change_count)
+
+
+async def _run_shape(plan: Plan, regions: Regions, fleet: Fleet, shape: Shape) -> Row:
+    turns, size = [], len(fleet.ids)
+    for _ in range(plan.rounds):
+        _progress(f"{shape}: {plan.changes:,} changes of known VMs")
+        messages = await asyncio.to_thread(fleet.messages, shape, fleet.at_random(plan.changes))
+        async with contextlib.AsyncExitStack() as stack:
+            if plan.profile:
+                pids = {
+                    plan.profile / f"{shape}-{size}-{name}.txt": process.pid
+                    for name, process in regions.processes.items()
+                }
+                await stack.enter_async_context(sampling(pids))
+            turns.append(await _turn(regions, messages, fleet.change_count))
+    totals = {figure: median(turn[figure] for turn in turns) for figure in turns[0]}
+    memory_mb = regions.memory_mb()
+    _progress(f"{shape}: {plan.changes / totals['s']:,.0f} a second; rivals, and the check")
+    rivals = await measure_rivals(regions, plan.rivals, f"rival.{shape}", messages)
+    floor_us = rivals.get("floor_cpu_us")
+    nodes: dict[str, Row] = {
+        name: {
+            "cpu_us": round(1e6 * totals[name] / plan.changes, 1),
+            "floors": round(1e6 * totals[name] / floor_us, 2) if floor_us else None,
+            "memory_mb": round(memory_mb[name]),
+        }
+        for name in regions.processes
+    }
+    event_bytes = sum(len(message.value) for message in messages)
+    sums = {"event_bytes": event_bytes, "wire_bytes": totals["wire_bytes"], **rivals}
+    return {
+        "name": shape,
+        "fleet": size,
+        "changes_per_s": round(plan.changes / totals["s"]),
+        "node_cpu_us": max(node["cpu_us"] for node in nodes.values()),
+        "nodes": nodes,
+        "document_bytes": round(fmean(len(fleet.text(vm)) for vm in fleet.ids[:1_000])),
+        **{figure: round(total / plan.changes, 1) for figure, total in sums.items()},
+        "wrong": await asyncio.to_thread(regions.wrong_counts, fleet),
+    }
+
+
+async def _turn(regions: Regions, messages: Sequence[Message], total: int) -> dict[str, float]:
+    """Return the seconds, the wire bytes and each node's CPU seconds until all is published."""
+
+    def counters() -> dict[str, float]:
+        return {"s": time.monotonic(), "wire_bytes": regions.wire_bytes(), **regions.cpu_s()}
+
+    before = counters()
+    await regions.write(messages, total)
+    return {figure: value - before[figure] for figure, value in counters().items()}
+
+
+def _progress(text: str) -> None:
+    print(f"{time.monotonic() - _BEGAN_S:4.0f} s  {text}", file=sys.stderr)

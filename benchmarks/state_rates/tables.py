@@ -1,0 +1,50 @@
+"""A fleet's report for people."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from rich.console import Console
+from rich.table import Table
+
+
+def show(report: Mapping[str, Any]) -> None:
+    """Print the costs, the delays, the aims and the check."""
+    console = Console(width=180, highlight=False)
+    console.print("For a change of a known VM; the origin's nodes first.")
+    costs = Table(
+        *("shape", "fleet", "changes/s", "CPU, µs", "in floors", "floor, µs", "Quix, µs"),
+        *("event, B", "wire, B", "zstd, B", "memory, MB"),
+        box=None,
+    )
+    rows = [*report["rows"], *report["one_node_rows"]]
+    for row in rows:
+        cpu_us, floors, memory_mb = (
+            " / ".join(_number(node[figure]) for node in row["nodes"].values())
+            for figure in ("cpu_us", "floors", "memory_mb")
+        )
+        others = ("floor_cpu_us", "quix_cpu_us", "event_bytes", "wire_bytes", "zstd_bytes")
+        costs.add_row(
+            *(row["name"], _number(row["fleet"]), _number(row["changes_per_s"]), cpu_us, floors),
+            *(_number(row.get(figure)) for figure in others),
+            memory_mb,
+        )
+    console.print(costs, "")
+    for row in report["delays"]:
+        visible, merged = ("{p50} / {p99} ms".format(**row[k]) for k in ("visible_ms", "merged_ms"))
+        console.print(
+            f"{row['release'] or 'this tree'}, {row['fleet']:,} VMs, p50 / p99: "
+            f"visible in the peer after {visible}, in its merged topic after {merged}"
+        )
+    aims = Table("", "aim", "case", "measured", "wanted", box=None)
+    for aim in report["aims"]:
+        aims.add_row(aim["verdict"], aim["name"], aim["case"], _number(aim["value"]), aim["aim"])
+    console.print("", aims, "")
+    wrong = [f"{r['name']}, {r['fleet']:,}: {r['wrong']}" for r in rows if r["wrong"]]
+    for text in wrong:
+        console.print(f"WRONG entities after {text}", markup=False)
+    if rows and not wrong:
+        console.print("Both regions and their merged topics hold what was written.")
+
+
+def _number(value: float | None) -> str:
+    return "-" if value is None else f"{value:,}"

@@ -1,0 +1,273 @@
+"""What a node makes of an entity's changes, when each of them has seen the earlier ones."""
+
+import copy
+import json
+from collections.abc import Iterable, Sequence
+from fractions import Fraction
+from typing import Any, Final, NamedTuple
+
+from dwcp_client.client import Document, DwcpError
+
+Path = tuple[str, ...]
+
+_ABSENT: Final[Any] = object()
+_INTEGER_MAX: Final = 1 << 63  # a larger sum of fractions stays a float
+_FIELD_TYPES: Final = {
+    "set": "register",
+    "remove": "register",
+    "add": "counter",
+    "insert": "set",
+    "discard": "set",
+    "concurrent": "concurrent",
+}
+
+
+class Delta(NamedTuple):
+    """One operation on one field; of a set, on one member."""
+
+    operation: str
+    path: Path
+    value: Any = None
+
+
+class PlainEntity:
+    """Under merge rules 2: a JSON document, whose counters and sets outlast a put without them."""
+
+    def __init__(self) -> None:
+        self._document: Document | None = None
+        self._is_deleted = False
+        self._typed: set[Path] = set()
+
+    def read(self) -> Document | None:
+        """Return a copy of what readers see."""
+        return copy.deepcopy(self._document)
+
+    def put(self, document: Document | None) -> None:
+        """Write the document; None deletes it."""
+        kept = sorted(path for path in self._typed if not _mentions(document, path))
+        for path in kept:
+            _lay(document, Delta("set", path, _value_at(self._document, path)))
+        self._document, self._is_deleted, self._typed = document, document is None, {*kept}
+
+    def patch(self, deltas: Sequence[Delta]) -> None:
+        """Apply all deltas, or raise `DwcpError` and apply none."""
+        if self._is_deleted:
+            raise DwcpError("EntityDeleted", "it was deleted: put it before you patch it", 409)
+        if self._document is None:
+            _refuse_removal(deltas)
+        document, typed = self.read() or {}, self._typed
+        for delta in _in_order(deltas):
+            array = _array_on(document, delta.path)
+            _edit(document, delta)
+            if array or delta.operation in ("set", "remove", "concurrent"):
+                typed = {path for path in typed if not _is_within(path, array or delta.path)}
+            if not array and delta.operation not in ("set", "remove"):
+                typed = typed | {delta.path}
+        self._document, self._typed = document, typed
+
+
+class LayeredEntity:
+    """Under merge rules 1: fields lie over the document, and only registers end with it."""
+
+    def __init__(self) -> None:
+        self._document: Document | None = None
+        self._is_deleted = False
+        self._version = 0
+        self._fields: dict[tuple[Path, str], tuple[int, Delta]] = {}  # by path and type
+
+    def read(self) -> Document | None:
+        """Return a copy of what readers see."""
+        if self._is_deleted or (self._document is None and not self._fields):
+            return None
+        document = copy.deepcopy(self._document or {})
+        for key in sorted(self._fields, key=lambda k: (self._fields[k][0], pointer(k[0]), k[1])):
+            _lay(document, self._fields[key][1])
+        return document
+
+    def put(self, document: Document | None) -> None:
+        """Write the document; None deletes it."""
+        self._document, self._is_deleted = document, document is None
+        self._fields = {key: field for key, field in self._fields.items() if key[1] != "register"}
+
+    def patch(self, deltas: Sequence[Delta]) -> None:
+        """Apply all deltas, or raise `DwcpError` and apply none."""
+        if (shown := self.read()) is not None:
+            deltas = self._translated(shown, deltas)
+        elif not self._is_deleted:
+            _refuse_removal(deltas)
+        self._version += 1
+        for operation, path, given in deltas:
+            value = [given] if operation == "concurrent" else given
+            if operation == "add":
+                value = self._stored(path, "counter", 0) + given
+            elif operation in ("insert", "discard"):
+                value = _changed_set(self._stored(path, "set", []), operation, given)
+            field = Delta(operation, path, value)
+            self._fields[path, _FIELD_TYPES[operation]] = self._version, field
+
+    def _stored(self, path: Path, field_type: str, default: Any) -> Any:
+        field = self._fields.get((path, field_type))
+        return default if field is None else field[1].value
+
+    def _translated(self, shown: Document, deltas: Sequence[Delta]) -> list[Delta]:
+        """Write edited arrays whole, and start sets from the lists that are shown."""
+        arrays: set[Path] = set()
+        result: list[Delta] = []
+        for delta in _in_order(deltas):
+            if array := _array_on(shown, delta.path):
+                arrays.add(array)
+                _edit(shown, delta)
+                continue
+            if all(one.path != delta.path for one in result):
+                result += self._seeding(shown, delta)
+            result.append(delta)
+            try:
+                (_lay if delta.operation in ("set", "remove") else _edit)(shown, delta)
+            except DwcpError:  # the type that was written last shows
+                continue
+        result = [one for one in result if not any(_is_within(one.path, a) for a in arrays)]
+        return result + [Delta("set", array, _value_at(shown, array)) for array in arrays]
+
+    def _seeding(self, shown: Document, delta: Delta) -> list[Delta]:
+        operation, path, _ = delta
+        current = _value_at(shown, path)
+        is_plain = _is_number(current) and current not in (0, self._stored(path, "counter", 0))
+        if operation == "add" and is_plain:
+            raise _conflict(
+                path,
+                f"it holds the plain number {current}, which merge rules 1 do not add to; "
+                "start a counter at 0, or use merge_rules=2",
+            )
+        if operation not in ("insert", "discard"):
+            return []
+        if current is not _ABSENT and not isinstance(current, list):
+            return []
+        stored = self._stored(path, "set", [])
+        return [
+            *(Delta("discard", path, member) for member in stored),
+            *(Delta("insert", path, member) for member in ([] if current is _ABSENT else current)),
+        ]
+
+
+def pointer(path: Path) -> str:
+    """Return the JSON Pointer of a path."""
+    return "".join("/" + name.replace("~", "~0").replace("/", "~1") for name in path)
+
+
+def _conflict(path: Path, complaint: str) -> DwcpError:
+    return DwcpError("Conflict", f"path = {pointer(path)!r}: {complaint}", 409)
+
+
+def _refuse_removal(deltas: Iterable[Delta]) -> None:
+    if all(delta.operation == "remove" for delta in deltas):
+        raise DwcpError("Conflict", "there is no such entity to remove from", 409)
+
+
+def _in_order(deltas: Sequence[Delta]) -> list[Delta]:
+    """As given, but a path before the paths inside it."""
+    paths = {delta.path for delta in deltas}
+    return sorted(deltas, key=lambda d: sum(d.path[:n] in paths for n in range(len(d.path))))
+
+
+def _is_within(path: Path, outer: Path) -> bool:
+    return path[: len(outer)] == outer
+
+
+def _is_number(value: Any) -> bool:
+    return type(value) in (int, float)
+
+
+def _value_at(value: Any, path: Path) -> Any:
+    """Follow objects only; None if anything but null is in the way."""
+    for name in path:
+        if not isinstance(value, dict):
+            return _ABSENT if value is None or value is _ABSENT else None
+        value = value.get(name, _ABSENT)
+    return value
+
+
+def _mentions(document: Any, path: Path) -> bool:
+    """Tell whether a put has a value at a path, or one that leaves no room for it."""
+    for name in path:
+        if not isinstance(document, dict):
+            return True
+        if name not in document:
+            return False
+        document = document[name]
+    return True
+
+
+def _array_on(document: Document, path: Path) -> Path:
+    """Return the outermost array that a path leads into; empty if there is none."""
+    outer = (path[:depth] for depth in range(1, len(path)))
+    return next((one for one in outer if isinstance(_value_at(document, one), list)), ())
+
+
+def _lay(parent: Any, delta: Delta) -> None:
+    """Set or remove a member; an object replaces whatever else is in the way."""
+    for name in delta.path[:-1]:
+        if not isinstance(parent.get(name), dict):
+            if delta.operation == "remove":
+                return
+            parent[name] = {}
+        parent = parent[name]
+    if delta.operation == "remove":
+        parent.pop(delta.path[-1], None)
+    else:
+        parent[delta.path[-1]] = copy.deepcopy(delta.value)
+
+
+def _edit(parent: Any, delta: Delta) -> None:
+    """Apply a delta as to plain JSON; if it does not fit, the document may be changed in part."""
+    is_removal = delta.operation == "remove"
+    for depth, name in enumerate(delta.path, start=1):
+        key: Any = _index(parent, name, delta) if isinstance(parent, list) else name
+        current = parent[key] if isinstance(parent, list) else parent.get(key)
+        if depth == len(delta.path):
+            break
+        if not isinstance(current, (dict, list)):
+            if is_removal:
+                return
+            if current is not None:
+                raise _conflict(delta.path, f"{pointer(delta.path[:depth])} is no object")
+            current = parent[key] = {}
+        parent = current
+    if not is_removal:
+        parent[key] = _new_value(current, delta)
+    elif isinstance(parent, list) or key in parent:
+        del parent[key]
+
+
+def _index(array: list[Any], name: str, delta: Delta) -> int:
+    if name == "-" and delta.operation != "remove":
+        array.append(None)
+        return len(array) - 1
+    if name not in map(str, range(len(array))):
+        raise _conflict(delta.path, f"{name!r} names no element of an array of {len(array)}")
+    return int(name)
+
+
+def _new_value(current: Any, delta: Delta) -> Any:
+    operation, path, value = copy.deepcopy(delta)
+    if operation in ("set", "concurrent"):
+        return value if operation == "set" else [value]
+    if operation == "add":
+        if current is not None and not _is_number(current):
+            raise _conflict(path, "add needs a number; set or remove what it holds first")
+        total = Fraction(str(current or 0)) + Fraction(str(value))
+        is_exact = abs(total) < _INTEGER_MAX or float not in (type(current), type(value))
+        return int(total) if total.denominator == 1 and is_exact else float(total)
+    if current is not None and not isinstance(current, list):
+        raise _conflict(path, f"{operation} needs an array; set or remove what it holds first")
+    return _changed_set(current or [], operation, value)
+
+
+def _changed_set(members: Iterable[Any], operation: str, member: Any) -> list[Any]:
+    """Members are compared and ordered by their JSON text."""
+    texts = set(map(_text, members))
+    (texts.add if operation == "insert" else texts.discard)(_text(member))
+    return [json.loads(text) for text in sorted(texts)]
+
+
+def _text(value: Any) -> str:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), sort_keys=True)

@@ -1,0 +1,1 @@
+"""Kafka's record batches and compression codecs, as bytes."""

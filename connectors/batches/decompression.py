@@ -1,0 +1,79 @@
+"""Decompresses Kafka's codecs within a limit: a few kilobytes may expand to gigabytes."""
+
+import mmap
+import threading
+from collections.abc import Callable
+from typing import Any, Final
+
+import cramjam
+
+from connectors.batches.compression import LZ4_END, LZ4_HEADER, XERIAL_HEADER
+from connectors.kernel.layout import Buffer
+
+OPEN_BYTES: Final = 8 << 20  # a reader that holds this much decompressed opens no further batch
+_SCRATCH_BYTES: Final = 8 << 20  # a batch with more takes a second try
+_XERIAL_MAGIC: Final = XERIAL_HEADER[:8]
+_LZ4_BLOCK_AT: Final = len(LZ4_HEADER) + 4
+
+
+def _pages(size: int) -> memoryview:
+    """Only the pages that are written take memory."""
+    return memoryview(mmap.mmap(-1, size, access=mmap.ACCESS_COPY))
+
+
+class _Scratch(threading.local):
+    """One buffer a thread: to get fresh memory takes longer than to decompress into it."""
+
+    def __init__(self) -> None:
+        self.buffer = _pages(_SCRATCH_BYTES)
+
+
+_SCRATCH: Final = _Scratch()
+
+
+def _snappy_into(payload: Buffer, buffer: memoryview) -> int:
+    """Java writes length-prefixed blocks after a header, librdkafka one bare block."""
+    if payload[: len(_XERIAL_MAGIC)] != _XERIAL_MAGIC:
+        return cramjam.snappy.decompress_raw_into(payload, buffer)
+    at, size = len(XERIAL_HEADER), 0
+    while at < len(payload):
+        end = at + 4 + int.from_bytes(payload[at : at + 4])
+        size += cramjam.snappy.decompress_raw_into(payload[at + 4 : end], buffer[size:])
+        at = end
+    return size
+
+
+def _lz4_into(payload: Buffer, buffer: memoryview) -> int:
+    """A small batch has one block, which takes less time than to set up a decoder of frames."""
+    block = payload[_LZ4_BLOCK_AT : -len(LZ4_END)]
+    start = LZ4_HEADER + len(block).to_bytes(4, "little")
+    if block and payload[:_LZ4_BLOCK_AT] == start and payload[-len(LZ4_END) :] == LZ4_END:
+        return cramjam.lz4.decompress_block_into(block, buffer, len(buffer))
+    return cramjam.lz4.decompress_into(payload, buffer)
+
+
+_DECODERS: Final[dict[int, Callable[[Any, Any], int]]] = {
+    1: cramjam.gzip.decompress_into,
+    2: _snappy_into,
+    3: _lz4_into,
+    4: cramjam.zstd.decompress_into,
+}
+
+
+def decompress(codec_id: int, payload: Buffer, bytes_max: int) -> bytes | None:
+    """Return the plain bytes; None if there are more than `bytes_max`, or they are malformed."""
+    if codec_id not in _DECODERS or bytes_max <= 0:
+        return None
+    plain = _decoded(codec_id, payload, _SCRATCH.buffer[:bytes_max])
+    if plain is None and bytes_max > _SCRATCH_BYTES:
+        return _decoded(codec_id, payload, _pages(bytes_max))
+    return plain
+
+
+def _decoded(codec_id: int, payload: Buffer, buffer: memoryview) -> bytes | None:
+    try:
+        return buffer[: _DECODERS[codec_id](payload, buffer)].tobytes()
+    except cramjam.DecompressionError as error:
+        if "not enough memory" in str(error):  # zstd's words; the batch may be good
+            raise MemoryError(str(error)) from error
+        return None

@@ -1,0 +1,1 @@
+"""The formats that `connectors.encryption` writes."""

@@ -1,0 +1,41 @@
+"""Tells clear text from what `connectors.encryption` writes, by its form alone. Pure."""
+
+import json
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from connectors.ciphertext.jwe import START
+from schemas.changes import StateChange
+
+_JWE: Final = re.compile(START + r"[\w-]+\.\.[\w-]{16}\.[\w-]*\.[\w-]{22}", re.ASCII)
+
+
+def is_ciphertext(value: object) -> bool:
+    """Tell whether a field's value is a JSON Web Encryption."""
+    return isinstance(value, str) and _JWE.fullmatch(value) is not None
+
+
+def is_clear_document(text: str | None) -> bool:
+    """Tell whether a document holds anything but ciphertext."""
+    if text is None:
+        return False
+    try:
+        members = json.loads(text, object_pairs_hook=tuple)  # a repeated key hides nothing
+    except (ValueError, RecursionError):
+        return True
+    return not isinstance(members, tuple) or not all(is_ciphertext(value) for _, value in members)
+
+
+def is_clear_change(change: StateChange) -> bool:
+    """Tell whether a change carries a readable value. Ids and paths are never encrypted."""
+    return is_clear_document(change["document"]) or any(
+        delta["value"] is not None and not is_ciphertext(delta["value"])
+        for delta in change["deltas"]
+    )
+
+
+def may_name(value: bytes, prefixes: Iterable[str]) -> bool:
+    """Tell cheaply whether a state record could hold an entity id with one of these prefixes."""
+    is_json = value.lstrip().startswith(b"{")  # it may spell the id with escapes
+    return is_json or any(prefix.encode() in value for prefix in prefixes)

@@ -1,0 +1,1 @@
+"""Administration of topics, consumer groups, ACLs and quotas."""

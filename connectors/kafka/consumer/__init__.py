@@ -1,0 +1,1 @@
+"""Fetches record batches and offsets."""

@@ -1,0 +1,256 @@
+"""Kafka's idempotent producer for whole record batches; `transactions` builds on it.
+
+aiokafka's own producer takes no finished batches, and retries for ever without saying why.
+
+A broker recognizes a repeated batch by its producer id and sequence number, so retries write
+nothing twice. Without a transactional id, a successor has another producer id: it cannot fence
+this producer, and the broker takes what it sends again for new records.
+
+Without a transaction nothing can be taken back, and not every broker that speaks Kafka's protocol
+orders batches by their sequence numbers. So a partition has one batch in flight.
+"""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from connectors.batches.batch_queue import BatchQueue
+from connectors.batches.record_batch import BatchHeader, read_header, readdressed_parts
+from connectors.kafka.cluster import Cluster, Leader
+from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_cancel
+from connectors.kafka.errors import is_too_large, is_transient
+from connectors.kafka.producer.partitions import Partitions
+from connectors.kafka.producer.producer_errors import (
+    ProduceRow,
+    Refusal,
+    judge_failure,
+    partition_error,
+    raise_for_producer,
+)
+from connectors.kafka.producer.receipts import Receipt
+from connectors.kafka.protocol.error_codes import explain
+from connectors.kafka.protocol.requests import InitProducerId, Produce
+from connectors.log import TopicPartition
+
+_SEQUENCES: Final = 1 << 31
+
+
+class _Offer(NamedTuple):
+    """A batch as it is sent, and sent again."""
+
+    header: BatchHeader
+    parts: tuple[bytes, memoryview]
+
+
+class IdempotentProducer:
+    """Methods retry until cancelled.
+
+    They raise aiokafka's errors, and ours for what concerns one partition. After an error or a
+    cancellation it can only be closed.
+
+    Args:
+        cluster: Its connections.
+        timeout_ms: How long a broker may take to replicate a batch.
+        partitions: What another producer on the same connections knows.
+
+    Attributes:
+        name: Its transactional id; empty if it has none.
+        receipts: Of the batches written since `begin`.
+        largest_batch_bytes: Of those sent since then.
+    """
+
+    def __init__(
+        self, cluster: Cluster, timeout_ms: int, partitions: Partitions | None = None
+    ) -> None:
+        self.name = ""
+        self.cluster = cluster
+        self.timeout_ms = timeout_ms
+        self.partitions = partitions or Partitions(cluster)
+        self.receipts: dict[TopicPartition, list[Receipt]] = {}
+        self.largest_batch_bytes = 0
+        self._identity = (-1, -1)  # producer id and epoch
+        self._sequences = Counter[TopicPartition]()
+        self._in_flight_max = 1
+        self._watched: Collection[TopicPartition] = ()
+
+    @property
+    def producer_id(self) -> int:
+        """Known once it has begun to write."""
+        return self._identity[0]
+
+    async def begin(self, partitions: Collection[TopicPartition], *, is_patient: bool) -> None:
+        """Begin to write.
+
+        Args:
+            partitions: All that it may write to.
+            is_patient: Whether to wait for a partition that takes no writes.
+        """
+        self.receipts, self.largest_batch_bytes = {}, 0
+        self._watched = () if is_patient else [*partitions]
+        while self.producer_id < 0:
+            try:
+                request = InitProducerId(None, self.timeout_ms, *self._identity, {})
+                response = await self.cluster.ask_any(request)
+                raise_for_producer(response.error_code)
+            except FAILURES as error:
+                if not is_transient(error):
+                    raise
+                await self._back_off()
+            else:
+                self._identity = (response.producer_id, response.producer_epoch)
+
+    async def write(
+        self,
+        queues: Mapping[TopicPartition, BatchQueue],
+        *,
+        deadline_s: float | None = None,
+        lane: Lane = Lane.RECORDS,
+    ) -> None:
+        """Write batches, between `begin` and `end`.
+
+        Args:
+            queues: They are told what was written, and what refused.
+            deadline_s: From then on, partitions that have advanced get no more. Without a
+                deadline everything has to be written, and a refusal is raised.
+            lane: The connections to use.
+        """
+        loop = asyncio.get_running_loop()
+        while True:
+            next_send_s = max(loop.time(), self.cluster.connections.throttled_until_s)
+            is_late = deadline_s is not None and next_send_s > deadline_s
+            due = {tp: q for tp, q in queues.items() if q.has_more and not (is_late and q.offsets)}
+            if not due:
+                return
+            offers, began_s = await self._offers(due), loop.time()
+            request_count = max(map(len, offers.values()), default=0)
+            refusals = await self._write_round(offers, due, lane)
+            if lane is Lane.RECORDS and request_count:
+                self._note_speed((loop.time() - began_s) / request_count)
+            for tp, (error, index) in refusals.items():
+                if deadline_s is None:
+                    raise partition_error(tp, error)
+                due[tp].refuse(explain(error), index, is_too_large=is_too_large(error))
+            for queue in due.values():
+                if queue.refused and deadline_s is None:
+                    raise queue.refused
+
+    async def end(self, *, commit: bool) -> None:
+        """End what `begin` began. What was written stays, whatever `commit` says."""
+        del commit
+        self._watched = ()
+
+    def check_watched(self) -> None:
+        """Raise if a watched partition has no leader or too few in-sync replicas, by metadata."""
+        for tp in self._watched:
+            if refusal := self.partitions.refusal(tp):
+                raise refusal
+
+    async def close(self) -> None:
+        """Release all connections; a transaction that is open stays so."""
+        self.partitions.close()
+        await self.cluster.close()
+
+    async def _send(self, address: Address, request: Any, lane: Lane) -> Any:
+        return await self.cluster.connections.send(address, request, lane)
+
+    def _note_speed(self, request_s: float) -> None:
+        """Take the time that one Produce request took."""
+
+    async def _offers(
+        self, queues: Mapping[TopicPartition, BatchQueue]
+    ) -> dict[TopicPartition, deque[_Offer]]:
+        offers: dict[TopicPartition, deque[_Offer]] = {}
+        for tp, queue in queues.items():
+            sequence = self._sequences[tp]
+            for _ in range(self._in_flight_max if sequence else 1):
+                batch = await asyncio.to_thread(queue.offer) if queue.must_split else queue.offer()
+                if batch is None:
+                    break
+                parts = readdressed_parts(
+                    batch, *self._identity, sequence % _SEQUENCES, is_transactional=bool(self.name)
+                )
+                header = read_header(parts[0])
+                offers.setdefault(tp, deque()).append(_Offer(header, parts))
+                sequence += header.record_count
+                self.largest_batch_bytes = max(self.largest_batch_bytes, len(batch))
+                if not queue.has_more:
+                    break
+        return offers
+
+    async def _write_round(
+        self,
+        offers: dict[TopicPartition, deque[_Offer]],
+        queues: Mapping[TopicPartition, BatchQueue],
+        lane: Lane,
+    ) -> dict[TopicPartition, Refusal]:
+        """Send offers until each partition has taken all of its own, or has refused one."""
+        refusals, is_repeat = {}, False
+        while offers:
+            by_broker, _ = self.cluster.by_leader(offers)
+            responses = await gather_or_cancel(
+                self._produce_all(address, {tp: offers[tp] for tp in leaders}, lane)
+                for address, leaders in by_broker.items()
+            )
+            for leaders, by_request in zip(by_broker.values(), responses, strict=True):
+                for tp, leader in leaders.items():
+                    rows = [response.get(tp) for response in by_request[: len(offers[tp])]]
+                    count = self._accept(tp, leader, offers[tp], rows, queues[tp])
+                    if offers[tp] and (
+                        refusal := judge_failure(tp, rows, count, is_repeat=is_repeat)
+                    ):
+                        refusals[tp] = refusal
+                    if not offers[tp] or tp in refusals:
+                        del offers[tp]
+            if offers:
+                is_repeat = True
+                await self._back_off(offers)
+        return refusals
+
+    def _accept(
+        self,
+        tp: TopicPartition,
+        leader: Leader,
+        offers: deque[_Offer],
+        rows: Sequence[ProduceRow | None],
+        queue: BatchQueue,
+    ) -> int:
+        """Remove the leading offers that were written; returns how many."""
+        for count, row in enumerate(rows):
+            if row is None or row[0]:
+                return count
+            header = BatchHeader._make((row[1], *offers.popleft().header[1:]))
+            self.receipts.setdefault(tp, []).append(Receipt(header, leader))
+            self._sequences[tp] += header.record_count
+            queue.accept(header.base_offset)
+        return len(rows)
+
+    async def _produce_all(
+        self, address: Address, offers: Mapping[TopicPartition, Sequence[_Offer]], lane: Lane
+    ) -> list[dict[TopicPartition, ProduceRow]]:
+        """Send all at once; a request carries one batch of each partition."""
+        return await gather_or_cancel(
+            self._produce(address, {tp: o[n].parts for tp, o in offers.items() if n < len(o)}, lane)
+            for n in range(max(map(len, offers.values())))
+        )
+
+    async def _produce(
+        self,
+        address: Address,
+        batches: Mapping[TopicPartition, tuple[bytes, memoryview]],
+        lane: Lane,
+    ) -> dict[TopicPartition, ProduceRow]:
+        """Return the response for each partition; nothing if the request has to be repeated."""
+        name: Any = self.name or None
+        try:
+            response = await self._send(address, Produce(name, self.timeout_ms, batches), lane)
+        except FAILURES as error:
+            if not is_transient(error):
+                raise
+            return {}
+        return {(topic, row[0]): row[1:] for topic, rows in response.topics for row in rows}
+
+    async def _back_off(self, failed: Iterable[TopicPartition] = ()) -> None:
+        """Wait before another try; raises why a watched partition takes no writes."""
+        await self.cluster.back_off([*failed, *self._watched])
+        self.check_watched()

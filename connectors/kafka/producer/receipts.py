@@ -1,0 +1,178 @@
+"""Confirms where a transaction's batches stand, before it commits.
+
+A Produce request names neither a topic id nor a leader epoch. It succeeds on a topic that was
+recreated, and may succeed on a leader that has lost earlier records. A fetch names both; where
+it cannot name the id, that is looked up after the write.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from aiokafka import errors
+
+from connectors.batches.record_batch import BatchHeader, read_header, read_records, scan_fetch
+from connectors.errors import OpenTransactionError, TopicIdChangedError, for_partition
+from connectors.kafka.cluster import Cluster, Leader
+from connectors.kafka.connections import Address
+from connectors.kafka.consumer.offsets import Leaders, all_or_raise, ask_leaders, check_positions
+from connectors.kafka.errors import leader_error
+from connectors.kafka.protocol.error_codes import broker_error, raise_for
+from connectors.kafka.protocol.fetch import Fetch, PartitionData, PartitionFetch
+from connectors.kafka.protocol.requests import READ_COMMITTED, READ_UNCOMMITTED
+from connectors.log import EpochOffset, TopicPartition
+from schemas.errors import LogError, LogUnavailableError
+
+_KEYS_FETCH_BYTES: Final = 1 << 20
+
+
+class Receipt(NamedTuple):
+    """A written batch's header, with its offset in the target, and the leader it was sent to."""
+
+    header: BatchHeader
+    leader: Leader
+
+
+class WrittenEnds:
+    """Where one writer's records end, in each partition that it has copied batches to.
+
+    Args:
+        cluster: The writer's connections.
+        before_retry: Raises if the writer does not wait for a partition that has no leader.
+    """
+
+    def __init__(self, cluster: Cluster, before_retry: Callable[[], None]) -> None:
+        self._cluster = cluster
+        self._before_retry = before_retry
+        self._ends: dict[TopicPartition, tuple[str, EpochOffset]] = {}  # with the topic's id
+
+    async def confirm(
+        self,
+        receipts: Mapping[TopicPartition, Sequence[Receipt]],
+        topic_ids: Mapping[TopicPartition, str],
+    ) -> dict[TopicPartition, EpochOffset]:
+        """Return the new end of each partition of `topic_ids` that was written to.
+
+        Raises:
+            TopicIdChangedError: The batches went to another topic of the same name.
+            LogDivergedError: Records of an earlier transaction are lost.
+            LogError: Records of this one are, or the leader does not say.
+        """
+        offsets = {tp: receipts[tp][-1].header.next_offset for tp in topic_ids if tp in receipts}
+        capabilities = await self._cluster.capabilities()
+        if capabilities.has_topic_ids and not capabilities.has_fetch_by_id:
+            self._cluster.doubt(topic for topic, _ in offsets)
+        # Committed reads end before the open transaction, so no records come back.
+        responses = await _fetch(self._cluster, offsets, 0, READ_COMMITTED, self._before_retry)
+        for tp, (leader, _) in responses.items():
+            if leader.topic_id != topic_ids[tp]:
+                raise for_partition(TopicIdChangedError(tp[0], topic_ids[tp], leader.topic_id), tp)
+        elected = [
+            tp
+            for tp, (leader, _) in responses.items()
+            if tp in self._ends and self._ends[tp][1].leader_epoch != leader.epoch
+        ]
+        await self.check({tp: topic_ids[tp] for tp in elected})
+        ends = {}
+        for tp, (leader, data) in responses.items():
+            epoch = leader.epoch
+            if leader != receipts[tp][0].leader or data.error_code:
+                # If the first batch and the last are there, sequence numbers vouch for the rest.
+                await self._stored_epoch(tp, receipts[tp][0].header)
+                epoch = await self._stored_epoch(tp, receipts[tp][-1].header)
+            ends[tp] = EpochOffset(offsets[tp], epoch)
+            self._ends[tp] = (leader.topic_id, ends[tp])
+        return ends
+
+    async def check(self, topic_ids: Mapping[TopicPartition, str]) -> None:
+        """Raise `LogDivergedError` if one of these partitions has lost records of this writer."""
+        known = {tp: self._ends[tp] for tp in topic_ids if tp in self._ends}
+        ends = {tp: end for tp, (topic_id, end) in known.items() if topic_id == topic_ids[tp]}
+        failures = await check_positions(
+            self._cluster, ends, is_patient=True, before_retry=self._before_retry
+        )
+        for error in failures.values():
+            # Our next commit replaces a lost marker; an abort would take those records with it.
+            if not isinstance(error, OpenTransactionError):
+                raise error
+
+    async def _stored_epoch(self, tp: TopicPartition, sent: BatchHeader) -> int:
+        """Read a batch back, and return the epoch of the leader that stored it."""
+        batch = await read_uncommitted(self._cluster, tp, sent.base_offset, 1, self._before_retry)
+        stored = read_header(batch)
+        fields = ("base_offset", "producer_id", "producer_epoch", "base_sequence")
+        if any(getattr(stored, name) != getattr(sent, name) for name in fields):
+            text = f"the new leader of {tp[0]}/{tp[1]} lacks records that were just written"
+            raise for_partition(LogUnavailableError(text), tp)
+        return stored.leader_epoch
+
+
+async def read_uncommitted(
+    cluster: Cluster,
+    tp: TopicPartition,
+    offset: int,
+    bytes_max: int,
+    before_retry: Callable[[], None] = lambda: None,
+) -> bytes:
+    """Return at least one batch from an offset that was acknowledged; raises `LogError`."""
+    _, data = (await _fetch(cluster, {tp: offset}, bytes_max, READ_UNCOMMITTED, before_retry))[tp]
+    if data.error_code:
+        raise leader_error(tp, broker_error(data.error_code, f"fetch from offset {offset}"))
+    return bytes(data.records)
+
+
+async def high_watermarks(
+    cluster: Cluster, offsets: Mapping[TopicPartition, int], before_retry: Callable[[], None]
+) -> dict[TopicPartition, int]:
+    """Ask by a fetch from offsets near the ends; one that is out of range is left out."""
+    responses = await _fetch(cluster, offsets, 0, READ_UNCOMMITTED, before_retry)
+    return {tp: data.high_watermark for tp, (_, data) in responses.items() if not data.error_code}
+
+
+async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> set[bytes]:
+    """See `Log`."""
+    keys: set[bytes] = set()
+    at = offsets.start
+    while at < offsets.stop:
+        data = await read_uncommitted(cluster, tp, at, _KEYS_FETCH_BYTES)
+        scan = scan_fetch(data, at, (), is_for_producing=False)
+        if scan.error is not None:
+            raise scan.error
+        records = (record for batch in scan.batches for record in read_records(batch))
+        keys.update(r.key for r in records if r.key is not None and r.offset in offsets)
+        at = scan.next_offset
+    return keys
+
+
+async def _fetch(
+    cluster: Cluster,
+    offsets: Mapping[TopicPartition, int],
+    bytes_max: int,
+    isolation_level: int,
+    before_retry: Callable[[], None],
+) -> dict[TopicPartition, tuple[Leader, PartitionData]]:
+    """Fetch from the current leaders; the only error code returned is OFFSET_OUT_OF_RANGE."""
+
+    async def ask(
+        address: Address, leaders: Leaders
+    ) -> dict[TopicPartition, tuple[Leader, PartitionData] | LogError]:
+        fetches = (
+            PartitionFetch(*tp, leader.topic_id, leader.epoch, offsets[tp], None, bytes_max)
+            for tp, leader in leaders.items()
+        )
+        response = await cluster.ask(address, Fetch(fetches, 0, bytes_max, isolation_level))
+        raise_for(response.error_code)
+        results: dict[TopicPartition, tuple[Leader, PartitionData] | LogError] = {}
+        for tp, leader in leaders.items():
+            data = response.partitions.get(tp)
+            if data is None or (bytes_max and not (data.records or data.error_code)):
+                # Throttled, or a new leader's high watermark has yet to catch up.
+                text = f"the leader of {tp[0]}/{tp[1]} does not return offset {offsets[tp]}"
+                results[tp] = for_partition(LogUnavailableError(text), tp)
+            elif data.error_code not in (0, errors.OffsetOutOfRangeError.errno):
+                results[tp] = leader_error(tp, broker_error(data.error_code, "READ after a write"))
+            else:
+                results[tp] = (leader, data)
+        return results
+
+    results = await ask_leaders(cluster, offsets, ask, is_patient=True, before_retry=before_retry)
+    return all_or_raise(results)

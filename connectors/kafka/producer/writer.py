@@ -1,0 +1,489 @@
+"""The fenced writer over Kafka's transactions: one transactional id, one owner, group commit.
+
+A transaction costs the broker three answers and a marker on every partition it touched, whatever
+it holds. So appends that come while one is being committed wait, and go together into the next.
+
+Over an `IdempotentProducer` the same steps run without a transaction; see `open_unfenced_writer`.
+"""
+
+import asyncio
+import contextlib
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeVar
+
+from aiokafka import errors
+
+from connectors.batches.batch_queue import BatchQueue
+from connectors.batches.record_batch import ZSTD, read_header
+from connectors.errors import LogDivergedError
+from connectors.kafka.connections import FAILURES, Lane, gather_or_cancel, shared_task
+from connectors.kafka.consumer.offsets import held_back
+from connectors.kafka.errors import mapped, our_error
+from connectors.kafka.producer.batches import BATCH_BYTES, batch_sizes, build_batches, check_size
+from connectors.kafka.producer.claims import Claim
+from connectors.kafka.producer.idempotence import IdempotentProducer
+from connectors.kafka.producer.producers import STOP_S
+from connectors.kafka.producer.receipts import WrittenEnds, high_watermarks, read_uncommitted
+from connectors.log import (
+    Append,
+    Checkpoint,
+    EpochOffset,
+    NewRecord,
+    TopicPartition,
+    Written,
+    claim_record,
+)
+from schemas.errors import (
+    LogError,
+    LogUnavailableError,
+    OffsetOutOfRangeError,
+    OutcomeUnknownError,
+    WriterFencedError,
+)
+
+GROUP_BYTES: Final = 4 << 20  # of one transaction; one larger append has one of its own
+WRITING_SHARE: Final = 0.1  # of the transaction timeout; then `append_some` sends no more batches
+CLAIM_FETCH_BYTES: Final = 1 << 18
+WATCH_S: Final = 1.0  # between looks whether a connection has broken
+_SIZE_LIMITS: Final = (1 << 10, 1 << 30)
+
+_T = TypeVar("_T")
+
+
+@dataclass(slots=True)
+class SizeLimit:
+    """How much a writer sends at once: less after a transaction that ran out of time."""
+
+    size_bytes: int = _SIZE_LIMITS[1]
+
+    def shrink(self, attempted_bytes: int) -> None:
+        """Go well below what did not arrive in time."""
+        self.size_bytes = max(_SIZE_LIMITS[0], min(self.size_bytes, attempted_bytes) // 4)
+
+    def grow(self) -> None:
+        """Try more, after a transaction with time to spare."""
+        self.size_bytes = min(_SIZE_LIMITS[1], 2 * self.size_bytes)
+
+
+class _Part(NamedTuple):
+    """What of an append goes to one partition."""
+
+    place: TopicPartition
+    batches: Sequence[bytes]
+    records: Sequence[NewRecord]  # those in the batches, if they were built here
+    limit_bytes: int
+    topic_id: str
+
+    def offsets(self, firsts: Iterator[int]) -> list[int]:
+        """Take the first offset of each batch; return these, or those of all records."""
+        found: list[int] = []
+        for batch, first in zip(self.batches, firsts, strict=False):
+            count = read_header(batch).record_count if self.records else 1
+            found += range(first, first + count)
+        return found
+
+
+class _Write(NamedTuple):
+    """One append that waits for its transaction."""
+
+    parts: list[_Part]
+    size_bytes: int
+    done: "asyncio.Future[list[list[int]]]"
+
+
+class KafkaWriter:
+    """See `AtomicWriter`.
+
+    Args:
+        producer: Started, if it is transactional.
+        append_timeout_s: How long a transaction goes on trying.
+        size_limit: Shared with its predecessors.
+        codec_id: Compresses the batches that it builds.
+        name: For its errors, if the producer has no transactional id.
+    """
+
+    def __init__(
+        self,
+        producer: IdempotentProducer,
+        append_timeout_s: float,
+        size_limit: SizeLimit,
+        codec_id: int = ZSTD,
+        name: str = "",
+    ) -> None:
+        self._codec_id = codec_id
+        self._size_limit = size_limit
+        self._ends = WrittenEnds(producer.cluster, self._check_watched)
+        self._turn = asyncio.Lock()  # one transaction at a time
+        self._copying: set[asyncio.Future[Any]] = set()
+        self._producer = producer
+        self._unfenced = producer  # for batches outside of transactions
+        if producer.name:
+            shared = (producer.cluster, producer.timeout_ms, producer.partitions)
+            self._unfenced = IdempotentProducer(*shared)
+        self._name = producer.name or name
+        self._append_timeout_s = append_timeout_s
+        self._waiting: deque[_Write] = deque()
+        self._committing: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
+        self._claims: dict[TopicPartition, Claim] = {}
+        self._is_patient = True  # until its first claim
+        self._failure: BaseException | None = None
+        self._is_closed = False
+        self.transactions = 0
+
+    async def append(
+        self, topic: str, partition: int, records: Sequence[NewRecord], *, topic_id: str = ""
+    ) -> list[int]:
+        """See `FencedWriter`."""
+        if not records:
+            return []
+        (offsets,) = await self.append_all([Append(topic, partition, records, (), topic_id)])
+        return offsets
+
+    async def append_all(self, appends: Sequence[Append]) -> list[list[int]]:
+        """See `AtomicWriter`."""
+        self._check_open()
+        parts = [await self._part(append) for append in appends]
+        self._check_open()
+        done: asyncio.Future[list[list[int]]] = asyncio.get_running_loop().create_future()
+        # Seen, also when the caller was cancelled meanwhile.
+        done.add_done_callback(lambda it: None if it.cancelled() else it.exception())
+        self._waiting.append(_Write(parts, sum(one.size_bytes for one in appends), done))
+        if self._committing is None:
+            self._committing = asyncio.ensure_future(self._commit_all())
+        return await asyncio.shield(done)
+
+    async def append_some(
+        self,
+        appends: Sequence[Append],
+        checkpoint_tps: Sequence[TopicPartition],
+        checkpoint: Checkpoint,
+    ) -> list[Written]:
+        """See `AtomicWriter`."""
+        self._check_open()
+        parts = await self._batch_parts(appends)
+        for tp in checkpoint_tps:
+            await self._batch_limit(tp, 0)
+        self._check_open()
+        queues = {
+            part.place: BatchQueue(
+                part.place, part.batches, part.limit_bytes, self._size_limit.size_bytes
+            )
+            for part in parts
+        }
+        assert len(queues) == len(appends), "one append for each partition"
+        topic_ids = {part.place: part.topic_id for part in parts if part.batches}
+        outside = {append[:2] for append in appends if not append.is_transactional}
+        checkpoint_parts: list[_Part] = []
+        ends: dict[TopicPartition, EpochOffset] = {}
+
+        async def write_some(producer: IdempotentProducer, tps: Collection[TopicPartition]) -> None:
+            budget_s = WRITING_SHARE * producer.timeout_ms / 1_000
+            some = {tp: queue for tp, queue in queues.items() if tp in tps}
+            ids = {tp: topic_id for tp, topic_id in topic_ids.items() if tp in tps}
+            deadline_s = asyncio.get_running_loop().time() + budget_s
+            ends.update(await self._write(producer, some, ids, deadline_s))
+
+        async def write_outside() -> None:
+            await self._unfenced.begin(outside, is_patient=self._is_patient)
+            await write_some(self._unfenced, outside)
+            await self._unfenced.end(commit=True)
+
+        async def write() -> list[Written]:
+            await write_some(self._producer, queues.keys() - outside)
+            results = [queue.result(ends.get(tp)) for tp, queue in queues.items()]
+            checkpoints = {}
+            for tp, records in zip(checkpoint_tps, checkpoint(results), strict=True):
+                part = await self._part(Append(*tp, records))
+                checkpoints[tp] = BatchQueue(tp, part.batches, part.limit_bytes)
+                checkpoint_parts.append(part)
+            # A broker that throttles the records' connection would let the transaction time out.
+            await self._producer.write(checkpoints, lane=Lane.CHECKPOINTS)
+            return results
+
+        partitions = {*topic_ids.keys() - outside, *checkpoint_tps}
+        first = write_outside if outside else None
+        return await self._shielded(self._transact(partitions, write, checkpoint_parts, first))
+
+    async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
+        """See `AtomicWriter`."""
+        self._check_open()
+        place = (topic, partition)
+        limit = await self._batch_limit(place, wanted_bytes)
+        with mapped(f"ask whether {topic}/{partition} takes writes"):
+            await self._producer.partitions.check(place)
+        return limit
+
+    def is_writable(self, topic: str, partition: int) -> bool:
+        """See `AtomicWriter`."""
+        is_open = self._failure is None and not self._is_closed
+        return is_open and self._producer.partitions.is_writable((topic, partition))
+
+    async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
+        """See `AtomicWriter`."""
+        await self.check_partition(topic, partition)
+        record = claim_record(key, generation)
+        self._claims.pop((topic, partition), None)
+        (offset,) = await self.append(topic, partition, [record])
+        self._claims[topic, partition] = Claim((topic, partition), record, offset + 1)
+        self._is_patient = False
+        return offset
+
+    def is_open_as(self, producer_id: int, id_prefix: str) -> bool:
+        """Tell whether it still writes, with this producer id and such a transactional id."""
+        is_open = self._failure is None and not self._is_closed
+        is_named = self._name.startswith(id_prefix)
+        return is_open and is_named and self._producer.producer_id == producer_id
+
+    async def commit_nothing(self, tp: TopicPartition) -> None:
+        """Write a commit marker to a partition; see `lost_markers`."""
+        await self._shielded(self._transact([tp], lambda: asyncio.sleep(0), ()))
+
+    def watch_markers(self, partitions: Collection[TopicPartition]) -> None:
+        """Supply these partitions' lost markers from now on, also while nothing is written."""
+        self._watching = asyncio.ensure_future(self._watch(partitions))
+
+    async def close(self) -> None:
+        """See `FencedWriter`."""
+        if self._is_closed:
+            return
+        self._is_closed = True
+        if self._watching is not None:
+            self._watching.cancel()
+            await asyncio.wait({self._watching})
+        if tasks := {task for task in (self._committing, *self._copying) if task is not None}:
+            await asyncio.wait(tasks, timeout=STOP_S)
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        with mapped(f"close {self._name}"):
+            await self._producer.close()
+
+    async def _watch(self, partitions: Collection[TopicPartition]) -> None:
+        cluster, checked = self._producer.cluster, 0
+        while self._failure is None and not self._is_closed:
+            if (break_count := cluster.connections.break_count) != checked:
+                with contextlib.suppress(LogError, *FAILURES):  # until Kafka is back
+                    for tp in await held_back(cluster, partitions):
+                        await self.commit_nothing(tp)
+                    checked = break_count
+            await asyncio.sleep(WATCH_S)
+
+    async def _shielded(self, transaction: Awaitable[_T]) -> _T:
+        """Let a transaction go on if its caller is cancelled; `close` waits for it."""
+        task = shared_task(transaction)
+        self._copying.add(task)
+        task.add_done_callback(self._copying.discard)
+        return await asyncio.shield(task)
+
+    async def _batch_parts(self, appends: Sequence[Append]) -> list[_Part]:
+        """Ask Kafka, in one request, only about the partitions that are not known well enough."""
+        parts = {}
+        for topic, partition, _, batches, topic_id, _ in appends:
+            tp = (topic, partition)
+            limit = self._producer.partitions.known_limit(tp, topic_id)
+            if max(map(len, batches), default=0) < limit:
+                parts[tp] = _Part(tp, batches, (), limit, topic_id)
+        unknown = (append for append in appends if append[:2] not in parts)
+        for part in await gather_or_cancel(self._part(a, may_split=True) for a in unknown):
+            parts[part.place] = part
+        return [parts[append[:2]] for append in appends]
+
+    async def _part(self, append: Append, *, may_split: bool = False) -> _Part:
+        topic, partition, records, batches, topic_id, _ = append
+        place = (topic, partition)
+        sizes = batch_sizes(records)
+        largest = max((*sizes, *map(len, batches)), default=0)
+        limit = await self._batch_limit(place, largest)
+        if not may_split:
+            check_size(topic, largest, limit)
+        if batches or topic_id:
+            with mapped(f"ask for the id of {topic}"):
+                topic_id = await self._producer.partitions.topic_id(place, topic_id)
+        built = build_batches(records, sizes, min(BATCH_BYTES, limit), self._codec_id)
+        return _Part(place, built or batches, records, limit, topic_id)
+
+    async def _batch_limit(self, place: TopicPartition, wanted_bytes: int) -> int:
+        with mapped(f"ask what {place[0]}/{place[1]} takes"):
+            return await self._producer.partitions.batch_limit(place, wanted_bytes)
+
+    def _check_open(self) -> None:
+        if self._failure is not None:
+            raise self._failure.with_traceback(None)
+        if self._is_closed:
+            raise LogUnavailableError(f"{self._name} is closed")
+
+    async def _commit_all(self) -> None:
+        try:
+            while self._waiting and self._failure is None:
+                await self._commit_group(self._take_group())
+        finally:
+            self._committing = None
+            for write in self._waiting:
+                if not write.done.done():
+                    write.done.set_exception(LogUnavailableError(f"{self._name} ended before"))
+            self._waiting.clear()
+
+    def _take_group(self) -> list[_Write]:
+        group = [self._waiting.popleft()]
+        room = min(GROUP_BYTES, self._size_limit.size_bytes) - group[0].size_bytes
+        while self._waiting and (room := room - self._waiting[0].size_bytes) >= 0:
+            group.append(self._waiting.popleft())
+        return group
+
+    async def _commit_group(self, group: list[_Write]) -> None:
+        parts = [part for write in group for part in write.parts]
+        batches: dict[TopicPartition, list[bytes]] = {}
+        for part in parts:
+            batches.setdefault(part.place, []).extend(part.batches)
+        limits = {part.place: part.limit_bytes for part in parts}
+        # Never below a batch's size: offsets are returned by batch, so none may be split.
+        queues = {
+            tp: BatchQueue(tp, some, max([limits[tp], *map(len, some)]))
+            for tp, some in batches.items()
+        }
+        topic_ids = {part.place: part.topic_id for part in parts if part.topic_id}
+        try:
+            await self._transact(
+                queues, lambda: self._write(self._producer, queues, topic_ids), parts
+            )
+        except Exception as error:  # noqa: BLE001 - those who wait raise it
+            for write in group:
+                write.done.set_exception(error)
+        else:
+            firsts = {tp: iter(queue.offsets) for tp, queue in queues.items()}
+            for write in group:
+                write.done.set_result([part.offsets(firsts[part.place]) for part in write.parts])
+
+    async def _transact(
+        self,
+        partitions: Collection[TopicPartition],
+        write: Callable[[], Awaitable[_T]],
+        parts: Sequence[_Part],
+        write_outside: Callable[[], Awaitable[None]] | None = None,
+    ) -> _T:
+        """Run one transaction; an error, or a cancellation by `close`, ends the writer.
+
+        When `write` returns, `parts` has the records that the claims guard.
+        """
+        loop, producer = asyncio.get_running_loop(), self._producer
+        timeout_s = producer.timeout_ms / 1_000
+        began_s, is_ending = None, False
+        try:
+            async with self._turn:
+                if self._failure is not None:
+                    raise LogUnavailableError(f"{self._name} ended before")  # noqa: TRY301
+                # A quota is waited out here, where it does not count towards the timeout.
+                await asyncio.sleep(producer.cluster.connections.throttled_until_s - loop.time())
+                async with asyncio.timeout(self._append_timeout_s):
+                    if write_outside is not None or not producer.name:
+                        await self._check_claims_first(partitions)
+                    if write_outside is not None:
+                        await write_outside()
+                    await producer.begin(partitions, is_patient=self._is_patient)
+                    began_s = loop.time()
+                    result = await write()
+                    for claim in [*self._claims.values()]:
+                        await self._check_claim(claim, parts)
+                    is_ending = True
+                    await producer.end(commit=True)
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - raised as ours
+            if began_s is not None and loop.time() - began_s > timeout_s / 2:
+                self._size_limit.shrink(producer.largest_batch_bytes)
+            failure = self._our_error(error, is_ending=is_ending)
+            self._failure = self._failure or failure
+            raise failure from None
+        self.transactions += 1
+        if loop.time() - began_s < timeout_s / 4:
+            self._size_limit.grow()
+        return result
+
+    async def _write(
+        self,
+        producer: IdempotentProducer,
+        queues: Mapping[TopicPartition, BatchQueue],
+        topic_ids: Mapping[TopicPartition, str],
+        deadline_s: float | None = None,
+    ) -> dict[TopicPartition, EpochOffset]:
+        """Write batches, and return the confirmed ends of the partitions in `topic_ids`."""
+        try:
+            await producer.write(queues, deadline_s=deadline_s)
+        except LogError as error:
+            if type(error) is LogError:  # a truncated log shows as OUT_OF_ORDER_SEQUENCE_NUMBER
+                await self._ends.check(topic_ids)
+            raise
+        return await self._ends.confirm(producer.receipts, topic_ids)
+
+    def _check_watched(self) -> None:
+        self._producer.check_watched()
+        self._unfenced.check_watched()
+
+    async def _check_claims_first(self, partitions: Collection[TopicPartition]) -> None:
+        """Look for a successor before a write that cannot be aborted."""
+        claims = {tp: claim for tp, claim in self._claims.items() if tp in partitions}
+        cluster, markers = self._producer.cluster, bool(self._producer.name)
+
+        def check_claimed() -> None:
+            for refusal in filter(None, map(self._producer.partitions.refusal, claims)):
+                raise refusal
+
+        offsets = {tp: claim.checked_to for tp, claim in claims.items()}
+        ends = await high_watermarks(cluster, offsets, check_claimed)
+        for tp, claim in claims.items():
+            if tp not in ends:  # what was deleted unseen may have fenced us
+                claim.is_lost = True
+            elif ends[tp] > claim.checked_to + markers:
+                await self._read_others(claim, ends[tp], check_claimed)
+                if markers:  # `_check_claim` takes one offset after this for our marker
+                    claim.checked_to = offsets[tp]
+            if claim.is_lost:
+                raise errors.ProducerFenced
+
+    async def _read_others(self, claim: Claim, end: int, before_retry: Callable[[], None]) -> None:
+        producer = self._producer
+        while claim.checked_to < end and not claim.is_lost:
+            try:
+                data = await read_uncommitted(
+                    producer.cluster, claim.tp, claim.checked_to, CLAIM_FETCH_BYTES, before_retry
+                )
+            except OffsetOutOfRangeError:  # what was deleted unseen may have fenced us
+                claim.is_lost = True
+            else:
+                claim.note_fetch(data, end, producer.producer_id)
+
+    async def _check_claim(self, claim: Claim, parts: Sequence[_Part]) -> None:
+        """Abort the transaction if what stands before its records fences it; see `claims`.
+
+        A claim that stands behind them does no harm: its writer reads what this transaction wrote.
+        """
+        producer, tp = self._producer, claim.tp
+        if tp not in producer.receipts:
+            return
+        headers = [receipt.header for receipt in producer.receipts[tp]]
+        if headers[0].base_offset < claim.checked_to:  # truncated or recreated: the claim is gone
+            raise LogDivergedError(*tp, claim.checked_to, headers[0].base_offset)
+        end = headers[-1].next_offset
+        markers = bool(producer.name)  # one offset is that of our last transaction
+        if end - claim.checked_to > sum(header.record_count for header in headers) + markers:
+            await self._read_others(claim, end, producer.check_watched)
+        if claim.forbids(record for part in parts if part.place == tp for record in part.records):
+            await producer.end(commit=False)
+            raise errors.ProducerFenced
+        claim.checked_to = end
+
+    def _our_error(self, error: BaseException, *, is_ending: bool) -> BaseException:
+        doing = f"append by {self._name}"
+        if isinstance(error, errors.ProducerFenced):
+            return WriterFencedError(
+                f"{doing}: another node took over, or the broker ended a transaction that took "
+                "too long"
+            )
+        if isinstance(error, asyncio.CancelledError):
+            error = TimeoutError("the writer is closed")
+        if is_ending and isinstance(error, LogError):
+            unknown = OutcomeUnknownError(f"{doing}: {error}")
+            vars(unknown).update(vars(error))  # the partition that holds up the commit
+            return unknown
+        return our_error(doing, error, is_definite=not is_ending)

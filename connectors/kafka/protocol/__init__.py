@@ -1,0 +1,1 @@
+"""Kafka's requests, responses and error codes, where aiokafka lacks them."""

@@ -1,0 +1,1 @@
+"""The parts of `connectors.producer`: batching, deltas and resends."""

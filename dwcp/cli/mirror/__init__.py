@@ -1,0 +1,1 @@
+"""The subcommands of `dwcp mirror`, which `commands` puts together."""

@@ -1,0 +1,150 @@
+"""`dwcp mirror readiness`: what would be lost if a region went now?"""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any, Final
+
+import click
+from rich.table import Table
+
+from dwcp.cli.client import access_options, urls_option
+from dwcp.cli.literal import styled, visible
+from dwcp.cli.mirror.status import duration
+from dwcp.cli.output import FAILED, console, emit_json, json_option
+from dwcp.client.http import NodeAccess, get_from_all
+from streams.mirror.rights.comparison import right_text
+
+SHOWN: Final = 10  # topics, and groups
+_COLOURS: Final = {"ready": "green", "at risk": "red"}
+
+Json = dict[str, Any]
+
+
+@click.command(
+    epilog="""\b
+Examples:
+  dwcp mirror readiness
+  dwcp mirror readiness --region us-east --json
+  dwcp mirror readiness --url http://10.0.0.1:6066 --url http://10.0.0.2:6066
+
+A node also asks the regions in its web.regions. While a link is down, only the source knows the
+lag; only the target knows whether a group can move there.
+
+Exit code 1: something is at risk or unknown, a node did not answer, or nothing is mirrored."""
+)
+@urls_option
+@access_options
+@json_option
+def readiness(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
+    """Show what would be lost if a region went now, and which consumer groups could move."""
+    from streams.mirror.status import readiness as model  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    answers, silent = asyncio.run(get_from_all(urls, "/mirror/readiness?scope=views", access))
+    views = {view["region"]: view for answer in answers for view in answer["views"]}
+    unheard = {region for answer in answers for region in answer["silent"]} - views.keys()
+    result = model.readiness([*views.values()], [*unheard, *silent])
+    if as_json:
+        emit_json(result)
+    else:
+        _show(result)
+    if result["verdict"] != model.Verdict.READY:
+        raise SystemExit(FAILED)
+
+
+def _show(result: Json) -> None:
+    if result["directions"]:
+        console.print(_table(result["directions"]))
+    elif not result["silent"]:
+        console.print("nothing is mirrored: begin with `dwcp mirror add`")
+    for row in result["directions"]:
+        if row["stored_age_s"] is not None:
+            console.print(
+                f"{row['to']} last stored a position of {row['from']} "
+                f"{duration(row['stored_age_s'])} ago: a failover now lacks all that was written "
+                "since, and any backlog of that time"
+            )
+    for kind, find in (
+        ("topics", _topic_notes),
+        ("groups", _group_notes),
+        ("rights", _rights_notes),
+    ):
+        notes = [*find(result)]
+        for note in notes[:SHOWN]:
+            console.print(visible(note))
+        if len(notes) > SHOWN:
+            console.print(f"and {len(notes) - SHOWN:,} more {kind}: --json lists all")
+    if any(direction["groups"]["once_stopped"] for direction in result["directions"]):
+        console.print(
+            "groups with members move exactly once stopped; a sudden loss repeats records"
+        )
+    for name in result["silent"]:
+        console.print(f"no answer from {name}", style="bold red")
+
+
+def _table(directions: list[Json]) -> Table:
+    table = Table("if lost", "go on in", "verdict", box=None)
+    for name in ("records at risk", "seconds", "topics ready", "groups exact"):
+        table.add_column(name, justify="right")
+    for row in directions:
+        groups, ready = row["groups"], row["topics"] - row["topics_not_ready"]
+        at_risk = (
+            _records(row["records_at_risk"], row["known_records_at_risk"]),
+            "unknown" if row["seconds_at_risk"] is None else f"{row['seconds_at_risk']:.1f}",
+        )
+        table.add_row(
+            row["from"],
+            row["to"] or "-",
+            styled(str(row["verdict"]), _COLOURS.get(row["verdict"], "yellow")),
+            *(at_risk if row["topics"] else ("-", "-")),
+            f"{ready:,} of {row['topics']:,}",
+            f"{groups['exact'] + groups['once_stopped']:,} of {sum(groups.values()):,}",
+        )
+    return table
+
+
+def _records(total: int | None, known: int) -> str:
+    if total is None:
+        return f"at least {known:,}" if known else "unknown"
+    return f"{total:,}"
+
+
+def _rights_notes(result: Json) -> Iterator[str]:
+    for row in result["directions"]:
+        if count := row["rights_missing"]:
+            command = f"dwcp mirror drill --from {row['from']} --to {row['to']}"
+            yield f"missing rights in {row['to']}: {count:,}; `{command}` shows how to grant them"
+        if row["rights_doubt"]:
+            yield f"the applications' rights in {row['to']} are in doubt: {row['rights_doubt']}"
+    for right in result["missing_rights"]:
+        yield f"missing in {right['to']}: {right_text(right)}"
+
+
+def _topic_notes(result: Json) -> Iterator[str]:
+    def left_out(*, is_copy: bool) -> Iterator[str]:
+        for row in result["left_out"]:
+            if row["is_copy"] == is_copy:
+                way = f"{row['from']} to {row['to']}"
+                yield f"topic {row['topic']}, {way}: left out: {row['reason']}"
+
+    yield from left_out(is_copy=False)
+    for row in result["topics"]:
+        if row["verdict"] in ("at risk", "unknown"):
+            lag = _records(row["lag_records"], row["known_lag_records"])
+            text = f"topic {row['topic']}, {row['from']} to {row['to']}: {row['state']}"
+            if row.get("stored_age_s") is not None:
+                text += f", position stored {duration(row['stored_age_s'])} ago"
+            yield f"{text}, lag {lag}: {row['reason']}".removesuffix(": ")
+    yield from left_out(is_copy=True)
+
+
+def _group_notes(result: Json) -> Iterator[str]:
+    for group in result["groups"]:
+        for standby in group["standbys"]:
+            if standby["reason"]:
+                way = " to ".join(filter(None, (group["home"], standby["region"])))
+                text = f"{standby['move']}: {standby['reason']}"
+                yield f"group {group['group']}, {way}: {text}"
+    for rule in result["unmatched"]:
+        yield f"group {rule.get('name', rule['group'])}: {rule['reason']}"
+    for group in result["left_out_groups"]:
+        yield f"group {group['group']} of {group['home']}: left out: {group['reason']}"

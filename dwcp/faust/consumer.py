@@ -1,0 +1,153 @@
+"""The consumer of a user's app, which follows topics that are created, deleted or recreated.
+
+aiokafka fetches by name, and would go on in a new topic at the old one's offset. So topic ids are
+checked between each fetch and its delivery. Any change starts a rebalance, which discards what was
+fetched and reads the group's offsets again.
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from aiokafka import OffsetAndMetadata
+from aiokafka.consumer.fetcher import OffsetResetStrategy
+from faust import Service
+from faust.types import TP
+
+from connectors.kafka import faust_consumer
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.consumer.topic_identity import TopicIdentity, identify
+from connectors.kafka.faust_consumer import Epoch, Fetched
+from connectors.kafka.faust_transport import client_settings
+from dwcp.faust.tables import drop_copies
+from schemas.errors import LogError
+from streams.topics import MERGED
+
+CHECK_S: Final = 2.0
+POLL_S: Final = 0.1
+DRAIN_S: Final = 20.0  # at a stop; Kubernetes kills after 30 s by default
+
+
+class _Thread(faust_consumer.ConsumerThread):
+    def seek_to_commit(self, tp: TP, commit: OffsetAndMetadata | None) -> int | None:
+        owner = self.consumer
+        if commit is not None and owner.identities[tp.topic].is_outdated(commit):
+            commit = None
+            owner.new_topics.add(tp.topic)
+        if commit is None and tp.topic in owner.new_topics:
+            fetcher = self._ensure_consumer()._fetcher  # noqa: SLF001 - the public call would wait
+            fetcher.request_offset_reset([tp], OffsetResetStrategy.EARLIEST)
+        return super().seek_to_commit(tp, commit)
+
+    async def rejoin(self) -> Epoch:
+        """Start a rebalance with fresh metadata; return the epoch that it ends."""
+        client = self._ensure_consumer()
+        await client._client.force_metadata_update()  # noqa: SLF001 - there is no public way
+        client._coordinator.request_rejoin()  # noqa: SLF001
+        epoch: Epoch = self.consumer.epoch
+        return epoch
+
+
+class Consumer(faust_consumer.Consumer):
+    """Delivers records only from the topics that the group's offsets belong to.
+
+    Attributes:
+        identities: Of the agents' topics, by name.
+        new_topics: Read from their start, whatever `consumer_auto_offset_reset` says.
+    """
+
+    Thread = _Thread
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.identities: dict[str, TopicIdentity] = {}
+        self.new_topics: set[str] = set()
+        self._cluster = Cluster(client_settings(self.app.conf, self.transport.url))
+        self._checking = asyncio.Lock()
+        self._is_drain_over = False
+
+    async def subscribe(self, topics: Iterable[str]) -> None:
+        """Learn the ids before anything is fetched."""
+        topics = set(topics)
+        async with self._checking:
+            added = topics - self.identities.keys() - self.app.tables.changelog_topics
+            self.identities |= await self._identify(added)
+        await super().subscribe(topics)
+
+    async def fetch(self, timeout_s: float) -> Fetched:
+        """If a topic has changed, the result is of a past epoch, and is not delivered."""
+        fetched = await super().fetch(timeout_s)
+        if fetched.progress:
+            await self._check_topics()
+        reads_all = self.app.conf.consumer_auto_offset_reset == "earliest"
+        unread = {
+            tp.partition
+            for tp, progress in fetched.progress.items()
+            if tp.topic == MERGED and progress.committed is None and progress.position is None
+        }
+        is_current = fetched.progress is self.open_partitions and not self.app.should_stop
+        if unread and reads_all and is_current:
+            drop_copies(self.app, unread)
+        return fetched
+
+    @Service.task  # type: ignore[untyped-decorator] # faust is untyped
+    async def _watch_topics(self) -> None:
+        """Nothing is fetched while an agent's queue is full."""
+        while not self.should_stop and not self.app.client_only:
+            await self._check_topics()
+            await self.sleep(CHECK_S)
+
+    async def _check_topics(self) -> None:
+        async with self._checking:
+            present = await self._identify(set(self.identities))
+            changed = {name for name in present if present[name] != self.identities[name]}
+            if not changed or self.app.should_stop:
+                return
+            self.log.warning("Rejoining, because topics were created or deleted: %s", changed)
+            await self.commit(present.keys() - changed)
+            self.close_partitions()
+            self.identities = present
+            self.new_topics |= changed
+            epoch = await self._thread.call_thread(self._thread.rejoin)
+            while epoch == self.epoch and not self.should_stop:
+                await self.sleep(POLL_S)
+
+    async def _identify(self, topics: set[str]) -> dict[str, TopicIdentity]:
+        while topics and not self.should_stop:
+            try:
+                return await identify(self._cluster, topics)
+            except LogError as error:
+                self.log.warning("Waiting for Kafka: %s", error)
+                await self.sleep(CHECK_S)
+        return {}
+
+    def commit_of(self, tp: TP, offset: int) -> OffsetAndMetadata:
+        """Name the topic's id."""
+        return self.identities[tp.topic].commit(offset)
+
+    async def commit(self, *args: Any, **options: Any) -> bool:
+        """After a crash the consumer's thread answers no more: the worker would never exit."""
+        return not self.crashed and await super().commit(*args, **options)
+
+    async def wait_empty(self) -> None:
+        """Without Kafka, events may never finish. A stop then leaves them to the next worker."""
+        if not self.app.should_stop:
+            await super().wait_empty()
+        elif not self._is_drain_over:
+            draining = asyncio.ensure_future(super().wait_empty())
+            try:
+                await asyncio.wait({draining}, timeout=DRAIN_S)
+            finally:
+                is_cut_short = draining.cancel()  # not awaited: Faust may swallow the cancellation
+            if is_cut_short:
+                self._is_drain_over = True
+                self.log.warning("Stopping with events that are not committed")
+            else:
+                draining.result()
+
+    async def _commit(self, offsets: Mapping[TP, int]) -> bool:
+        return await self.app.producer.store_changelogs() and await super()._commit(offsets)
+
+    async def on_shutdown(self) -> None:
+        """Close our own connections."""
+        await self._cluster.close()

@@ -1,0 +1,1 @@
+"""Compiled shortcuts for reading and writing usual events; fastavro and `json` decide the rest."""

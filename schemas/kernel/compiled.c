@@ -1,0 +1,358 @@
+/* The functions of reference.py in C, for usual input only. That file documents them.
+ *
+ * Layouts are trusted; bytes and data are not. A null result without an exception means that the
+ * input is left to fastavro. Recursion follows the layout, which has no cycles, or DEPTH_MAX.
+ */
+
+#define Py_LIMITED_API 0x030B0000
+#include <Python.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <string.h>
+
+typedef uint8_t u8;
+typedef uint64_t u64;
+typedef int64_t i64;
+
+/* `Kind` */
+enum { OTHER, NONE, BOOLEAN, INT, LONG, DOUBLE, STRING, BYTES, ENUM, ARRAY, MAP, UNION, RECORD };
+
+static inline PyObject *item(PyObject *tuple, i64 index) { return PyTuple_GetItem(tuple, index); }
+static inline long kind_of(PyObject *node) { return PyLong_AsLong(item(node, 0)); }
+
+/* Errors that fastavro will raise in its own words are dropped; a lack of memory is not. */
+static PyObject *give_up(void) {
+    if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_MemoryError)) return NULL;
+    PyErr_Clear();
+    Py_RETURN_NONE;
+}
+
+/* Reading Avro. */
+
+typedef struct {
+    const u8 *at, *end;
+} Input;
+
+static inline bool get_long(Input *in, i64 *value) {
+    u64 bits = 0;
+    for (int shift = 0; shift < 64 && in->at < in->end; shift += 7) {
+        u8 byte = *in->at++;
+        if (shift == 63 && byte > 1) return false;
+        bits |= (u64)(byte & 0x7F) << shift;
+        if (byte < 0x80) {
+            *value = (i64)(bits >> 1 ^ -(bits & 1));
+            return true;
+        }
+    }
+    return false;
+}
+
+/* A length, or a count of items; neither can exceed the bytes that are left. */
+static inline bool get_size(Input *in, i64 *size) {
+    return get_long(in, size) && *size >= 0 && *size <= in->end - in->at;
+}
+
+static PyObject *get_text(Input *in, long kind) {
+    i64 size;
+    if (!get_size(in, &size)) return NULL;
+    const char *text = (const char *)in->at;
+    in->at += size;
+    return kind == STRING ? PyUnicode_DecodeUTF8(text, size, NULL)
+                          : PyBytes_FromStringAndSize(text, size);
+}
+
+static PyObject *get_member(Input *in, PyObject *members) {
+    i64 index;
+    bool is_member = get_long(in, &index) && index >= 0 && index < PyTuple_Size(members);
+    return is_member ? item(members, index) : NULL;
+}
+
+static PyObject *get(Input *in, PyObject *node);
+
+static PyObject *get_blocks(Input *in, PyObject *node, long kind) {
+    PyObject *result = kind == ARRAY ? PyList_New(0) : PyDict_New();
+    for (i64 count; result && get_size(in, &count);) {
+        if (!count) return result;
+        for (; count; count--) {
+            PyObject *key = kind == MAP ? get_text(in, STRING) : NULL;
+            PyObject *value = key || kind == ARRAY ? get(in, node) : NULL;
+            int failed = !value || (key ? PyDict_SetItem(result, key, value)
+                                        : PyList_Append(result, value));
+            Py_XDECREF(key);
+            Py_XDECREF(value);
+            if (failed) break;
+        }
+        if (count) break;
+    }
+    Py_XDECREF(result);
+    return NULL;
+}
+
+static PyObject *get_record(Input *in, PyObject *fields) {
+    PyObject *record = PyDict_New();
+    for (i64 index = 0, count = PyTuple_Size(fields); record && index < count; index++) {
+        PyObject *field = item(fields, index), *value = get(in, item(field, 1));
+        if (!value || PyDict_SetItem(record, item(field, 0), value)) Py_CLEAR(record);
+        Py_XDECREF(value);
+    }
+    return record;
+}
+
+static PyObject *get(Input *in, PyObject *node) {
+    long kind = kind_of(node);
+    i64 number;
+    switch (kind) {
+    case NONE: Py_RETURN_NONE;
+    case BOOLEAN: return in->at < in->end && *in->at < 2 ? PyBool_FromLong(*in->at++) : NULL;
+    case INT:
+    case LONG: return get_long(in, &number) ? PyLong_FromLongLong(number) : NULL;
+    case DOUBLE: {
+        if (in->end - in->at < 8) return NULL;
+        u64 bits = 0;
+        for (int index = 0; index < 8; index++) bits |= (u64)*in->at++ << 8 * index;
+        double value;
+        memcpy(&value, &bits, 8);
+        return PyFloat_FromDouble(value);
+    }
+    case STRING:
+    case BYTES: return get_text(in, kind);
+    case ENUM: return Py_XNewRef(get_member(in, item(node, 1)));
+    case ARRAY:
+    case MAP: return get_blocks(in, item(node, 1), kind);
+    case UNION: return (node = get_member(in, item(node, 1))) ? get(in, node) : NULL;
+    case RECORD: return get_record(in, item(node, 1));
+    }
+    return NULL;
+}
+
+static PyObject *read_datum(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    char *data;
+    Py_ssize_t size, start;
+    if (count != 3 || PyBytes_AsStringAndSize(args[1], &data, &size) ||
+        (start = PyLong_AsSsize_t(args[2])) < 0 || start > size)
+        return give_up();
+    Input in = {(const u8 *)data + start, (const u8 *)data + size};
+    PyObject *datum = get(&in, item(args[0], 0));
+    return datum ? Py_BuildValue("Nn", datum, (Py_ssize_t)(in.at - (const u8 *)data)) : give_up();
+}
+
+/* Writing Avro. */
+
+typedef struct {
+    u8 *bytes;
+    size_t size, capacity;
+} Output;
+
+static inline bool put_raw(Output *out, const void *bytes, size_t size) {
+    if (size >= out->capacity - out->size) {
+        size_t capacity = 2 * out->capacity + size + 2048;
+        u8 *grown = PyMem_Realloc(out->bytes, capacity);
+        if (!grown) return PyErr_NoMemory() != NULL;
+        out->bytes = grown;
+        out->capacity = capacity;
+    }
+    memcpy(out->bytes + out->size, bytes, size);
+    out->size += size;
+    return true;
+}
+
+static inline bool put_long(Output *out, i64 value) {
+    u8 bytes[10], *at = bytes;
+    u64 bits = (u64)value << 1 ^ -((u64)value >> 63);
+    for (; bits >= 0x80; bits >>= 7) *at++ = (u8)(bits | 0x80);
+    *at++ = (u8)bits;
+    return put_raw(out, bytes, at - bytes);
+}
+
+static bool put_bytes(Output *out, PyObject *datum) {
+    char *bytes;
+    Py_ssize_t size;
+    return !PyBytes_AsStringAndSize(datum, &bytes, &size) && put_long(out, size) &&
+           put_raw(out, bytes, size);
+}
+
+/* Through a copy: otherwise Python would keep the UTF-8 of a stored document for ever. */
+static bool put_string(Output *out, PyObject *datum) {
+    PyObject *bytes = PyUnicode_CheckExact(datum) ? PyUnicode_AsUTF8String(datum) : NULL;
+    bool is_written = bytes && put_bytes(out, bytes);
+    Py_XDECREF(bytes);
+    return is_written;
+}
+
+static bool put(Output *out, PyObject *node, PyObject *datum);
+
+static bool put_array(Output *out, PyObject *node, PyObject *datum) {
+    bool is_list = PyList_CheckExact(datum);
+    if (!is_list && !PyTuple_CheckExact(datum)) return false;
+    i64 count = is_list ? PyList_Size(datum) : PyTuple_Size(datum);
+    if (count && !put_long(out, count)) return false;
+    for (i64 index = 0; index < count; index++)
+        if (!put(out, node, is_list ? PyList_GetItem(datum, index) : item(datum, index)))
+            return false;
+    return put_long(out, 0);
+}
+
+static bool put_map(Output *out, PyObject *node, PyObject *datum) {
+    if (!PyDict_CheckExact(datum) || (PyDict_Size(datum) && !put_long(out, PyDict_Size(datum))))
+        return false;
+    PyObject *key, *value;
+    for (Py_ssize_t position = 0; PyDict_Next(datum, &position, &key, &value);)
+        if (!put_string(out, key) || !put(out, node, value)) return false;
+    return put_long(out, 0);
+}
+
+static bool put_union(Output *out, PyObject *node, PyObject *datum) {
+    PyTypeObject *types[] = {Py_TYPE(Py_None), &PyBool_Type,  &PyLong_Type, &PyFloat_Type,
+                             &PyUnicode_Type,  &PyBytes_Type, &PyList_Type, &PyDict_Type};
+    for (int index = 0; index < 8; index++) {
+        if (Py_TYPE(datum) != types[index]) continue;
+        long branch = PyLong_AsLong(item(item(node, 2), index));
+        return branch >= 0 && put_long(out, branch) && put(out, item(item(node, 1), branch), datum);
+    }
+    return false;
+}
+
+static bool put_record(Output *out, PyObject *fields, PyObject *datum) {
+    if (!PyDict_CheckExact(datum)) return false;
+    for (i64 index = 0, count = PyTuple_Size(fields); index < count; index++) {
+        PyObject *field = item(fields, index), *value = PyDict_GetItem(datum, item(field, 0));
+        if (!value && PyTuple_Size(field) > 2) value = item(field, 2);
+        if (!put(out, item(field, 1), value)) return false;
+    }
+    return true;
+}
+
+static bool put(Output *out, PyObject *node, PyObject *datum) {
+    if (!datum) return false;
+    long kind = kind_of(node);
+    switch (kind) {
+    case NONE: return datum == Py_None;
+    case BOOLEAN: return PyBool_Check(datum) && put_raw(out, datum == Py_True ? "\1" : "", 1);
+    case INT:
+    case LONG: {
+        int overflow = 1;
+        i64 value = PyLong_CheckExact(datum) ? PyLong_AsLongLongAndOverflow(datum, &overflow) : 0;
+        return !overflow && (kind == LONG || value == (int32_t)value) && put_long(out, value);
+    }
+    case DOUBLE: {
+        if (!PyFloat_CheckExact(datum)) return false;
+        double value = PyFloat_AsDouble(datum);
+        u64 bits;
+        u8 bytes[8];
+        memcpy(&bits, &value, 8);
+        for (int index = 0; index < 8; index++) bytes[index] = (u8)(bits >> 8 * index);
+        return put_raw(out, bytes, 8);
+    }
+    case STRING: return put_string(out, datum);
+    case BYTES: return PyBytes_CheckExact(datum) && put_bytes(out, datum);
+    case ENUM: {
+        PyObject *index = PyUnicode_CheckExact(datum) ? PyDict_GetItem(item(node, 2), datum) : NULL;
+        return index && put_long(out, PyLong_AsLong(index));
+    }
+    case ARRAY: return put_array(out, item(node, 1), datum);
+    case MAP: return put_map(out, item(node, 1), datum);
+    case UNION: return put_union(out, node, datum);
+    case RECORD: return put_record(out, item(node, 1), datum);
+    }
+    return false;
+}
+
+static PyObject *write_datum(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    char *header;
+    Py_ssize_t size;
+    if (count != 3 || PyBytes_AsStringAndSize(args[1], &header, &size)) return give_up();
+    Output out = {NULL, 0, 0};
+    bool is_written = put_raw(&out, header, size) && put(&out, item(args[0], 0), args[2]);
+    PyObject *result =
+        is_written ? PyBytes_FromStringAndSize((const char *)out.bytes, out.size) : give_up();
+    PyMem_Free(out.bytes);
+    return result;
+}
+
+/* Scanning JSON. The text ends with a zero byte, which no rule accepts. Each function returns the
+ * end of what it has passed, or null. */
+
+enum { DEPTH_MAX = 64, DIGITS_MAX = 15, INTEGER_DIGITS_MAX = 18 };
+
+static inline bool is_digit(u8 byte) { return byte >= '0' && byte <= '9'; }
+static inline bool is_hex(u8 byte) { return is_digit(byte) || (u8)((byte | 0x20) - 'a') < 6; }
+
+static inline const u8 *pass_space(const u8 *at) {
+    while (*at <= ' ' && (*at == ' ' || *at == '\n' || *at == '\r' || *at == '\t')) at++;
+    return at;
+}
+
+static inline const u8 *pass_string(const u8 *at) {
+    if (*at++ != '"') return NULL;
+    for (;; at++) {
+        while (*at > '"' && *at != '\\') at++;
+        if (*at == '"') return at + 1;
+        if (*at < ' ') return NULL;
+        if (*at != '\\') continue;
+        if (*++at == 'u') {
+            if (!is_hex(at[1]) || !is_hex(at[2]) || !is_hex(at[3]) || !is_hex(at[4])) return NULL;
+            if ((at[1] | 0x20) == 'd' && at[2] >= '8') return NULL;
+            at += 4;
+        } else if (!*at || !strchr("\"\\/bfnrt", *at)) {
+            return NULL;
+        }
+    }
+}
+
+static inline const u8 *pass_number(const u8 *at) {
+    bool is_negative = *at == '-';
+    const u8 *first = at += is_negative;
+    while (is_digit(*at)) at++;
+    if (at == first || (*first == '0' && at - first > 1)) return NULL;
+    if (*at != '.')
+        return at - first > INTEGER_DIGITS_MAX || (is_negative && *first == '0') ? NULL : at;
+    if (at - first > DIGITS_MAX || !strncmp((const char *)first, "0.0000", 6) || !is_digit(*++at))
+        return NULL;
+    while (is_digit(*at)) at++;
+    return at;
+}
+
+static const u8 *pass_value(const u8 *at, int depth) {
+    switch (*at) {
+    case '"': return pass_string(at);
+    case 't': return strncmp((const char *)at, "true", 4) ? NULL : at + 4;
+    case 'f': return strncmp((const char *)at, "false", 5) ? NULL : at + 5;
+    case 'n': return strncmp((const char *)at, "null", 4) ? NULL : at + 4;
+    case '{':
+    case '[': break;
+    default: return pass_number(at);
+    }
+    u8 closing = *at + 2;
+    if (depth == DEPTH_MAX) return NULL;
+    at = pass_space(at + 1);
+    if (*at == closing) return at + 1;
+    for (;; at = pass_space(at + 1)) {
+        if (closing == '}') {
+            if (!(at = pass_string(at)) || *(at = pass_space(at)) != ':') return NULL;
+            at = pass_space(at + 1);
+        }
+        if (!(at = pass_value(at, depth + 1))) return NULL;
+        if (*(at = pass_space(at)) != ',') return *at == closing ? at + 1 : NULL;
+    }
+}
+
+static PyObject *is_plain_object(PyObject *module, PyObject *text) {
+    char *bytes;
+    Py_ssize_t size;
+    if (PyBytes_AsStringAndSize(text, &bytes, &size)) return NULL;
+    const u8 *at = pass_space((const u8 *)bytes);
+    return PyBool_FromLong(*at == '{' && (at = pass_value(at, 0)) &&
+                           pass_space(at) == (const u8 *)bytes + size);
+}
+
+static PyMethodDef functions[] = {
+    {"is_plain_object", is_plain_object, METH_O, NULL},
+    {"read", (PyCFunction)(void (*)(void))read_datum, METH_FASTCALL, NULL},
+    {"write", (PyCFunction)(void (*)(void))write_datum, METH_FASTCALL, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+static PyModuleDef definition = {
+    PyModuleDef_HEAD_INIT, .m_name = "compiled", .m_methods = functions};
+
+PyMODINIT_FUNC PyInit_compiled(void) { return PyModuleDef_Init(&definition); }

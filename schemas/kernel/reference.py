@@ -1,0 +1,37 @@
+"""What compiled.c has to agree with, and what runs without it.
+
+The compiled `read` and `write` return None for all that is wrong or unusual, and their caller then
+comes here. So every region accepts the same bytes and reports the same errors, with or without C.
+"""
+
+import io
+from typing import Any
+
+import fastavro
+
+from schemas.kernel.layout import Layout
+
+
+def read(layout: Layout, data: bytes, start: int, /) -> tuple[Any, int]:
+    """Return the datum at `start`, and where it ends; raises what fastavro does."""
+    source = io.BytesIO(data)
+    source.seek(start)
+    return fastavro.schemaless_reader(source, layout.schema, None), source.tell()
+
+
+def write(layout: Layout, header: bytes, datum: Any, /) -> bytes:
+    """Return a header followed by the datum; raises what fastavro does."""
+    out = io.BytesIO()
+    out.write(header)
+    fastavro.schemaless_writer(out, layout.schema, datum)
+    return out.getvalue()
+
+
+def is_plain_object(_text: bytes, /) -> bool:
+    """Tell whether UTF-8 text is known to be a JSON object that `json` and orjson treat alike.
+
+    The compiled kernel knows that of one with at most 64 levels, without surrogate escapes, and
+    with numbers that neither library rounds or writes with an exponent. In Python, finding out
+    would cost more than it saves.
+    """
+    return False

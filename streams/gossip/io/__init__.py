@@ -1,1 +1,0 @@
-"""Channels and tasks that send, forward and receive state."""

@@ -1,0 +1,1 @@
+"""The audit log, the permissions that a node needs, and data residency."""

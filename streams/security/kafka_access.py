@@ -1,0 +1,88 @@
+"""What a node, and a service that writes, need to do in their region's Kafka: no more."""
+
+from collections.abc import Collection
+from typing import Final
+
+from connectors.kafka.admin.access import Access, Operation
+from streams import topics
+
+_OWN_TOPICS: Final = (
+    topics.STATE,
+    topics.REPLICA,
+    topics.SNAPSHOTS,
+    topics.DEADLETTER,
+    topics.LINKS,
+    topics.REGION,
+    topics.FORECASTS,
+    topics.BASELINES,
+    topics.MIRROR,
+    topics.SETTINGS,
+    topics.AUDIT,
+    topics.KEYS,
+    topics.TASKS,
+    topics.PLACEMENTS,
+    topics.WANTED,
+    topics.LOG,
+    topics.LOG_SNAPSHOTS,
+)
+
+
+def node_access(region: str, group_id: str = "", *, merged_topic: bool = False) -> list[Access]:
+    """Return what a node needs.
+
+    Its topics it creates itself; where they exist already, CREATE is not needed.
+    """
+    names = (*_OWN_TOPICS, topics.MERGED) if merged_topic else _OWN_TOPICS
+    return [
+        *(Access("topic", name, ("READ", "WRITE", "DESCRIBE_CONFIGS")) for name in names),
+        Access("topic", "dwcp.", ("CREATE",), is_prefix=True),
+        Access("group", group_id or group_of(region), ("READ",)),
+        Access("transactional-id", f"{group_of(region)}-", ("WRITE",), is_prefix=True),
+    ]
+
+
+def copying_access(
+    copies_from: Collection[str], copied: Collection[str], *, follow_acls: bool = False
+) -> list[Access]:
+    """Return what a node needs to copy topics.
+
+    Args:
+        copies_from: Regions whose topics are copied to here.
+        copied: Our topics that other regions copy.
+        follow_acls: Whether ACLs follow: who may set those of a topic may set any.
+    """
+    operations: tuple[Operation, ...] = (
+        "CREATE",
+        "READ",
+        "WRITE",
+        "DESCRIBE_CONFIGS",
+        "ALTER",
+        "ALTER_CONFIGS",
+    )
+    on_cluster: tuple[Operation, ...] = ("ALTER",) if copies_from else ("DESCRIBE",)
+    return [
+        *([Access("cluster", "", on_cluster)] if follow_acls else []),
+        *(Access("topic", f"{source}.", operations, is_prefix=True) for source in copies_from),
+        *(Access("topic", topic, ("READ", "DESCRIBE_CONFIGS")) for topic in copied),
+    ]
+
+
+def producer_access(*, merged_topic: bool = False) -> list[Access]:
+    """Return what a `StateProducer`, or `dwcp produce`, needs; and a reader of `dwcp.merged`."""
+    return [
+        *([Access("topic", topics.MERGED, ("READ",))] if merged_topic else []),
+        Access("topic", topics.STATE, ("WRITE", "DESCRIBE_CONFIGS")),
+        Access("topic", topics.WANTED, ("READ",)),
+        Access("topic", topics.REGION, ("READ",)),
+    ]
+
+
+def group_of(region: str) -> str:
+    """Return a region's consumer group; its transactional ids begin so, too."""
+    return f"dwcp-{region}"
+
+
+def sources_of_group(region: str, group_id: str) -> list[str]:
+    """Return the sources that the group of a `dwcp mirror run` is named after; else nothing."""
+    prefix = f"{group_of(region)}-from-"
+    return group_id.removeprefix(prefix).split(".") if group_id.startswith(prefix) else []

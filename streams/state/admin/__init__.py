@@ -1,0 +1,1 @@
+"""What operators do to state: restore a dump, reset offsets, replay or skip records."""

@@ -1,0 +1,169 @@
+"""Writes a dump's documents, counters, sets and concurrent fields back into a region.
+
+Under merge rules 1 a counter can only be added to, so its current total is read first: otherwise
+restoring twice, or into a region that still has the entity, would double it. The rules and the
+total come from Kafka, because a node may be down or behind.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from typing import Any
+
+from connectors.log import Log, LogRecord
+from connectors.producer import StateProducer
+from connectors.records import records_until
+from connectors.regions import region_of, state_partition_count
+from schemas.changes import dump_text, is_too_deep
+from schemas.errors import EventError, LogError, RecordTooLargeError
+from schemas.field_writes import field_deltas
+from schemas.ids import Dot
+from schemas.log_trouble import RetentionOverrunError
+from schemas.partitioning import partition_of
+from schemas.tokens import write_token
+from streams import topics
+from streams.state.admin.backup import (
+    PATCH_BYTES,
+    TypedField,
+    document_patches,
+    replacing_writes,
+    restoring_writes,
+    shown_fields,
+    typed_fields,
+)
+from streams.state.crdt.outcomes import Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.records.replication import read_origin
+from streams.state.snapshots.format import SnapshotReader
+
+
+class DumpRestorer:
+    """Restores entities. It reads each partition once, when a typed field first needs it.
+
+    Args:
+        log: The region's log.
+        producer: Writes to that log.
+        region: The log's region; empty: ask the log.
+    """
+
+    def __init__(self, log: Log, producer: StateProducer, region: str = "") -> None:
+        self._log = log
+        self._producer = producer
+        self._region = region
+        self._partition_count = 0
+        self._seen: dict[int, dict[str, int]] = {}  # other regions' offsets, by partition
+        self._switched: set[int] = set()  # partitions under merge rules 2
+        self._values: dict[tuple[str, str, str], Any] = {}  # by entity, path and type
+
+    async def restore(
+        self,
+        entity_id: str,
+        entity_type: str,
+        document: dict[str, Any],
+        fields: Sequence[TypedField] = (),
+    ) -> "asyncio.Future[Any]":
+        """Write an entity; the future is done when all of it is durable, or has a `LogError`.
+
+        Raises:
+            LogError: The current values of typed fields cannot be read.
+            InvalidChangeError: A value cannot be written.
+        """
+        if fields and await self._partition_of(entity_id) in self._switched:
+            fields = shown_fields(fields)  # under these rules, a hidden one would replace the rest
+        try:
+            stored = await self._write_document(entity_id, entity_type, document, fields)
+        except LogError as error:
+            failed = asyncio.get_running_loop().create_future()
+            failed.set_exception(LogError(f"{entity_id}: {error}"))
+            return failed
+        if fields:
+            stored += await self._write_fields(entity_id, fields)
+        return stored[0] if len(stored) == 1 else asyncio.gather(*stored)
+
+    async def _write_document(
+        self,
+        entity_id: str,
+        entity_type: str,
+        document: dict[str, Any],
+        fields: Sequence[TypedField],
+    ) -> "list[asyncio.Future[Dot]]":
+        """Write one change if Kafka takes it, so that readers see no part of the document."""
+        producer, text = self._producer, dump_text(document)
+        if not is_too_deep(text, document):
+            with contextlib.suppress(RecordTooLargeError):
+                whole = await producer.put(entity_id, document, entity_type=entity_type)
+                if len(text) > PATCH_BYTES:
+                    await whole
+                return [whole]
+        patches = document_patches(document, fields)
+        # Whatever is refused must be so before the entity is emptied.
+        for patch in patches:
+            field_deltas({"patch": patch})
+        if patches:
+            await (await producer.patch(entity_id, patches[0]))
+        stored = [await producer.put(entity_id, {}, entity_type=entity_type)]
+        return stored + [await producer.patch(entity_id, patch) for patch in patches]
+
+    async def _partition_of(self, entity_id: str) -> int:
+        """Return an entity's partition, once that has been read."""
+        if not self._partition_count:
+            self._region = self._region or await region_of(self._log)
+            self._partition_count = await state_partition_count(self._log)
+        partition = partition_of(entity_id, self._partition_count)
+        if partition not in self._seen:
+            self._remember(await self._read(partition))
+        return partition
+
+    async def _write_fields(
+        self, entity_id: str, fields: Sequence[TypedField]
+    ) -> "list[asyncio.Future[Dot]]":
+        partition, stored = await self._partition_of(entity_id), []
+        for field in fields:
+            key = (entity_id, field.path, field.type)
+            token = write_token({partition: self._seen[partition]})
+            changes = restoring_writes(field, self._values.get(key))
+            for change in replacing_writes(field) if partition in self._switched else changes:
+                stored.append(await self._producer.write_fields(entity_id, change, token=token))
+                if field.type == "concurrent":  # further values must not replace the first
+                    token = write_token({partition: {self._region: 0}})
+            self._values[key] = field.value
+        return stored
+
+    def _remember(self, state: PartitionState) -> None:
+        others = state.vector.keys() - {self._region}
+        self._seen[state.partition] = {region: state.vector[region] for region in others}
+        if state.merge_rules(self._region) > 1:
+            self._switched.add(state.partition)
+            return
+        for entity_id, entity in state.entities.items():
+            for path, kind, value in typed_fields(entity):
+                self._values[entity_id, path, kind] = value
+
+    async def _read(self, partition: int) -> PartitionState:
+        """Rebuild a partition as a node does, without taking it over or writing anything."""
+        state = PartitionState(partition, self._partition_count)
+        snapshot = SnapshotReader(state)
+        async for record in self._records(topics.SNAPSHOTS, partition):
+            snapshot.feed(record.key or b"", record.value)
+        for _ in snapshot.steps():
+            await asyncio.sleep(0)
+        own_offset = state.vector.get(self._region, 0)
+        async for record in self._records(topics.STATE, partition, own_offset):
+            state.apply(record.value, Position(self._region, record.offset, record.record_time_ms))
+        async for record in self._records(topics.REPLICA, partition, snapshot.replica_offset):
+            try:
+                origin = read_origin(record.headers)
+            except EventError:
+                continue  # nodes skip it too, with a dead letter
+            state.apply(record.value, Position(origin.region, origin.offset, record.record_time_ms))
+        return state
+
+    async def _records(
+        self, topic: str, partition: int, offset: int | None = None
+    ) -> AsyncIterator[LogRecord]:
+        start = (await self._log.start_offsets(topic))[partition]
+        if offset is not None and offset < start:
+            raise RetentionOverrunError(topic, partition, offset, start)
+        ends = await self._log.end_offsets(topic)
+        async for _, record in records_until(self._log, topic, {partition: offset or start}, ends):
+            yield record

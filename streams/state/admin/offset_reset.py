@@ -1,0 +1,143 @@
+"""Carries out what an operator decided about a partition in trouble; for `dwcp topics accept`."""
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from connectors.log import Headers, Log, NewRecord
+from connectors.records import records_until
+from schemas.errors import ConfigError
+from schemas.registry import Record, decode_event
+from streams import topics
+from streams.state.admin.accepted_offsets import Bounds, accepted_manifest, accepted_records
+from streams.state.partitions.manager import writer_name
+from streams.state.records.replication import read_origin
+from streams.state.snapshots.applied_records import find_divergence, from_headers
+from streams.state.snapshots.format import (
+    LOGS_KEY,
+    MANIFEST_KEY,
+    REVIEW_KEY,
+    TROUBLE_KEY,
+    ReviewNote,
+)
+from streams.topics import APPLIED
+
+
+async def accept(
+    log_: Log, region: str, partition: int, skip: Mapping[str, int], *, has_peers: bool = True
+) -> dict[str, Any]:
+    """Let a partition go on with its topics as they are; whoever holds it is shut out meanwhile.
+
+    Args:
+        log_: The region's log.
+        region: Its name.
+        partition: The partition.
+        skip: Next offset to want of other regions' logs.
+        has_peers: Whether another region may hold changes of this one.
+
+    Returns:
+        What it was before and is now.
+
+    Raises:
+        ConfigError: The decision cannot be carried out like this.
+        LogError: Kafka did not do its part.
+    """
+    # A refusal must not shut the holder out.
+    await _look(log_, region, partition, skip, has_peers=has_peers)
+    writer = await log_.open_writer(writer_name(region, partition))
+    try:
+        bounds, before = await _look(log_, region, partition, skip, has_peers=has_peers)
+        after = accepted_manifest(before, region, bounds, skip)
+        records = accepted_records(after, await log_.topic_ids(APPLIED))
+        if stored := (await _last_notes(log_, partition))[0].get(REVIEW_KEY):
+            note = ReviewNote.decode(stored)  # records that have replaced reviewed ones are new
+            note = note._replace(reviewed_end=min(note.reviewed_end, bounds[topics.STATE].end))
+            records.append(NewRecord(REVIEW_KEY, note.encode()))
+        await writer.append(topics.SNAPSHOTS, partition, records)
+    finally:
+        await writer.close()
+    return {"region": region, "partition": partition, "before": before, "after": after}
+
+
+async def _look(
+    log_: Log, region: str, partition: int, skip: Mapping[str, int], *, has_peers: bool
+) -> tuple[dict[str, Bounds], Record | None]:
+    """Return within which offsets the topics may go on, and the last manifest."""
+    bounds = {topic: await _bounds(log_, topic, partition) for topic in APPLIED}
+    notes, headers = await _last_notes(log_, partition)
+    manifest = decode_event(notes[MANIFEST_KEY])[1] if MANIFEST_KEY in notes else None
+    known, trouble = (json.loads(notes.get(key, "{}")) for key in (LOGS_KEY, TROUBLE_KEY))
+    ids = await log_.topic_ids(APPLIED)
+    recreated = {topic for topic in known if known[topic] != ids[topic]}
+    own, replica = bounds[topics.STATE], bounds[topics.REPLICA]
+    if topics.STATE in recreated:  # all that it holds is new
+        bounds[topics.STATE] = own._replace(end=own.start)
+    applied = {
+        topic: last for topic, last in from_headers(headers).items() if topic not in recreated
+    }
+    diverged = await find_divergence(log_, partition, applied)
+    if topics.STATE in diverged:  # what was written after the election is new, too
+        bounds[topics.STATE] = own._replace(end=max(own.start, diverged[topics.STATE]))
+    is_overrun = (manifest["replica_offset"] if manifest else 0) < replica.start
+    if is_overrun or topics.REPLICA in {*recreated, *diverged, trouble.get("topic")}:
+        # A record behind a hole would count the hole as applied. Peers ship all of it again.
+        bounds[topics.REPLICA] = replica._replace(start=replica.end)
+    if has_peers:
+        _check_not_overrun(region, partition, manifest, bounds[topics.STATE])
+    if skip:
+        await _check_covered(log_, partition, manifest, bounds[topics.REPLICA], skip)
+    return bounds, manifest
+
+
+async def _bounds(log_: Log, topic: str, partition: int) -> Bounds:
+    starts, ends = await log_.start_offsets(topic), await log_.end_offsets(topic)
+    if partition not in ends:
+        raise ConfigError("--partition", partition, f"{topic} has {len(ends)} partitions")
+    return Bounds(starts[partition], ends[partition])
+
+
+async def _last_notes(log_: Log, partition: int) -> tuple[dict[bytes, bytes], Headers]:
+    """Return the snapshot's manifest, topic ids and trouble, if any, and the manifest's headers."""
+    found: dict[bytes, bytes | None] = {}
+    headers: Headers = ()
+    start, end = await _bounds(log_, topics.SNAPSHOTS, partition)
+    at, ends = {partition: start}, {partition: end}
+    async for _, record in records_until(log_, topics.SNAPSHOTS, at, ends):
+        if record.key in (MANIFEST_KEY, LOGS_KEY, REVIEW_KEY, TROUBLE_KEY):
+            found[record.key] = record.value
+        if record.key == MANIFEST_KEY:
+            headers = record.headers
+    return {key: value for key, value in found.items() if value}, headers
+
+
+def _check_not_overrun(
+    region: str, partition: int, manifest: Record | None, bounds: Bounds
+) -> None:
+    """Refuse to count own changes as applied that are gone: peers would take them for removed."""
+    saved = 0 if manifest is None else manifest["state_offset"]
+    if saved < bounds.start:
+        raise ConfigError(
+            "--partition",
+            partition,
+            f"{topics.STATE} begins at {bounds.start} and the snapshot ends at {saved}: peers "
+            "that take state from here would lose the changes in between. Run `dwcp federation "
+            f"evict {region}` in the other regions, and start it with an empty Kafka under "
+            "another name. If no other region holds its changes, add --no-peers",
+        )
+
+
+async def _check_covered(
+    log_: Log, partition: int, manifest: Record | None, bounds: Bounds, skip: Mapping[str, int]
+) -> None:
+    """Refuse while a replay would bring back the old positions of a skipped origin."""
+    start = max(bounds.start, 0 if manifest is None else manifest["replica_offset"])
+    at, ends = {partition: start}, {partition: bounds.end}
+    async for _, record in records_until(log_, topics.REPLICA, at, ends):
+        origin = read_origin(record.headers).region
+        if origin in skip:
+            raise ConfigError(
+                "--origin",
+                origin,
+                "its records are not in a snapshot yet: stop the nodes gracefully (SIGTERM), so "
+                "that the last snapshot covers them, and retry",
+            )

@@ -1,0 +1,1 @@
+"""The CRDTs: fields, entities, and partitions with their version vectors. Pure."""

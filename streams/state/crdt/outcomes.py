@@ -1,0 +1,83 @@
+"""What goes into a partition's machine, and what comes out. Pure."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from schemas import state_records
+from schemas.changes import StateChange
+from schemas.errors import EventError, UnknownBaseError
+from schemas.input_forms import form_of
+from schemas.registry import Record, encode_event
+from streams.state.crdt.entity import Entity
+
+
+class Position(NamedTuple):
+    """Where a record stands.
+
+    Attributes:
+        region: Region whose log it is of.
+        offset: Its offset there.
+        time_ms: Its append time there, Unix milliseconds.
+        copy: Its offset in our replica topic; None when it is our own log's.
+    """
+
+    region: str
+    offset: int
+    time_ms: int
+    copy: int | None = None
+
+
+class Rejected(NamedTuple):
+    """A record, or one change of it, that could not be handled.
+
+    Attributes:
+        change_index: Of the change; -1 for the whole record.
+        event: The change alone, as a batch of its producer; None for the whole record.
+    """
+
+    change_index: int
+    error: EventError
+    event: bytes | None = None
+
+
+class Outcome(NamedTuple):
+    """What one record did.
+
+    Attributes:
+        is_duplicate: The record was known; nothing happened.
+        stamps: Hybrid timestamp of every change that was handled, also of hidden ones.
+        touched: Entities whose fields changed, in order, maybe more than once.
+        rejected: What has to go to the dead letters.
+        wanted: Whole documents that producers of this log have to be asked for.
+    """
+
+    is_duplicate: bool
+    stamps: list[int]
+    touched: list[Entity]
+    rejected: list[Rejected]
+    wanted: list[Record]
+
+
+def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateChange]]:
+    """Return a record's producer and the changes to apply: none if its origin converts it."""
+    try:
+        return state_records.changes_of(value, region)
+    except EventError:
+        if form_of(value) is None:
+            raise
+        return "", []
+
+
+def as_batch(producer: str, change: StateChange) -> bytes:
+    """Return one change as a record's value, for its dead letter."""
+    return encode_event("StateBatch", {"producer": producer, "changes": [change]})
+
+
+def wanted(change: StateChange, error: UnknownBaseError, stamp: int) -> Record:
+    """Return what to ask a producer for."""
+    return {
+        "producer": error.producer,
+        "entity_id": error.entity_id,
+        "entity_type": change["entity_type"],
+        "hybrid_timestamp": stamp,
+    }

@@ -1,0 +1,406 @@
+"""One deterministic machine per partition: records of all origins in, entities out. Pure.
+
+It holds invariants 1, 3 and 9 of `streams.state`. The fingerprint is the sum of all fields' hashes
+modulo 2^64, so it does not depend on the order of the writes. A record that cannot be handled
+advances the vector like any other, and comes back as `Rejected`, for the dead letters.
+"""
+
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final, Protocol
+
+import xxhash
+
+from schemas.amendments import SWITCH, check_amendment
+from schemas.changes import AGE_MS_MAX, StateChange, check_change, is_withheld
+from schemas.clocks import pack_stamp
+from schemas.errors import (
+    EventError,
+    UnknownBaseError,
+    UnknownSchemaError,
+    WrongEventTypeError,
+    WrongPartitionError,
+    WrongRegionError,
+)
+from schemas.ids import Version
+from schemas.partitioning import key_space_of, partition_of
+from schemas.patching import patched_text
+from schemas.tokens import join_positions
+from streams.state.crdt.bases import Base, BaseKey, Bases
+from streams.state.crdt.collection import collect
+from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
+from streams.state.crdt.field_types import shared
+from streams.state.crdt.locations import pack_location
+from streams.state.crdt.outcomes import Outcome, Position, Rejected, as_batch, changes_of, wanted
+
+BUCKET_COUNT: Final = 64
+
+
+class Reviewer(Protocol):
+    """Looks at what a change of our own region does to the merged state."""
+
+    def review(
+        self,
+        entity: Entity,
+        change: StateChange,
+        version: Version,
+        apply: Callable[[], int | None],
+        /,
+    ) -> int | None:
+        """Call `apply` once, and return its result."""
+        ...
+
+
+class PartitionState:
+    """All entities of one partition, in one region.
+
+    Args:
+        partition: Its number.
+        partition_count: Partitions of the state topic.
+        resident: Key-spaces that some region must not have: no part of the fingerprint.
+
+    Attributes:
+        vector: Next offset by origin region.
+        heard_ms: Append time of the last record by origin region, Unix milliseconds of its Kafka.
+        switches: By origin, the offset after which its records follow merge rules 2.
+        buckets: Its entities as snapshots divide them.
+        buckets_ahead: Vector of each bucket that came from a snapshot and is ahead of `vector`.
+        fingerprint: Sum of the fields' hashes modulo 2^64.
+        visible_count: Entities that readers see.
+        dirty: Buckets that changed since they were last taken for a snapshot.
+        merges: How often state came from a peer's entities, which no replay would bring back.
+        skipped: Records that an operator lets all regions pass over, by region and offset.
+        listeners: Told the id of each entity that readers may see differently now.
+    """
+
+    def __init__(
+        self, partition: int, partition_count: int, resident: Collection[str] = ()
+    ) -> None:
+        self.partition = partition
+        self._resident = frozenset(resident)
+        self.partition_count = partition_count
+        self.entities: dict[str, Entity] = {}
+        self.vector: dict[str, int] = {}
+        self.heard_ms: dict[str, int] = {}
+        self.switches: dict[str, int] = {}
+        self.buckets: list[list[Entity]] = [[] for _ in range(BUCKET_COUNT)]
+        self.buckets_ahead: dict[int, Mapping[str, int]] = {}
+        self.fingerprint = 0
+        self.visible_count = 0
+        self.dirty: set[int] = set()
+        self.merges = 0
+        self.skipped: set[tuple[str, int]] = set()
+        self.listeners: list[Callable[[str], None]] = []
+
+    def apply(
+        self, event: bytes | None, position: Position, reviewer: Reviewer | None = None
+    ) -> Outcome:
+        """Apply the record that stands at a position.
+
+        Args:
+            event: Its value, an event of `schemas/`.
+            position: Its place in its origin's log, which names it for ever.
+            reviewer: For a record of our own log that has not been reviewed yet.
+
+        Raises:
+            UnknownSchemaError: A newer node wrote it: nothing has changed, and nothing may be
+                applied behind it.
+        """
+        origin, offset = position[:2]
+        is_duplicate = offset < self.vector.get(origin, 0)
+        outcome = tuple.__new__(Outcome, (is_duplicate, [], [], [], []))
+        if is_duplicate:
+            return outcome
+        try:
+            producer, changes = changes_of(event, origin)
+        except EventError as error:
+            if isinstance(error, UnknownSchemaError) and (origin, offset) not in self.skipped:
+                raise
+            self._advance(position)
+            outcome.rejected.append(Rejected(-1, error))
+            return outcome
+        self._advance(position)
+        if event == SWITCH:
+            self.note_switches({origin: offset})
+        self._apply_changes(producer, changes, position, reviewer, outcome)
+        return outcome
+
+    def _apply_changes(
+        self,
+        producer: str,
+        changes: Iterable[StateChange],
+        position: Position,
+        reviewer: Reviewer | None,
+        outcome: Outcome,
+    ) -> None:
+        origin, offset, time_ms, copy = position
+        stamp, rules = 0, self.merge_rules(origin, offset)
+        for index, change in enumerate(changes):
+            if is_withheld(change):
+                continue
+            try:
+                stamp = _check(change, time_ms, rules)
+                self._check_place(change, origin)
+                if self.buckets_ahead and self._is_in_bucket(change["entity_id"], position):
+                    continue
+                version = tuple.__new__(Version, (stamp, shared(origin), offset, index))
+                entity = self._apply(change, version, producer, rules, reviewer)
+            except EventError as error:
+                alone = None if "steps" in change else as_batch(producer, change)
+                outcome.rejected.append(Rejected(index, error, alone))
+                if isinstance(error, UnknownBaseError):
+                    outcome.wanted.append(wanted(change, error, stamp))
+                continue
+            if "steps" not in change:
+                outcome.stamps.append(stamp)
+            if entity is not None:
+                outcome.touched.append(entity)
+                at = offset if copy is None else copy
+                entity.note_place(pack_location(at, index, is_copy=copy is not None))
+
+    def merge_rules(self, origin: str, offset: float = math.inf) -> int:
+        """Return the rules of an origin's record, by default of its next one."""
+        return 2 if offset > self.switches.get(origin, math.inf) else 1
+
+    def note_switches(self, switches: Mapping[str, int]) -> None:
+        """Learn of switches, from a log or a bucket. Of several in one log, the first counts."""
+        for origin, offset in switches.items():
+            if offset < self.switches.get(origin, math.inf):
+                self.switches[origin] = offset
+                self.dirty.add(0)  # each bucket that is written lists them all
+
+    def _advance(self, position: Position) -> None:
+        origin, offset, time_ms, _ = position
+        self.vector[origin] = offset + 1
+        self.heard_ms[origin] = time_ms
+
+    def bucket_vector(self, bucket: int) -> dict[str, int]:
+        """Return the version vector of one bucket."""
+        return join_positions(self.vector, self.buckets_ahead.get(bucket, {}))
+
+    def floor(self, own: str = "") -> dict[str, int]:
+        """Return the version vector that all buckets have reached; it may be ahead of `vector`.
+
+        Args:
+            own: Our region: its log is applied here to the end even if a peer's state covers it,
+                because rejected records must become dead letters.
+        """
+        if len(self.buckets_ahead) < BUCKET_COUNT:
+            return dict(self.vector)
+        ahead = self.buckets_ahead.values()
+        regions = {region for vector in ahead for region in vector} - {own}
+        return join_positions(self.vector, {r: min(v.get(r, 0) for v in ahead) for r in regions})
+
+    def reach(self, floor: Mapping[str, int]) -> bool:
+        """Advance the version vector to a `floor` that a snapshot has made durable.
+
+        Returns:
+            Whether that is further than the logs had led.
+        """
+        has_jumped = any(offset > self.vector.get(region, 0) for region, offset in floor.items())
+        self.vector = join_positions(self.vector, floor)
+        self.buckets_ahead = {
+            bucket: vector
+            for bucket, vector in self.buckets_ahead.items()
+            if any(offset > self.vector.get(region, 0) for region, offset in vector.items())
+        }
+        return has_jumped
+
+    def lacking(
+        self, wanted: Mapping[str, int], regions: Iterable[str], since_ms: float
+    ) -> str | None:
+        """Name a region of whose log more has to be applied first; None: nothing is lacking.
+
+        Args:
+            wanted: Next offset by region that has to be reached.
+            regions: Whose logs have to be applied up to a time.
+            since_ms: That time, Unix milliseconds.
+        """
+        behind = (r for r, offset in wanted.items() if self.vector.get(r, 0) < offset)
+        old = (r for r in regions if self.heard_ms.get(r, -math.inf) < since_ms)
+        return next(behind, None) or next(old, None)
+
+    def reject(self, origin: str, offset: int) -> bool:
+        """Advance past a record that somebody else puts to the dead letters.
+
+        Returns:
+            Whether it is new; a duplicate has its dead letter already.
+        """
+        is_new = offset >= self.vector.get(origin, 0)
+        if is_new:
+            self.vector[origin] = offset + 1
+        return is_new
+
+    def entity(self, entity_id: str) -> Entity:
+        """Return the entity, made empty if it is new."""
+        entity = self.entities.get(entity_id)
+        if entity is None:
+            entity = self.entities[entity_id] = Entity(entity_id, bucket_of(entity_id))
+            self.buckets[entity.bucket].append(entity)
+        return entity
+
+    def load_plain(self, entities: Sequence[Entity], added: int) -> None:
+        """Take visible entities of one bucket that are new here, and the sum of their hashes."""
+        self.entities.update([(entity.entity_id, entity) for entity in entities])
+        self.buckets[entities[0].bucket] += entities
+        self.visible_count += len(entities)
+        if self._resident:
+            added -= sum(entity.hash for entity in entities if self.is_resident(entity))
+        self.fingerprint = (self.fingerprint + added) & FINGERPRINT_MASK
+
+    def set_resident(self, key_spaces: frozenset[str]) -> None:
+        """Change which key-spaces are left out of the fingerprint and of comparisons."""
+        if key_spaces != self._resident:
+            self._resident = key_spaces
+            common = (entity for entity in self.entities.values() if not self.is_resident(entity))
+            self.fingerprint = sum(entity.fingerprint for entity in common) & FINGERPRINT_MASK
+
+    def is_resident(self, entity: Entity) -> bool:
+        """Tell whether some region must not have an entity."""
+        return bool(self._resident) and key_space_of(entity.entity_id) in self._resident
+
+    def replace(self, joined: Entity) -> Entity:
+        """Store the result of an anti-entropy repair, and return the updated entity."""
+        self.merges += 1
+        entity = self.entity(joined.entity_id)
+        was_visible, before = entity.is_visible, entity.fingerprint
+        entity.take(joined)
+        self.account(entity, entity.fingerprint - before, was_visible=was_visible)
+        self.announce(entity, was_visible=was_visible)
+        return entity
+
+    def horizon(self, regions: Iterable[str]) -> int:
+        """Return the stamp before which tombstones and removals are no longer needed.
+
+        Records that still come were appended after what was heard last of their region's log. So
+        their stamps, and those of documents that they build on, are at most twice `AGE_MS_MAX`
+        older, and newer than such a tombstone: they win with it and without it.
+
+        Args:
+            regions: All whose writes may still come, also those that are away.
+        """
+        heard_ms = min((self.heard_ms.get(region, 0) for region in regions), default=0)
+        return pack_stamp(max(0, heard_ms - 2 * AGE_MS_MAX))
+
+    def collect(self, bucket: int, regions: Collection[str]) -> None:
+        """Drop the garbage of a bucket; see `horizon` and `streams.state.crdt.collection`."""
+        horizon, vector = self.horizon(regions), self.vector
+        is_switched = all(vector.get(r, 0) > self.switches.get(r, math.inf) for r in regions)
+        collected = [
+            collect(entity, horizon, vector, is_switched=is_switched)
+            for entity in self.buckets[bucket]
+            if entity.document is None or entity.fields.may_have_garbage
+        ]
+        if any(collected):
+            self.dirty.add(bucket)
+            self.drop_empty(bucket)
+
+    def drop_empty(self, bucket: int) -> None:
+        """Remove the empty entities of a bucket."""
+        for entity in self.buckets[bucket]:
+            if entity.is_empty:
+                del self.entities[entity.entity_id]
+        self.buckets[bucket] = [one for one in self.buckets[bucket] if not one.is_empty]
+
+    def account(self, entity: Entity, added: int, *, was_visible: bool) -> None:
+        """Note that an entity's fields changed by `added` in the fingerprint."""
+        if not (self._resident and self.is_resident(entity)):
+            self.fingerprint = (self.fingerprint + added) & FINGERPRINT_MASK
+        self.visible_count += entity.is_visible - was_visible
+        self.dirty.add(entity.bucket)
+
+    def announce(self, entity: Entity, *, was_visible: bool) -> None:
+        """Tell the listeners of an entity that changed, unless it was hidden and still is."""
+        if self.listeners and (was_visible or entity.is_visible):
+            for listener in self.listeners:
+                listener(entity.entity_id)
+
+    def _check_place(self, change: StateChange, origin: str) -> None:
+        if change["origin_region"] != origin:
+            raise WrongRegionError(
+                f"origin_region = {change['origin_region']!r} in the log of {origin!r}: "
+                f"configure the producer with its own region"
+            )
+        # Known entities were checked at first sight; hashing in Python costs more than applying.
+        entity_id = change["entity_id"]
+        if entity_id in self.entities:
+            return
+        right = partition_of(entity_id, self.partition_count)
+        if right != self.partition:
+            raise WrongPartitionError(
+                f"entity {entity_id!r} belongs to partition {right}, not {self.partition}: key "
+                f"records by entity id and partition by murmur2 (librdkafka: "
+                f"partitioner=murmur2_random)"
+            )
+
+    def _is_in_bucket(self, entity_id: str, position: Position) -> bool:
+        """Tell whether the entity's bucket was taken after this record had been applied."""
+        ahead = self.buckets_ahead.get(bucket_of(entity_id), {})
+        return position.offset < ahead.get(position.region, 0)
+
+    def _apply(
+        self,
+        change: StateChange,
+        version: Version,
+        producer: str,
+        rules: int,
+        reviewer: Reviewer | None,
+    ) -> Entity | None:
+        is_base = change.get("base_version") is not None
+        if is_base and change["operation"] == "patch":
+            change = self._as_put(change, version, producer)
+        entity = self.entity(change["entity_id"])
+        was_visible = entity.is_visible
+        is_ahead = rules > 1 and self.buckets_ahead
+        vector = self.bucket_vector(entity.bucket) if is_ahead else self.vector
+        if reviewer is None or "steps" in change:
+            added = entity.apply(change, version, vector, rules)
+        else:
+            apply = partial(entity.apply, change, version, vector, rules)
+            added = reviewer.review(entity, change, version, apply)
+        if change["operation"] != "patch" and (is_base or entity.bases):
+            document = change["document"] if is_base else None
+            stamp = change["hybrid_timestamp"] or version.stamp  # as its producer knows it
+            base = None if document is None else Base(stamp, document)
+            self._keep_base(entity, (version.region, producer), base)
+        if added is None and entity.type_version != version:  # a hidden write may name the type
+            return None
+        self.announce(entity, was_visible=was_visible)
+        self.account(entity, added or 0, was_visible=was_visible)
+        return None if added is None else entity
+
+    def _as_put(self, change: StateChange, version: Version, producer: str) -> StateChange:
+        """Return the put that a chained patch stands for."""
+        entity, base_version = self.entities.get(change["entity_id"]), change["base_version"] or 0
+        base = entity.bases.get((version.region, producer)) if entity and entity.bases else None
+        is_old = version.stamp - base_version > pack_stamp(AGE_MS_MAX)
+        if base is None or base.stamp != base_version or is_old:
+            raise UnknownBaseError(producer, change["entity_id"], base_version)
+        document = patched_text(base.document, change["deltas"])
+        return {**change, "operation": "put", "document": document, "deltas": []}
+
+    def _keep_base(self, entity: Entity, key: BaseKey, base: Base | None) -> None:
+        """Keep what later patches of the same producer may build on."""
+        if entity.bases is None:
+            if base is None:
+                return
+            entity.bases = Bases()
+        elif base is None and key not in entity.bases:
+            return
+        entity.bases.replace(key, base)
+        self.dirty.add(entity.bucket)
+
+
+def _check(change: StateChange, time_ms: int, rules: int) -> int:
+    """Check a change or amendment, and return its stamp."""
+    if "steps" not in change:
+        return check_change(change, time_ms, clamps=rules > 1)
+    if rules == 1:
+        raise WrongEventTypeError("an Amendment under merge rules 1: only nodes write those")
+    return check_amendment(change)
+
+
+def bucket_of(entity_id: str) -> int:
+    """Return the snapshot bucket of an entity."""
+    return xxhash.xxh3_64_intdigest(entity_id.encode()) % BUCKET_COUNT

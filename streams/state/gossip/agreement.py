@@ -1,0 +1,80 @@
+"""Who keeps a region from switching to merge rules 2. Pure.
+
+Each region announces in the directory the rules that all its state nodes ask for. A region switches
+when it and all regions that are not evicted announce 2. Unknown is not yes.
+"""
+
+from collections.abc import Iterator, Mapping
+from collections.abc import Set as AbstractSet
+from typing import Final, NamedTuple
+
+from streams.ownership.assignment import MERGE_RULES, Assignment
+from streams.state.gossip.directory import RegionEntry
+from streams.state.gossip.origins import Standing
+
+_REASONS: Final = {
+    0: "runs an earlier release: upgrade it, and set `state.merge_rules: 2`",
+    1: "has `state.merge_rules: 1`: set it to 2",
+}
+
+
+class Awaited(NamedTuple):
+    """A region, or one of our own nodes, that is not ready; `node` is None for a whole region."""
+
+    region: str
+    node: str | None
+    reason: str
+
+    def __str__(self) -> str:
+        who = f"node {self.node}" if self.node else f"region {self.region}"
+        return f"{who} {self.reason}"
+
+
+def agreed_rules(assignment: Assignment) -> int:
+    """Return the rules that all state nodes of a region ask for; 0 with an earlier release."""
+    known = (rules for rules, name in MERGE_RULES.items() if name in assignment.capabilities)
+    return max(known, default=0)
+
+
+def awaited_nodes(region: str, assignment: Assignment | None) -> Iterator[Awaited]:
+    """Yield the nodes of our region that are not ready."""
+    if assignment is None:
+        yield Awaited(region, None, "has not formed its consumer group yet")
+    elif assignment.unready:
+        yield from (Awaited(region, node, _REASONS[rules]) for node, rules in assignment.unready)
+    elif agreed_rules(assignment) < max(MERGE_RULES):  # such a leader names nobody
+        yield Awaited(region, None, f"has a node that {_REASONS[0]}")
+
+
+def awaited_regions(
+    standings: Mapping[str, Standing],
+    entries: Mapping[str, RegionEntry],
+    outdated: AbstractSet[str],
+    unheard: AbstractSet[str],
+) -> Iterator[Awaited]:
+    """Yield the other regions that are not ready.
+
+    Args:
+        standings: Of all other regions.
+        entries: The directory.
+        outdated: Peers whose newest session shows an earlier release. That outweighs an entry,
+            which a rollback leaves as it was.
+        unheard: Peers whose first session may still show that.
+    """
+    for name, standing in standings.items():
+        entry = entries.get(name)
+        if standing is Standing.EVICTED:
+            continue
+        if name in outdated:
+            reason = f"has a node that {_REASONS[0]}"
+        elif entry is None:
+            reason = "has not announced its rules: start it, upgrade it, or check its links"
+        elif entry.merge_rules in _REASONS:
+            reason = f"has a node that {_REASONS[entry.merge_rules]}"
+        elif name in unheard:
+            reason = "has not linked with this node yet"
+        else:
+            continue
+        if standing is Standing.LEFT:
+            reason += f"; it has left, so if it is gone for good: `dwcp federation evict {name}`"
+        yield Awaited(name, None, reason)

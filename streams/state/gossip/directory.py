@@ -1,0 +1,131 @@
+"""The directory of regions: a last-writer-wins map of the `crdts` package. Pure.
+
+Each region writes only its own entry. The package's Lamport clock starts at 1 after a restart and
+lets replicas diverge on ties, so entries carry our hybrid timestamps instead.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from crdts import LWWMap, ScalarClock, StateUpdate
+from pydantic import BaseModel, ConfigDict
+
+from schemas.clocks import HybridClock
+from streams.security.residency import Residency
+
+REGIONS_MAX: Final = 256
+ENTRY_CHARS_MAX: Final = 60_000  # all entries fit one link message
+_CLOCK_ID: Final = b"dwcp.directory"
+
+
+class RegionEntry(BaseModel):
+    """What a region says about itself.
+
+    Attributes:
+        neighbours: The peers that it is configured to link with, whether reachable or not.
+        left: Regions that it took out with `federation leave`; likewise `evicted`.
+        is_replicated: Its `state.replicated`.
+        key_spaces: Its residency rules; likewise `topics` and `clear_text`.
+        merge_rules: The lowest `state.merge_rules` of its state nodes; 0 with an earlier release.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    neighbours: tuple[str, ...] = ()
+    left: tuple[str, ...] = ()
+    evicted: tuple[str, ...] = ()
+    is_replicated: bool = True
+    key_spaces: Mapping[str, tuple[str, ...]] = {}
+    topics: Mapping[str, tuple[str, ...]] = {}
+    clear_text: tuple[str, ...] = ()
+    merge_rules: int = 0
+
+    @property
+    def residency(self) -> Residency:
+        """Where its data may go."""
+        return Residency(self.topics, self.key_spaces, self.clear_text)
+
+
+class Update(NamedTuple):
+    """An entry as it is sent and stored. It stays JSON text, so unknown fields are passed on."""
+
+    region: str
+    stamp: int
+    entry: str
+
+
+class _Clock(ScalarClock):  # type: ignore[misc]
+    """Our hybrid clock behind the interface that `crdts` expects."""
+
+    def __init__(self) -> None:
+        super().__init__(uuid=_CLOCK_ID)
+        self.hybrid = HybridClock()
+
+    def read(self) -> int:
+        return self.hybrid.last
+
+    def update(self, data: int) -> int:
+        self.hybrid.observe(data)
+        return self.hybrid.last
+
+
+class Directory:
+    """One node's replica of the directory.
+
+    Attributes:
+        entries: The newest entry of each region.
+        updates: The same, in the form that other replicas merge.
+    """
+
+    def __init__(self) -> None:
+        self._clock = _Clock()
+        self._map = LWWMap(clock=self._clock)
+        self.entries: dict[str, RegionEntry] = {}
+        self.updates: dict[str, Update] = {}
+
+    def announce(self, region: str, entry: RegionEntry, wall_ms: int) -> bool:
+        """Write our own region's entry; returns whether it changed."""
+        if self.entries.get(region) == entry:
+            return False
+        self._clock.hybrid.tick(wall_ms)
+        self._map.set(region, entry.model_dump_json(exclude_defaults=True), region)
+        return self._read_back(region)
+
+    def merge(self, update: Update) -> bool:
+        """Merge an update from another replica; returns whether it changed ours.
+
+        Raises:
+            ValueError: It holds no entry, or the directory is full.
+        """
+        region, stamp, text = update
+        if self.updates.get(region) == update:
+            return False
+        if region not in self.entries and len(self.entries) >= REGIONS_MAX:
+            raise ValueError(f"the directory already lists {REGIONS_MAX} regions")
+        if len(text) > ENTRY_CHARS_MAX or stamp <= 0:
+            raise ValueError(f"an entry of {len(text):,} characters with timestamp {stamp}")
+        RegionEntry.model_validate_json(text)
+        self._map.update(StateUpdate(_CLOCK_ID, stamp, ("o", region, region, text)))
+        return self._read_back(region)
+
+    def paths_from(self, region: str, avoided: frozenset[str]) -> dict[str, tuple[str, ...]]:
+        """Return a shortest path to each region that configured links lead to, first hop first."""
+        paths: dict[str, tuple[str, ...]] = {region: ()}
+        queue = [region]
+        for current in queue:
+            entry = self.entries.get(current)
+            for neighbour in entry.neighbours if entry else ():
+                if neighbour not in paths and neighbour not in avoided:
+                    paths[neighbour] = (*paths[current], neighbour)
+                    queue.append(neighbour)
+        del paths[region]
+        return paths
+
+    def _read_back(self, region: str) -> bool:
+        register = self._map.registers[region]
+        winner = Update(region, register.last_update, register.value)
+        if self.updates.get(region) == winner:
+            return False
+        self.updates[region] = winner
+        self.entries[region] = RegionEntry.model_validate_json(winner.entry)
+        return True

@@ -1,0 +1,122 @@
+"""Keeps the directory in Kafka, so that a restarted node knows every origin and its rules."""
+
+import asyncio
+import json
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+import structlog
+
+from connectors.log import Log, NewRecord
+from connectors.records import records_until
+from schemas.errors import LogError
+from streams import topics
+from streams.settings_topic import follow_settings, load_settings, save_setting
+from streams.state.gossip.directory import Directory, RegionEntry, Update
+
+log = structlog.get_logger(__name__)
+
+PREFIX: Final = "directory/"
+# Our own entry is also in `dwcp.region`, which peers that read our Kafka have access to.
+PUBLISHED_KEY: Final = b"dwcp:directory"
+RETRY_S: Final = 1.0
+
+
+class DirectoryStore:
+    """A node's directory, shared with the region's other nodes through `dwcp.settings`."""
+
+    def __init__(self, region: str, log_: Log, on_change: Callable[[], None]) -> None:
+        self.directory = Directory()
+        self._region = region
+        self._log = log_
+        self._on_change = on_change
+        self._stored: dict[str, Update] = {}
+        self._announced: RegionEntry | None = None
+        self._saving = asyncio.Lock()
+        self._changed = asyncio.Event()
+
+    async def load(self) -> None:
+        """Read what is stored; raises `LogError` if Kafka is away."""
+        await load_settings(self._log, PREFIX, self._on_setting)
+
+    async def run(self) -> None:
+        """Store changes and follow those of the other nodes, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(follow_settings(self._log, PREFIX, self._on_setting, lambda: None))
+            while await self._changed.wait():
+                self._changed.clear()
+                await self.save()
+
+    def announce(self, entry: RegionEntry) -> None:
+        """Write our entry when this node's view changes. Nodes whose files differ do not fight.
+
+        They do agree about `merge_rules`, which an earlier release drops when it writes the entry.
+        """
+        current = self.directory.entries.get(self._region, entry)
+        if entry != self._announced or entry.merge_rules != current.merge_rules:
+            self._announced = entry
+            self.directory.announce(self._region, entry, time.time_ns() // 1_000_000)
+            self._changed.set()
+
+    def merge(self, update: Update) -> None:
+        """Take an entry; one that cannot be read is logged and ignored."""
+        try:
+            if self.directory.merge(update):
+                self._changed.set()
+                self._on_change()
+        except ValueError as error:
+            log.warning("directory.entry_ignored", region=update.region, error=str(error))
+
+    async def save(self) -> None:
+        """Return when everything merged so far is durable; retries while Kafka is away."""
+        while True:
+            try:
+                return await self.try_save()
+            except LogError as error:
+                log.warning("directory.not_saved", error=str(error))
+                await asyncio.sleep(RETRY_S)
+
+    async def try_save(self) -> None:
+        """Store everything merged so far; raises `LogError`."""
+        async with self._saving:
+            while unsaved := set(self.directory.updates.values()) - set(self._stored.values()):
+                await self._save(min(unsaved))
+
+    async def _save(self, update: Update) -> None:
+        value = {"stamp": update.stamp, "entry": update.entry}
+        if update.region == self._region:
+            record = NewRecord(PUBLISHED_KEY, json.dumps(value).encode())
+            await self._log.append(topics.REGION, 0, [record])
+        await save_setting(self._log, PREFIX + update.region, value)
+        self._stored[update.region] = update
+
+    def _on_setting(self, region: str, value: Any) -> None:
+        self._stored[region] = _read_update(region, value)
+        self.merge(self._stored[region])
+        self._changed.set()  # compaction keeps the last record, so that must be the newest entry
+
+
+def _read_update(region: str, value: Any) -> Update:
+    match value:
+        case {"stamp": int(stamp), "entry": str(entry)}:
+            return Update(region, stamp, entry)
+    raise ValueError("a directory entry needs `stamp` and `entry`")
+
+
+async def read_published(region: str, remote_log: Log) -> Update | None:
+    """Read a region's entry from its own Kafka; None if its release publishes none.
+
+    Raises:
+        LogError: That cluster is away.
+    """
+    starts = await remote_log.start_offsets(topics.REGION)
+    ends = await remote_log.end_offsets(topics.REGION)
+    update = None
+    async for _, record in records_until(remote_log, topics.REGION, starts, ends):
+        if record.key == PUBLISHED_KEY:
+            try:
+                update = _read_update(region, json.loads(record.value or b""))
+            except ValueError as error:
+                log.warning("directory.entry_ignored", region=region, error=str(error))
+    return update

@@ -1,0 +1,354 @@
+"""A node's exchange of state with other regions: who they are, and where their logs come from.
+
+It outlives sessions. Their channels report what neighbours offer, and follow its choices.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple, Protocol
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import LinkError, PeerRefusedError
+from schemas.log_trouble import HINT, LogForkedError
+from schemas.registry import Record
+from streams.federation.peers import Peers
+from streams.security.residency import Residency
+from streams.state.gossip.directory import REGIONS_MAX, RegionEntry, Update
+from streams.state.gossip.directory_store import DirectoryStore
+from streams.state.gossip.origins import PRESENT, Evidence, Standing, standings
+from streams.state.gossip.routes import Kind, Offer, OriginPartition, Route
+from streams.state.gossip.subscription import Policy
+from streams.state.gossip.tunnels import Tunnels
+from streams.state.partitions.manager import PartitionManager
+from streams.state.repair.transfer import StateTransfers
+from streams.state.snapshots.last_records import LastRecord
+from streams.topics import STATE
+
+log = structlog.get_logger(__name__)
+
+REFRESH_S: Final = 0.5
+GATHER_S: Final = 0.05  # news from several neighbours is handled together
+
+
+@dataclass(frozen=True, slots=True)
+class ExchangeSettings:
+    """What an operator chooses.
+
+    Attributes:
+        flush_ms: Wait after a small unit, so that changes travel together.
+        residency: What peers must not have.
+        is_replicated: Whether peers get this region's state.
+        gives_snapshots: Whether a peer that logs no longer cover gets the entities instead.
+        relays: Regions that are trusted to forward other regions' changes.
+        is_gossip_enabled: Every peer is trusted with that.
+    """
+
+    flush_ms: int = 0
+    residency: Residency = field(default_factory=Residency)
+    is_replicated: bool = True
+    gives_snapshots: bool = True
+    relays: Collection[str] = ()
+    is_gossip_enabled: bool = False
+
+
+class Advertisement(NamedTuple):
+    """How a node receives one `OriginPartition`: see `Offer.path`, and the log's topic id."""
+
+    path: tuple[str, ...] = ()
+    log_id: str = ""
+
+
+class Upstream(Protocol):
+    """Where records can come from: a session, or another region's Kafka."""
+
+    def offers(self) -> Iterable[tuple[OriginPartition, Offer]]:
+        """Return what it could bring now, whether trusted or not."""
+
+    def follow_routes(self) -> None:
+        """Start and stop reading, as `Exchange.routes` say."""
+
+
+class Exchange:
+    """Chooses the route of every partition of every origin.
+
+    Args:
+        settings: What the operator chose.
+        peers: The regions that we link with.
+        partitions: Our state; we keep the regions of its view current.
+        log_: Our Kafka.
+        digest: Says what we hold.
+        on_digest: Told what a neighbour holds.
+
+    Attributes:
+        standings: Of all other regions; changed in place.
+        reconnect: Ends all inbound sessions, so that peers resume from our new offsets.
+        linked: The region of each inbound session.
+        legacy: Peers whose newest session lacks the capability.
+        reads_switches: By peer, whether its newest session for state can read merge rules 2.
+        agreed_rules: `RegionEntry.merge_rules` of our region; None until its group has said so.
+        announcers: Called when the directory or `advertised` has changed.
+    """
+
+    def __init__(
+        self,
+        settings: ExchangeSettings,
+        peers: Peers,
+        partitions: PartitionManager,
+        log_: Log,
+        digest: Callable[[], Record],
+        on_digest: Callable[[str, Record], None],
+    ) -> None:
+        self.settings = settings
+        self.region = partitions.view.region
+        self.peers = peers
+        self.partitions = partitions
+        self.view = partitions.view
+        self.log = log_
+        self.digest = digest
+        self.on_digest = on_digest
+        self.reconnect: Callable[[str], None] = lambda _reason: None
+        self.transfers = StateTransfers(partitions, lambda: self.restart("state was taken"))
+        self.store = DirectoryStore(self.region, log_, self._on_directory)
+        self.directory = self.store.directory
+        self.tunnels = Tunnels(self.region, self.trusts, self.path_to)
+        self.standings: dict[str, Standing] = {}
+        self.routes: dict[OriginPartition, Route] = {}
+        self.advertised: dict[OriginPartition, Advertisement] = {}
+        self.upstreams: list[Upstream] = []
+        self.announcers: list[Callable[[], None]] = []
+        self.reads_switches: dict[str, bool] = {}
+        self.agreed_rules: int | None = None
+        self.linked: list[str] = []
+        self.legacy: set[str] = set()
+        self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
+        self._offers: dict[OriginPartition, list[Offer]] = {}
+        self._live: set[str] = set()
+        self._seen: set[str] = set()
+        self._announced: dict[str, Update] = {}
+        self._woken = asyncio.Event()
+
+    async def load(self) -> None:
+        """Read the directory and publish our entry, before any link opens.
+
+        Raises:
+            LogError: Kafka is away.
+        """
+        await self.store.load()
+        self.refresh()
+        await self.store.try_save()
+
+    async def run(self) -> None:
+        """Keep routes current, until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self.store.run())
+            while True:
+                self._woken.clear()
+                self.refresh()
+                await asyncio.sleep(GATHER_S)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(REFRESH_S - GATHER_S):
+                        await self._woken.wait()
+
+    def wake(self) -> None:
+        """Choose routes again soon."""
+        self._woken.set()
+
+    def restart(self, reason: str) -> None:
+        """Let all sessions start again from our offsets."""
+        self.routes.clear()  # what neighbours refused was about the old offsets
+        self.reconnect(reason)
+        self.wake()
+
+    def refresh(self) -> None:
+        """Choose routes now, and tell upstreams and neighbours."""
+        self.store.announce(self._own_entry())
+        self._gather_offers()
+        self._update_standings()
+        advertised = self.advertised
+        self._update_routes(time.monotonic())
+        calls: list[Callable[[], None]] = [upstream.follow_routes for upstream in self.upstreams]
+        if (advertised, self._announced) != (self.advertised, self.directory.updates):
+            self._announced = dict(self.directory.updates)
+            calls += self.announcers
+        for call in calls:
+            with contextlib.suppress(LinkError):  # that session is ending by itself
+                call()
+
+    def trusts(self, neighbour: str) -> bool:
+        """Tell whether a neighbour may forward. Only our own configuration decides that."""
+        is_peer = self.settings.is_gossip_enabled and neighbour in self.peers.linked
+        return is_peer or neighbour in self.settings.relays
+
+    def hear_entry(self, neighbour: str, update: Update) -> None:
+        """Merge an entry, unless the neighbour could lift rules of data that we hold with it."""
+        may_hold_data = (
+            update.region in self.peers.known
+            or self.settings.is_gossip_enabled
+            or bool(self.settings.relays)
+        )
+        is_believed = update.region == neighbour or self.trusts(neighbour) or not may_hold_data
+        if is_believed and update.region != self.region:
+            self.store.merge(update)
+
+    def check_origin(self, origin: str, log_id: str) -> None:
+        """Raise `PeerRefusedError` if our offsets of an origin refer to another topic id."""
+        for number, partition in self.partitions.active.items():
+            if log_id and partition.log_id(origin) not in ("", log_id):
+                raise PeerRefusedError(
+                    "region_log",
+                    f"{STATE} of {origin!r} is not the topic that {self.region!r} knows in "
+                    f"partition {number}. If its Kafka was lost, run `dwcp federation evict "
+                    f"{origin}` and start it with an empty Kafka under another name; else {HINT}",
+                )
+
+    async def note_origin(self, origin: str, log_id: str) -> None:
+        """Check an origin's topic id and store it, before any of its records is appended."""
+        self.check_origin(origin, log_id)
+        for number in self.partitions.active:
+            await self.partitions.get(number).note_origin(origin, log_id)
+
+    def note_fork(self, key: OriginPartition, via: str = "") -> None:
+        """Note that an origin, or a neighbour's copy of its log, lacks our last record."""
+        owned = self.partitions.active.get(key.partition)
+        if owned and (last := owned.last_records.get(key.origin)):
+            error = LogForkedError(STATE, key.partition, last.offset, key.origin, self.region, via)
+            if self.fork(key) != str(error):
+                log.error("gossip.forked", **key._asdict(), text=str(error))
+            self._forks[key] = (last, str(error))
+
+    def fork(self, key: OriginPartition) -> str:
+        """Describe a fork that was noted, unless the log has gone on or was accepted since."""
+        if key not in self._forks or not (owned := self.partitions.active.get(key.partition)):
+            return ""
+        last, text = self._forks[key]
+        return text if owned.last_records.get(key.origin) == last else ""
+
+    def policy(self, origin: str, peer: str) -> Policy:
+        """Return what a peer may get of an origin's records."""
+        entry = self.directory.entries.get(origin)
+        return Policy.of(entry, self.settings.residency, self.region, peer)
+
+    @property
+    def gives_snapshots(self) -> bool:
+        """Whether peers may have all the entities that we hold."""
+        return self.settings.gives_snapshots and not self.view.store.resident
+
+    def has_session(self, region: str) -> bool:
+        """Tell whether a link from a region is open."""
+        return region in self.linked
+
+    def has_link(self, key: OriginPartition) -> bool:
+        """Tell whether a link from its origin carries a partition."""
+        return any(offer.kind is Kind.LINK for offer in self._offers.get(key, ()))
+
+    def holders(self, key: OriginPartition) -> set[str]:
+        """Return the neighbours that receive a partition of another origin, or are ahead in it."""
+        offset = self.partitions.cursors(key.origin).get(key.partition, 0)
+        offers = self._offers.get(key, ())
+        return {offer.via for offer in offers if offer.path or offer.offset > offset} - {key.origin}
+
+    def routed_through(self, kind: Kind, via: str) -> list[OriginPartition]:
+        """Return what is to be read from one source."""
+        return [k for k, r in self.routes.items() if r.chosen and r.chosen.source == (kind, via)]
+
+    def path_to(self, region: str, partition: int | None = None) -> tuple[str, ...]:
+        """Return the hops to a region: the way its log comes, else the directory's shortest."""
+        for key, advertised in self.advertised.items():
+            if key.origin == region and partition in (None, key.partition) and advertised.path:
+                return advertised.path[-2::-1]
+        return self.directory.paths_from(self.region, self.peers.left).get(region, ())
+
+    def distant_regions(self) -> list[str]:
+        """Return the regions that are reached only through a trusted neighbour at present."""
+        present = (name for name, standing in self.standings.items() if standing in PRESENT)
+        paths = (self.path_to(name) for name in present if not self.has_session(name))
+        return [hops[-1] for hops in paths if len(hops) > 1 and self.trusts(hops[0])]
+
+    def evicted(self) -> list[str]:
+        """Return the regions that we, or all of their neighbours, have evicted."""
+        return [name for name, standing in self.standings.items() if standing is Standing.EVICTED]
+
+    def residencies(self) -> dict[str, Residency | None]:
+        """Return all other regions, each with its rules if it has announced them."""
+        entries = self.directory.entries
+        return {
+            name: entries[name].residency if name in entries else None for name in self.standings
+        }
+
+    def relays(self) -> dict[str, str]:
+        """Return which neighbour forwards the log of which origin."""
+        paths = ((key.origin, advertised.path) for key, advertised in self.advertised.items())
+        return {origin: path[-2] for origin, path in paths if path and path[-2] != origin}
+
+    def _own_entry(self) -> RegionEntry:
+        peers, rules = self.peers, self.agreed_rules
+        if rules is None:
+            rules = self.directory.entries.get(self.region, RegionEntry()).merge_rules
+        return RegionEntry.model_validate(
+            {
+                "neighbours": sorted(peers.linked),
+                "left": sorted(peers.left & peers.members),
+                "evicted": sorted(peers.left - peers.members),
+                "is_replicated": self.settings.is_replicated,
+                "clear_text": sorted(self.settings.residency.clear_text),
+                "merge_rules": rules,
+                **self.settings.residency.to_json(),
+            }
+        )
+
+    def _on_directory(self) -> None:
+        self._update_standings()  # at once: no read may claim a bound that omits a new origin
+        self.wake()
+
+    def _gather_offers(self) -> None:
+        self._offers, self._live = {}, set()
+        offsets: dict[str, dict[int, int]] = {}
+        for upstream in self.upstreams:
+            for key, offer in upstream.offers():
+                if key.origin not in offsets and len(offsets) < REGIONS_MAX:
+                    offsets[key.origin] = self.partitions.cursors(key.origin)
+                offset = offsets.get(key.origin, {}).get(key.partition)
+                if offset is not None and key.origin != self.region:
+                    self._offers.setdefault(key, []).append(offer)
+                    if offer.path or offer.offset > offset:
+                        self._live.add(key.origin)
+        if len(self._seen) < REGIONS_MAX:
+            self._seen |= self._live
+
+    def _update_standings(self) -> None:
+        evidence = Evidence(self._live, self._seen, self.legacy)
+        current = standings(self.region, self.peers, self.directory, evidence)
+        if current != self.standings:
+            self.standings.clear()
+            self.standings.update(current)
+        active = {name for name, standing in current.items() if standing is Standing.ACTIVE}
+        left = {name for name, standing in current.items() if standing is Standing.LEFT}
+        self.view.set_regions(active, left)
+        entries = self.directory.entries.values()
+        resident = {key_space for entry in entries for key_space in entry.key_spaces}
+        resident.update(self.settings.residency.clear_text, *(e.clear_text for e in entries))
+        self.view.store.set_resident(frozenset({*resident, *self.settings.residency.key_spaces}))
+
+    def _update_routes(self, now_s: float) -> None:
+        previous, self.routes, self.advertised = self.routes, {}, {}
+        peers, excluded = self.peers.linked, self.peers.left
+        trusted = set(filter(self.trusts, self.linked))
+        for origin in [origin for origin in self.standings if origin not in excluded]:
+            for partition, offset in self.partitions.cursors(origin).items():
+                key = OriginPartition(origin, partition)
+                route = self.routes[key] = previous.get(key) or Route(offset, now_s)
+                offers = [
+                    o for o in self._offers.get(key, ()) if o.via == origin or o.via in trusted
+                ]
+                before = route.chosen and route.chosen.source
+                route.update(offset, offers, now_s, is_peer=origin in peers)
+                if route.chosen and route.chosen.source != before and route.chosen.via != origin:
+                    log.info("gossip.route", **key._asdict(), via=route.chosen.via)
+                path = route.path(origin, now_s)
+                log_id = self.partitions.get(partition).log_id(origin)
+                self.advertised[key] = Advertisement(path and (*path, self.region), log_id)

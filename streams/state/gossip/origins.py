@@ -1,0 +1,63 @@
+"""Whose changes staleness bounds and tombstones wait for. Pure."""
+
+import enum
+from collections.abc import Set as AbstractSet
+from typing import Final, NamedTuple
+
+from streams.federation.peers import Peers
+from streams.state.gossip.directory import Directory
+
+
+class Standing(enum.StrEnum):
+    """What we expect of another region."""
+
+    ACTIVE = "active"  # bounded reads and tombstones wait for its changes
+    NOT_REPLICATED = "not_replicated"  # it is there, but keeps its state to itself
+    LEFT = "left"  # it may come back: only tombstones wait
+    EVICTED = "evicted"  # nothing waits
+
+
+PRESENT: Final = (Standing.ACTIVE, Standing.NOT_REPLICATED)
+
+
+class Evidence(NamedTuple):
+    """What sessions show. It outweighs the directory.
+
+    Attributes:
+        live: Origins that a neighbour receives now, or has more of than we do.
+        seen: Origins that were live at some time since this node started.
+        legacy: Peers on a release without the directory; an entry of theirs is out of date.
+    """
+
+    live: AbstractSet[str] = frozenset()
+    seen: AbstractSet[str] = frozenset()
+    legacy: AbstractSet[str] = frozenset()
+
+
+def standings(
+    region: str, peers: Peers, directory: Directory, evidence: Evidence
+) -> dict[str, Standing]:
+    """Return the standing of every other region that is known.
+
+    Our own `leave` and `evict` always hold. Otherwise a region counts as long as configured links
+    lead to it, up or down, so it is enough that its neighbours evict it.
+    """
+    entries = directory.entries
+    connected = directory.paths_from(region, peers.left).keys() | peers.linked.keys()
+    left = {name for entry in entries.values() for name in entry.left}
+    evicted = {name for entry in entries.values() for name in entry.evicted}
+    present = connected | evidence.live
+    if connected - (entries.keys() - evidence.legacy):  # some region's links are unknown
+        present |= evidence.seen - left - evicted
+
+    def standing(name: str) -> Standing:
+        if name in peers.left:
+            return Standing(peers.known[name].state)
+        if name not in present:
+            return Standing.EVICTED if name in evicted - left else Standing.LEFT
+        if name in entries and not entries[name].is_replicated and name not in evidence.legacy:
+            return Standing.NOT_REPLICATED
+        return Standing.ACTIVE
+
+    known = present | entries.keys() | peers.known.keys()
+    return {name: standing(name) for name in sorted(known - {region})}

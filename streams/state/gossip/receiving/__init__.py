@@ -1,0 +1,1 @@
+"""Receives other regions' records and appends them to `dwcp.replica.state`."""

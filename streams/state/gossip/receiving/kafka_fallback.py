@@ -1,0 +1,160 @@
+"""Reads a peer's state topic from its own Kafka, for partitions that no link carries.
+
+It goes on from the same offsets as the link. Each partition is read on its own, so trouble with
+one leaves the others running.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterator
+from typing import Final
+
+import structlog
+
+from connectors.errors import LogDivergedError
+from connectors.log import Log, RecordRange
+from connectors.regions import check_owner, region_of
+from schemas.errors import DwcpError
+from streams import topics
+from streams.links.status import FallbackStatus
+from streams.state.gossip.directory_store import read_published
+from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.forks import SharedRecords
+from streams.state.gossip.receiving.relay import append_shielded
+from streams.state.gossip.routes import Kind, Offer, OriginPartition
+from streams.state.records.conversion import without_originals
+
+log = structlog.get_logger(__name__)
+
+RETRY_S: Final = 5.0
+
+
+class KafkaFallback:
+    """A peer's Kafka as an `Upstream`, for partitions that have had no link for `after_s`."""
+
+    def __init__(self, exchange: Exchange, after_s: float, peer: str, log_: Log) -> None:
+        self.peer = peer
+        self.status = FallbackStatus()
+        self._after_s = after_s
+        self._exchange = exchange
+        self._partitions = exchange.partitions
+        self._log = log_
+        self._unlinked_since_s: dict[int, float] = {}
+        self._reading: set[int] = set()
+        self._errors: dict[int, str] = {}
+        self._published_end: int | None = None
+        self._refreshed = asyncio.Event()
+
+    def offers(self) -> Iterator[tuple[OriginPartition, Offer]]:
+        """See `Upstream`."""
+        for partition in self._reading:
+            offer = Offer(Kind.KAFKA, self.peer, path=(self.peer,))
+            yield OriginPartition(self.peer, partition), offer
+
+    def follow_routes(self) -> None:
+        """See `Upstream`."""
+        self._refreshed.set()
+
+    async def run(self) -> None:
+        """Read each partition whose link has been away for long enough; until cancelled."""
+        readers: dict[int, asyncio.Task[None]] = {}
+        self._exchange.upstreams.append(self)
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                while await self._refreshed.wait():
+                    self._refreshed.clear()
+                    due = self._due_partitions()
+                    for partition in readers.keys() - due:
+                        readers.pop(partition).cancel()
+                    for partition in due - readers.keys():
+                        readers[partition] = tasks.create_task(self._keep_reading(partition))
+        finally:
+            self._exchange.upstreams.remove(self)
+
+    def _due_partitions(self) -> set[int]:
+        now_s, exchange = time.monotonic(), self._exchange
+        self._unlinked_since_s = {
+            partition: self._unlinked_since_s.get(partition, now_s)
+            for partition in self._partitions.active
+            if self.peer in exchange.peers.linked
+            and not exchange.has_link(OriginPartition(self.peer, partition))
+        }
+        return {
+            p for p, since_s in self._unlinked_since_s.items() if now_s - since_s >= self._after_s
+        }
+
+    async def _keep_reading(self, partition: int) -> None:
+        try:
+            while True:
+                try:
+                    await self._read(partition)
+                except DwcpError as error:
+                    log.warning("fallback.failed", peer=self.peer, error=str(error))
+                    self._note(partition, error=str(error))
+                    if isinstance(error, LogDivergedError):  # a retry would not notice it again
+                        await asyncio.Event().wait()
+                else:
+                    self._note(partition)
+                await asyncio.sleep(RETRY_S)
+        finally:
+            self._note(partition)
+
+    async def _read(self, partition: int) -> None:
+        """Copy a partition for as long as its region allows it."""
+        check_owner(self.peer, await region_of(self._log))
+        if not await self._is_replicated():
+            return
+        ids = await self._log.topic_ids([topics.STATE])
+        await self._exchange.note_origin(self.peer, ids[topics.STATE])
+        offset = self._partitions.cursors(self.peer).get(partition)
+        if offset is None:
+            return
+        shared = SharedRecords(self._log, self.peer, self._exchange.region)
+        if last := self._partitions.get(partition).last_records.get(self.peer):
+            shared.last[partition] = last
+        await shared.check(partition)
+        await self._log.read(topics.STATE, partition, offset, offset)  # fails if it has expired
+        log.warning("fallback.began", peer=self.peer, partition=partition)
+        self._note(partition, is_reading=True)
+        async with contextlib.aclosing(self._log.tail(topics.STATE, {partition: offset})) as tail:
+            try:
+                async for ranges in tail:
+                    if not await self._is_replicated():
+                        return
+                    await shared.follow(ranges)
+                    await self._append(ranges)
+            except LogDivergedError:
+                await shared.check(partition)  # its error names the remedy
+                raise
+
+    async def _is_replicated(self) -> bool:
+        """Look at the peer's switch and rules. After a fetch, they are as new as its records."""
+        end = (await self._log.end_offsets(topics.REGION))[0]
+        if end != self._published_end:
+            if update := await read_published(self.peer, self._log):
+                self._exchange.hear_entry(self.peer, update)
+                await self._exchange.store.save()
+            self._published_end = end
+        entry = self._exchange.directory.entries.get(self.peer)
+        return entry is None or entry.is_replicated
+
+    async def _append(self, ranges: list[RecordRange]) -> None:
+        region = self._exchange.region
+        for part in self._exchange.policy(self.peer, region).residency.withhold(ranges, region)[0]:
+            # A link leaves out what is larger, too: the origin writes it to its dead letters.
+            records = [r for r in part.records if r.size_bytes <= topics.SHIPPED_BYTES_MAX]
+            shipped = without_originals(part._replace(records=records))
+            count = await append_shielded(self._partitions, self.peer, shipped)
+            self.status.records += count
+
+    def _note(self, partition: int, *, is_reading: bool = False, error: str = "") -> None:
+        self._reading.discard(partition)
+        self._errors.pop(partition, None)
+        if is_reading:
+            self._reading.add(partition)
+        if error:
+            self._errors[partition] = error
+        self.status.state = "copying" if self._reading else "failed" if self._errors else "ready"
+        self.status.error = "; ".join(sorted(set(self._errors.values())))
+        self._exchange.wake()

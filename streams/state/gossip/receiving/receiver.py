@@ -1,0 +1,130 @@
+"""The channel that appends the state changes of one session to our replica topic."""
+
+import asyncio
+from collections.abc import Awaitable, Mapping
+
+from schemas.registry import Record
+from streams.links.channel import Channel, InboundPort
+from streams.state.crdt.store import Digest
+from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.forks import ForkCheck
+from streams.state.gossip.receiving.relay import RelayTarget
+from streams.state.gossip.receiving.replica_writer import ReplicaWriter
+from streams.state.gossip.receiving.subscriber import Subscriber
+from streams.state.gossip.routes import Kind
+from streams.state.gossip.tunnels import TunnelTable
+from streams.state.repair.transfer import StateTaker
+from transport.frame import FrameType
+from transport.messages import LAST_RECORDS, RULES_SWITCH
+from transport.session.control import BUCKET_FLOW, STATE_FLOW
+from transport.session.events import Event, HeartbeatReceived
+
+
+class StateReceiver(Channel):
+    """Receives state from one node of a peer."""
+
+    frames = (FrameType.GOSSIP, FrameType.RELAY)
+    flows = (STATE_FLOW, BUCKET_FLOW)
+
+    def __init__(self, exchange: Exchange, port: InboundPort) -> None:
+        self._exchange = exchange
+        self._port = port
+        self._is_open = False
+        self._subscriber = Subscriber(exchange, port)
+        self._forks = ForkCheck(exchange, exchange.log, port)
+        self._tunnels = TunnelTable(port)
+        self._writer = ReplicaWriter(port.session, exchange.partitions, port.flush)
+        self._writer.on_range = self._subscriber.on_range
+        self._writer.on_rewound = self._subscriber.on_rewound
+        self._taker = StateTaker(exchange.transfers, self._ask_bucket)
+        self._taker.peer = port.peer
+        self._relay = RelayTarget(exchange.partitions, self._subscriber, port)
+
+    async def admit(self, log_id: str) -> None:
+        """Refuse a peer whose log is not the one that our offsets refer to."""
+        await self._exchange.note_origin(self._port.peer, log_id)
+
+    async def open(self) -> Mapping[int, int]:
+        """Return the offsets from which we want the peer's log."""
+        port = self._port
+        self._is_open = True
+        self._exchange.linked.append(port.peer)
+        self._exchange.upstreams.append(self._subscriber)
+        if self._subscriber.kind is Kind.POLLED:
+            self._exchange.legacy.add(port.peer)
+        else:
+            self._exchange.legacy.discard(port.peer)
+            self._exchange.tunnels.tables.append(self._tunnels)
+        if port.partitions:
+            self._exchange.reads_switches[port.peer] = RULES_SWITCH in port.session.capabilities
+        self._exchange.wake()
+        offsets = self._exchange.partitions.cursors(port.peer)
+        cursors = {p: offset for p, offset in offsets.items() if p in port.partitions}
+        self._writer.status = port.status
+        self._writer.cursors = port.status.cursors = cursors
+        return cursors
+
+    async def run(self) -> None:
+        """Append until cancelled; units that have arrived by then are still appended."""
+        writing = asyncio.ensure_future(self._writer.run())
+        jobs: list[Awaitable[object]] = [self._taker.run()]
+        if LAST_RECORDS in self._port.session.capabilities:
+            self._forks.tell()
+            jobs.append(self._forks.run())
+        if self._subscriber.kind is Kind.POLLED:
+            jobs.append(self._relay.run())
+        else:
+            jobs += [self._subscriber.keep_subscribed(), self._subscriber.confirm_entries()]
+        helpers = [asyncio.ensure_future(job) for job in jobs]
+        try:
+            done, _ = await asyncio.wait((writing, *helpers), return_when=asyncio.FIRST_EXCEPTION)
+            for task in done:
+                task.result()
+        finally:
+            for helper in helpers:
+                helper.cancel()
+            self._writer.end()
+            await asyncio.shield(asyncio.gather(writing, *helpers, return_exceptions=True))
+
+    def on_unit(self, flow: int, payload: bytes) -> None:
+        """See `Channel`."""
+        if flow == STATE_FLOW:
+            self._writer.put(self._port.session.take_unit(payload))
+        else:
+            self._taker.on_unit(payload)
+
+    def on_message(self, kind: FrameType, record: Record) -> None:
+        """See `Channel`."""
+        if kind is FrameType.RELAY:
+            self._relay.on_answer(record)
+            return
+        self._forks.on_message(record)
+        self._subscriber.on_message(record)
+        for message in record["tunnels"]:
+            if tunnel := self._tunnels.on_record(message):
+                tunnel.close("only the listener opens tunnels")
+
+    def on_event(self, event: Event) -> None:
+        """See `Channel`."""
+        if isinstance(event, HeartbeatReceived) and event.digest is not None:
+            self._exchange.on_digest(self._port.peer, event.digest)
+            self._subscriber.on_digest(Digest.from_record(event.digest))
+
+    def digest(self) -> Record:
+        """See `Channel`."""
+        return self._exchange.digest()
+
+    def close(self) -> None:
+        """See `Channel`."""
+        if self._is_open:
+            self._exchange.linked.remove(self._port.peer)
+            self._exchange.upstreams.remove(self._subscriber)
+            if self._tunnels in self._exchange.tunnels.tables:
+                self._exchange.tunnels.tables.remove(self._tunnels)
+            self._exchange.wake()
+        self._tunnels.close()
+        self._taker.close()
+
+    def _ask_bucket(self, partition: int, bucket: int) -> None:
+        self._port.session.want_bucket(partition, bucket)
+        self._port.flush()

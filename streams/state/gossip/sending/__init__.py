@@ -1,0 +1,1 @@
+"""Sends our state topic to a peer, and forwards other regions' records."""

@@ -1,0 +1,118 @@
+"""Picks from our replica topic what a neighbour gets next of one origin's log. Pure."""
+
+import enum
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import NamedTuple, Self
+
+from connectors.log import LogRecord, RecordRange
+from schemas.changes import WITHHELD, is_withheld
+from schemas.errors import EventError, MissingOriginError
+from schemas.state_records import changes_of
+from streams.security.residency import Residency
+from streams.state.gossip.directory import RegionEntry
+from streams.state.records.replication import Copied, read_copied
+from streams.state.snapshots.last_records import LastRecord
+
+
+class Obstacle(enum.Enum):
+    """Why the next record cannot be forwarded; the value completes a sentence about us."""
+
+    MISSING = "does not have these records in its log"
+    FORKED = "has another history of this log"
+    WITHHELD = "may not hold some of these changes (residency.key_spaces)"
+
+
+class Policy(NamedTuple):
+    """Residency for one origin's records on one hop.
+
+    Attributes:
+        residency: Keeps back what the origin's rules, or ours, keep from the neighbour.
+        passes_withheld: What was withheld from us is also kept from the neighbour. Otherwise such
+            a record must come another way, or the neighbour would lose changes unnoticed.
+    """
+
+    residency: Residency
+    passes_withheld: bool
+
+    @classmethod
+    def of(cls, origin: RegionEntry | None, own: Residency, region: str, peer: str) -> Self:
+        """Return the policy from `region` to `peer`; `origin` is None if its rules are unknown."""
+        if origin is None:
+            return cls(own, passes_withheld=False)
+        kept = {*origin.residency.kept_from(peer), *own.kept_from(peer)}
+        passes_withheld = kept.issuperset(origin.residency.kept_from(region))
+        rules = Residency(key_spaces=dict.fromkeys(kept, ()), clear_text=origin.clear_text)
+        return cls(rules, passes_withheld)
+
+
+@dataclass(slots=True, eq=False)
+class Subscription:
+    """A neighbour's position in one partition of an origin's log.
+
+    Attributes:
+        alias: The partition number that its ranges carry on the link.
+        offset: The next offset of the origin's log that the neighbour lacks.
+        position: The next offset of our replica topic to look at.
+        obstacle: Set when it cannot go on.
+        last: The neighbour's last record, if it names one, until ours has been compared with it.
+    """
+
+    origin: str
+    partition: int
+    alias: int
+    offset: int
+    position: int = 0
+    obstacle: Obstacle | None = None
+    last: LastRecord | None = None
+    _is_forked: bool = False
+
+    @property
+    def first_needed(self) -> int:
+        """The offset of the origin's log from which copies have to be looked at."""
+        return min(self.offset, self.last.offset) if self.last else self.offset
+
+    def take(self, copies: Iterable[Copied], end: int, policy: Policy) -> RecordRange:
+        """Return what follows without a hole, of the origin's copies before our offset `end`."""
+        first, records = self.offset, []
+        for copy in copies:
+            if self.last and copy.covers_from <= self.last.offset <= copy.record.offset:
+                # After `dwcp topics accept` an offset can have two copies, and the later counts.
+                self._is_forked = LastRecord.of(copy.record) != self.last
+            if copy.record.offset < self.offset:
+                continue
+            if self._is_forked:
+                self.obstacle = Obstacle.FORKED
+            elif copy.covers_from > self.offset:
+                self.obstacle = Obstacle.MISSING
+            elif not policy.passes_withheld and _has_withheld(copy.record):
+                self.obstacle = Obstacle.WITHHELD
+            if self.obstacle is not None:
+                end = copy.position
+                break
+            records.append(copy.record)
+            self.offset, self.last = copy.record.offset + 1, None
+        self.position = max(self.position, end)
+        return RecordRange(self.alias, first, self.offset, records)
+
+
+def by_origin(records: Iterable[LogRecord]) -> dict[str, list[Copied]]:
+    """Group replica records by the region that wrote them."""
+    copies: dict[str, list[Copied]] = {}
+    for record in records:
+        try:
+            copy = read_copied(record)
+        except MissingOriginError:
+            continue  # not written by DWCP; it is in our dead letters
+        copies.setdefault(copy.origin, []).append(copy)
+    return copies
+
+
+def _has_withheld(record: LogRecord) -> bool:
+    if record.value is None or WITHHELD.encode() not in record.value:
+        return False
+    try:
+        _, changes = changes_of(record.value, "")
+    except EventError:
+        return False
+    return any(map(is_withheld, changes))

@@ -1,1 +1,0 @@
-"""The state at work: fed from topics, asked by readers."""

@@ -1,0 +1,1 @@
+"""Publishes the entities to the compacted topic `dwcp.merged`."""

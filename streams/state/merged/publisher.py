@@ -1,0 +1,428 @@
+"""Keeps one partition of `dwcp.merged` equal to the entities that this node holds.
+
+Nothing is queued. Applying only notes the ids that changed, and each round writes the entities as
+they are then. After any failure all is forgotten: the next attempt compares the topic with the
+entities, as after a takeover, and writes the difference.
+
+The topic has a transactional id of its own, so that its trouble never blocks snapshots. That id is
+taken between two writes to `dwcp.snapshots`. The first keeps a node that has lost the partition
+from fencing its successor. The second proves that every successor will fence us, not we it.
+
+A document never goes back, because only what a successor would also arrive at is written: nothing
+until all is applied that our predecessor can have seen, and no repair before it is in a snapshot.
+
+Consumers that read uncommitted have seen the records of a predecessor's aborted transaction. Those
+keys are written again, even if their committed records are right.
+
+Another producer's records show as offsets that our records and commit markers do not account for.
+All keys since the last check are then written again. A key that belongs in another partition is
+only reported: our tombstone for it would delete a live entity from consumers' tables.
+
+If Kafka loses the marker of our last transaction, we commit it, even if it was aborted: its records
+are states that we arrive at too, and their versions were reserved.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+
+from connectors.log import AtomicWriter, Log, NewRecord, PartitionOffsets, TopicSpec, record_sizes
+from connectors.records import batches_until, records_until
+from schemas.errors import DwcpError, LogError, LogUnavailableError, TopicMismatchError
+from streams.security.kafka_access import group_of
+from streams.state.merged.records import (
+    RESERVED_VERSIONS,
+    Encode,
+    TopicContents,
+    entity_id_of,
+    home_of,
+    merged_record,
+    merged_value,
+    version_of,
+)
+from streams.state.partitions.lifecycle import Phase
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.view import StateView
+from streams.state.snapshots.format import MergedNote
+from streams.topics import APPLIED, MERGED
+
+log = structlog.get_logger(__name__)
+
+CHECK_S: Final = 5.0  # between looks whether the topic is still what we wrote to
+RETRY_S: Final = (1.0, 30.0)  # after the first failure, and at most
+WAIT_S: Final = 60.0  # for records to be applied, or for a snapshot
+CLOSE_S: Final = 3_900.0  # after a delete; beyond the topic's max.compaction.lag.ms
+POLL_S: Final = 0.1
+TRANSACTION_RECORDS: Final = 2_000
+TRANSACTION_BYTES: Final = 2 << 20
+FRAMING_BYTES: Final = 128  # of a batch with one record, at most
+TRANSACTION_CPU_S: Final = 0.002  # its four requests
+BYTE_CPU_S: Final = 8e-9  # to pack, compress and send it
+PAUSE_FACTOR: Final = 8  # times the CPU that a round took
+PAUSE_MAX_S: Final = 1.0
+_REMEDY: Final = "delete the topic if nobody needs it, or turn state.merged_topic off"
+
+
+class Pace:
+    """Spaces the rounds of all of a node's partitions, so that applying keeps most of the CPU.
+
+    The busier the node, the more changes of an entity go into one record.
+    """
+
+    def __init__(self) -> None:
+        self._free_at_s = 0.0
+
+    def spend(self, cpu_s: float) -> None:
+        """Note what a transaction took."""
+        now_s = asyncio.get_running_loop().time()
+        due_s = max(self._free_at_s, now_s) + PAUSE_FACTOR * cpu_s
+        self._free_at_s = min(due_s, now_s + PAUSE_MAX_S)
+
+    async def wait(self) -> None:
+        """Return when the next round may begin."""
+        await asyncio.sleep(self._free_at_s - asyncio.get_running_loop().time())
+
+
+@dataclass(slots=True)
+class Publishing:
+    """What the publishers of a node share.
+
+    Attributes:
+        reading: Held while a partition's contents are in memory.
+        written: Records, since the start.
+    """
+
+    view: StateView
+    log: Log
+    spec: TopicSpec
+    pace: Pace
+    reading: asyncio.Semaphore
+    encode: Encode
+    written: int = 0
+
+
+class MergedPublisher:
+    """The publisher of one partition.
+
+    Attributes:
+        trouble: Why the last attempt failed, until another has caught up.
+        is_filled: The topic has been made equal to the entities, and follows them.
+        behind_since_s: Since when something is waiting to be written, by the event loop's clock.
+        left_out: Why an entity cannot be written, by id. Its last record stays.
+    """
+
+    def __init__(self, shared: Publishing, owned: OwnedPartition) -> None:
+        self.owned = owned
+        self.trouble: DwcpError | None = None
+        self.is_filled = False
+        self.behind_since_s: float | None = asyncio.get_running_loop().time()
+        self.left_out: dict[str, str] = {}
+        self._shared = shared
+        self._log = shared.log
+        self._partition = owned.number
+        self._transactional_id = f"{group_of(shared.view.region)}-merged-{owned.number}"
+        self._changed: set[str] = set()
+        self._changed_since_s = 0.0
+        self._has_changed = asyncio.Event()
+        self._version = 0  # the last one used
+        self._topic_id = ""
+        self._offsets = range(0)  # that the partition had, as far as we know
+        self._unchecked = range(0)  # since the last check, if nobody else has written
+        self._uncommitted = range(0)  # at the last check
+        self._limit_bytes = 0
+        self._last_delete: tuple[str, float] | None = None  # id and Unix time
+
+    async def run(self) -> None:
+        """Publish until cancelled, or until the partition is lost."""
+        retry_s = RETRY_S[0]
+        while self.owned.phase is Phase.ACTIVE:
+            try:
+                await self._attempt()
+            except DwcpError as error:
+                if str(error) != str(self.trouble):
+                    log.warning("merged.failed", partition=self._partition, error=str(error))
+                retry_s = RETRY_S[0] if self.is_filled else min(2 * retry_s, RETRY_S[1])
+                self.trouble, self.is_filled = error, False
+                if self.behind_since_s is None:
+                    self.behind_since_s = asyncio.get_running_loop().time()
+            await asyncio.sleep(retry_s)
+
+    async def _attempt(self) -> None:
+        await create_topic(self._log, self._shared.spec)
+        self._topic_id = (await self._log.topic_ids([MERGED]))[MERGED]
+        if self._topic_id != self._note.topic_id:
+            await self._check_not_foreign()
+        await self.owned.note_merged(self._note)
+        writer = await self._log.open_writer(self._transactional_id)
+        try:
+            self._limit_bytes = await writer.check_partition(MERGED, self._partition)
+            await self._catch_up()
+            with self._following():
+                async with self._shared.reading:
+                    await self._compare()
+                await self._write_round(writer)
+                if self._note.aborted_from is not None:
+                    await self.owned.note_merged(self._note._replace(aborted_from=None))
+                self.trouble, self.is_filled = None, True
+                await self._follow(writer)
+        finally:
+            await writer.close()
+
+    @property
+    def _note(self) -> MergedNote:
+        return self.owned.merged_note
+
+    async def _check_not_foreign(self) -> None:
+        """Look at the first record of every partition: ours may be empty in a stranger's topic."""
+        starts, ends = await self._log.start_offsets(MERGED), await self._log.end_offsets(MERGED)
+        for partition, start in starts.items():
+            async with contextlib.aclosing(
+                records_until(self._log, MERGED, {partition: start}, ends)
+            ) as records:
+                first = await anext(records, None)
+            if first is not None and version_of(first[1].headers) is None:
+                raise _foreign(partition)
+
+    async def _catch_up(self) -> None:
+        """Wait until all is applied that the logs hold now."""
+        positions = self.owned.positions
+        for topic in APPLIED:
+            ends = await self._log.end_offsets(topic, [self._partition])
+            wanted = positions[topic]  # not the end: markers of transactions are never applied
+            async for _, record in records_until(self._log, topic, {self._partition: wanted}, ends):
+                wanted = record.offset + 1
+            for _ in range(round(WAIT_S / POLL_S)):
+                if positions[topic] >= wanted:
+                    break
+                await asyncio.sleep(POLL_S)
+            else:
+                raise LogUnavailableError(f"{topic}/{self._partition} is not applied to its end")
+
+    @contextlib.contextmanager
+    def _following(self) -> Iterator[None]:
+        listeners = self.owned.state.listeners
+        listeners.append(self._on_changed)
+        try:
+            yield
+        finally:
+            listeners.remove(self._on_changed)
+            self._changed.clear()
+            self.left_out.clear()
+
+    def _on_changed(self, entity_id: str) -> None:
+        if not self._changed:
+            self._changed_since_s = asyncio.get_running_loop().time()
+            if self.behind_since_s is None:
+                self.behind_since_s = self._changed_since_s
+            self._has_changed.set()
+        self._changed.add(entity_id)
+
+    async def _compare(self) -> None:
+        """Reserve versions, and note as changed whatever the topic has wrong."""
+        contents, note = await self._read(), self._note
+        self._last_delete = contents.last_delete
+        is_known = note.topic_id == self._topic_id
+        if contents.has_foreign_records and not is_known:
+            raise _foreign(self._partition)
+        aborted_from = contents.next_offset
+        if is_known and note.aborted_from is not None:
+            aborted_from = max(self._offsets.start, min(aborted_from, note.aborted_from))
+        keys = await self._log.written_keys(
+            MERGED, self._partition, aborted_from, self._offsets.stop
+        )
+        self._version = max(note.reserved, contents.highest_version, time.time_ns() // 1_000)
+        reserved = self._version + RESERVED_VERSIONS
+        await self.owned.note_merged(
+            MergedNote(reserved, self._topic_id, aborted_from if keys else None)
+        )
+        for key in keys:
+            self._on_changed(entity_id_of(key))
+        merges, encode = self._shared.view.merges, self._shared.encode
+        for number, entity in enumerate([*self.owned.state.entities.values()], start=1):
+            if not contents.take_if_current(entity, merges, encode):
+                self._on_changed(entity.entity_id)
+            if number % TRANSACTION_RECORDS == 0:
+                await asyncio.sleep(0)
+        for entity_id in contents.entities:  # deleted, and forgotten since
+            self._on_changed(entity_id)
+
+    async def _read(self) -> TopicContents:
+        start, stable, end, _ = await self._bounds()
+        if stable < end:
+            await self._restore_commit(end)  # the next attempt finds its marker
+            raise LogUnavailableError(
+                f"{MERGED}/{self._partition} has an open transaction at offset {stable}"
+            )
+        self._offsets, contents = range(start, end), TopicContents(start, self.owned.state.entities)
+        self._unchecked = range(end, end)
+        at, ends = {self._partition: start}, {self._partition: end}
+        async for _, records in batches_until(self._log, MERGED, at, ends):
+            for record in records:
+                contents.add(record)
+        return contents
+
+    async def _restore_commit(self, end: int) -> None:
+        if await self._log.restore_commit((MERGED, self._partition), end, self._transactional_id):
+            log.warning("merged.commit_restored", partition=self._partition, offset=end)
+
+    async def _bounds(self) -> PartitionOffsets:
+        tp = (MERGED, self._partition)
+        bounds = (await self._log.partition_offsets([tp]))[tp]
+        if isinstance(bounds, LogError):
+            raise bounds
+        return bounds
+
+    async def _follow(self, writer: AtomicWriter) -> None:
+        loop = asyncio.get_running_loop()
+        check_at_s = loop.time() + CHECK_S
+        while self.owned.phase is Phase.ACTIVE:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(check_at_s):
+                    await self._has_changed.wait()
+            await self._shared.pace.wait()
+            await self._write_round(writer)
+            if loop.time() >= check_at_s:
+                await self._check_topic(writer)
+                await self._close_segment(writer)
+                check_at_s = loop.time() + CHECK_S
+
+    async def _close_segment(self, writer: AtomicWriter) -> None:
+        """Write the last deleted entity once more, or an idle partition keeps its documents.
+
+        Kafka compacts only closed segments, and closes one only when a record arrives.
+        """
+        now_s = time.time_ns() / 1e9
+        if self._changed or not self._last_delete or now_s < self._last_delete[1] + CLOSE_S:
+            return
+        (entity_id, _), self._last_delete = self._last_delete, None
+        entity = self.owned.state.entities.get(entity_id)
+        is_repeat = entity is None or not entity.is_visible
+        self._on_changed(entity_id)
+        await self._write_round(writer)
+        if is_repeat:
+            self._last_delete = None
+
+    async def _check_topic(self, writer: AtomicWriter) -> None:
+        """Notice what an idle writer would not: losses, foreign records, a raised size limit."""
+        if (await self._log.topic_ids([MERGED]))[MERGED] != self._topic_id:
+            raise LogUnavailableError(f"{MERGED} was recreated, and is filled again")
+        start, stable, end, _ = await self._bounds()
+        if start > self._offsets.start or end < self._offsets.stop:
+            raise LogUnavailableError(
+                f"{MERGED}/{self._partition} has lost records, and is filled again"
+            )
+        uncommitted_before, self._uncommitted = self._uncommitted, range(stable, end)
+        if stable < end and self._uncommitted == uncommitted_before:
+            await self._restore_commit(end)
+        if end > self._unchecked.stop:
+            await self._supersede(range(self._unchecked.start, end))
+        elif stable == end == self._unchecked.stop:  # a pending marker could hide a record
+            self._unchecked = range(end, end)
+        if self.left_out:
+            before = self._limit_bytes
+            self._limit_bytes = await writer.check_partition(MERGED, self._partition, before + 1)
+            for entity_id in self.left_out if self._limit_bytes > before else ():
+                self._on_changed(entity_id)
+
+    async def _supersede(self, offsets: range) -> None:
+        """Note all keys at these offsets as changed, also those of aborted records."""
+        log.warning("merged.foreign_records", partition=self._partition, after=offsets.start)
+        keys = await self._log.written_keys(MERGED, self._partition, offsets.start, offsets.stop)
+        self._unchecked = range(offsets.stop, offsets.stop)
+        for key in keys:
+            self._on_changed(entity_id_of(key))
+
+    async def _write_round(self, writer: AtomicWriter) -> None:
+        """Write all that has changed so far."""
+        entity_ids, self._changed = [*self._changed], set()
+        self._has_changed.clear()
+        while entity_ids:
+            if self._version + TRANSACTION_RECORDS > self._note.reserved:
+                reserved = self._version + RESERVED_VERSIONS
+                await self.owned.note_merged(self._note._replace(reserved=reserved))
+            await self._save_repairs()
+            began_s = time.thread_time()
+            records = self._next_records(entity_ids)
+            sending_s = TRANSACTION_CPU_S + BYTE_CPU_S * sum(record_sizes(records))
+            self._shared.pace.spend(time.thread_time() - began_s + sending_s)
+            if not records:
+                await asyncio.sleep(0)
+                continue
+            offsets = await writer.append(MERGED, self._partition, records, topic_id=self._topic_id)
+            self._offsets = range(self._offsets.start, offsets[-1] + 1)
+            taken = len(records) + 1  # with the commit marker
+            self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
+            self._shared.written += len(records)
+        self.behind_since_s = self._changed_since_s if self._changed else None
+
+    async def _save_repairs(self) -> None:
+        """Return at a moment when no replay could bring back less than the entities hold."""
+        deadline_s = asyncio.get_running_loop().time() + WAIT_S
+        while self.owned.has_unsaved_merges:
+            is_late = asyncio.get_running_loop().time() > deadline_s
+            if is_late or self.owned.phase is not Phase.ACTIVE:
+                raise LogUnavailableError("state that came from a peer is in no snapshot yet")
+            await asyncio.sleep(POLL_S)  # repairs come in series
+            await self.owned.snapshot()
+
+    def _next_records(self, entity_ids: list[str]) -> list[NewRecord]:
+        """Take the entities of one transaction from the list, and return their records."""
+        entities, merges = self.owned.state.entities, self._shared.view.merges
+        records: list[NewRecord] = []
+        size_bytes, last_version = 0, self._version + TRANSACTION_RECORDS
+        while entity_ids and self._version < last_version and size_bytes < TRANSACTION_BYTES:
+            entity_id, value = entity_ids.pop(), None
+            self._version += 1
+            entity = entities.get(entity_id)
+            if entity is not None and entity.is_visible:
+                try:
+                    value = merged_value(entity, self._version, merges, self._shared.encode)
+                except (TypeError, ValueError, RecursionError) as error:
+                    self.left_out[entity_id] = f"is no JSON ({error}): correct state.merges"
+                    continue
+            elif entity is None and (why := self._misplaced(entity_id)):
+                self.left_out[entity_id] = why
+                continue
+            else:
+                self._last_delete = entity_id, time.time_ns() / 1e9
+            record = merged_record(entity_id, value, self._version)
+            record_bytes = record.size_bytes + FRAMING_BYTES
+            size_bytes += record_bytes
+            if record_bytes > self._limit_bytes:
+                self.left_out[entity_id] = (
+                    f"has {record_bytes:,} bytes: split it, or raise max.message.bytes of "
+                    f"{MERGED} ({self._limit_bytes:,})"
+                )
+            else:
+                self.left_out.pop(entity_id, None)
+                records.append(record)
+        return records
+
+    def _misplaced(self, entity_id: str) -> str:
+        home = home_of(entity_id, self._shared.spec.partition_count)
+        if home in (None, self._partition):
+            return ""
+        return (
+            f"belongs in partition {home}, but another producer wrote it here: delete {MERGED}, "
+            "which is then filled again"
+        )
+
+
+async def create_topic(log_: Log, spec: TopicSpec) -> list[str]:
+    """As `Log.create_topics`, whose remedy for a wrong partition count would harm state."""
+    for topic in await log_.describe_topics([spec.name]):
+        if topic.partition_count != spec.partition_count:
+            raise TopicMismatchError(
+                f"{spec.name} has {topic.partition_count} partitions and needs "
+                f"{spec.partition_count}: {_REMEDY}"
+            )
+    return await log_.create_topics([spec])
+
+
+def _foreign(partition: int) -> TopicMismatchError:
+    return TopicMismatchError(f"{MERGED}/{partition} has records of another application: {_REMEDY}")

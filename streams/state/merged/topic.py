@@ -1,0 +1,128 @@
+"""A node's part in `dwcp.merged`: a publisher for each partition that it holds, and its status."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+import structlog
+
+from connectors.log import TopicSpec
+from schemas.errors import DwcpError
+from streams.ownership.assignment import MERGED_TOPIC, Assignment
+from streams.state.merged.publisher import MergedPublisher, Pace, Publishing, create_topic
+from streams.state.merged.records import Encode, encode_value
+from streams.state.partitions.manager import PartitionManager
+from streams.topics import MERGED
+
+log = structlog.get_logger(__name__)
+
+BEHIND_S: Final = 30.0  # from then on, a delay is trouble
+READS_MAX: Final = 2  # partitions that are compared with the topic at once
+
+
+class MergedTopic:
+    """Publishes a node's announced partitions, while all nodes of the region have it on."""
+
+    def __init__(
+        self,
+        manager: PartitionManager,
+        fail: Callable[[BaseException], None],
+        encode: Encode = encode_value,
+    ) -> None:
+        self._manager = manager
+        self._log = manager.context.log
+        self._encode = encode
+        self._fail = fail
+        self._shared: Publishing | None = None
+        self._is_agreed = False
+        self._running: dict[int, tuple[MergedPublisher, asyncio.Task[None]]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()  # also those that are ending
+
+    async def start(self, spec: TopicSpec) -> None:
+        """Turn it on, and create the topic before a consumer's broker does, with its defaults."""
+        reading = asyncio.Semaphore(READS_MAX)
+        self._shared = Publishing(
+            self._manager.view, self._log, spec, Pace(), reading, self._encode
+        )
+        try:
+            for warning in await create_topic(self._log, spec):
+                log.warning("topic.weaker", text=warning)
+        except DwcpError as error:  # the publishers try again, and report it
+            log.warning("merged.failed", error=str(error))
+        self.follow_partitions()
+
+    def assign(self, assignment: Assignment) -> None:
+        """Learn whether all nodes of the region have it on."""
+        self._is_agreed = MERGED_TOPIC in assignment.capabilities
+        self.follow_partitions()
+
+    async def close(self) -> None:
+        """Stop all publishers; the next owners write what is missing."""
+        self._is_agreed = False
+        self.follow_partitions()
+        self._shared = None
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def to_json(self) -> dict[str, Any] | None:
+        """Return the status of this node's partitions; None if the topic is off."""
+        if self._shared is None:
+            return None
+        publishers = {p: publisher for p, (publisher, _) in sorted(self._running.items())}
+        now_s = asyncio.get_running_loop().time()
+        behind_s = {
+            p: now_s - publisher.behind_since_s
+            for p, publisher in publishers.items()
+            if publisher.behind_since_s is not None
+        }
+        troubles = [
+            f"{MERGED}/{p} {trouble}"
+            for p, publisher in publishers.items()
+            if (trouble := _trouble(publisher, behind_s.get(p, 0.0)))
+        ]
+        if self._manager.announced and not self._is_agreed:
+            troubles.append(
+                f"{MERGED} is not written until every node of the region is upgraded and has "
+                "state.merged_topic on"
+            )
+        filled = [p for p, publisher in publishers.items() if publisher.is_filled]
+        return {
+            "publishing": filled,
+            "waiting": sorted(self._manager.announced.difference(filled)),
+            "behind_s": round(max(behind_s.values(), default=0.0), 3),
+            "left_out": sum(len(publisher.left_out) for publisher in publishers.values()),
+            "written": self._shared.written,
+            "troubles": troubles,
+        }
+
+    def follow_partitions(self) -> None:
+        """Start and stop publishers, after the announced partitions have changed."""
+        if self._shared is None:
+            return
+        announced = self._manager.announced if self._is_agreed else ()
+        wanted = {p: owned for p, owned in self._manager.active.items() if p in announced}
+        for partition, (publisher, task) in [*self._running.items()]:
+            if wanted.get(partition) is not publisher.owned:
+                task.cancel()
+                del self._running[partition]
+        for partition, owned in wanted.items():
+            if partition not in self._running:
+                publisher = MergedPublisher(self._shared, owned)
+                task = asyncio.ensure_future(publisher.run())
+                task.add_done_callback(self._on_ended)
+                self._tasks.add(task)
+                self._running[partition] = (publisher, task)
+
+    def _on_ended(self, task: "asyncio.Task[None]") -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._fail(error)  # a bug of ours: the topic would go stale, and nobody know
+
+
+def _trouble(publisher: MergedPublisher, behind_s: float) -> str:
+    if publisher.trouble is not None:
+        return f"is not written: {publisher.trouble}"
+    for entity_id, why in publisher.left_out.items():
+        return f"is outdated (entities: {len(publisher.left_out):,}): {entity_id!r} {why}"
+    if behind_s > BEHIND_S:
+        return f"is {behind_s:.0f} s behind" if publisher.is_filled else "is being filled"
+    return ""

@@ -1,0 +1,1 @@
+"""Assigns, recovers and revokes a node's partitions, and applies their records."""

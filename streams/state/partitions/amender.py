@@ -1,0 +1,250 @@
+"""Appends a partition's amendments to our log, exactly once.
+
+A review depends on what the region had merged at that moment, so it must not be repeated. Each
+transaction therefore also stores up to which offset the log has been reviewed, after the dead
+letters of the refused changes are durable. A new owner reviews only what follows that offset.
+"""
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Final
+
+from connectors.log import LogRecord, NewRecord
+from connectors.records import records_until
+from schemas.amendments import SWITCH
+from schemas.errors import (
+    ConflictError,
+    DwcpError,
+    LogError,
+    LogUnavailableError,
+    RecordTooLargeError,
+)
+from schemas.registry import encode_event, event_header
+from streams.state.crdt.outcomes import Outcome, Position, as_batch
+from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.records.conversion import original_offset
+from streams.state.records.dead_letters import Place
+from streams.state.rules.amending import Amending, Amendment, Refusal
+from streams.state.rules.steps import Draft
+from streams.state.snapshots.format import ReviewNote
+from streams.state.snapshots.store import SnapshotStore
+from streams.topics import REPLICA, STATE
+
+UNWRITTEN_BYTES_MAX: Final = 1 << 20  # then applying waits for the transaction
+REFUSALS_KEPT: Final = 10_000  # for the HTTP requests that wait for their changes
+OPEN_TRANSACTION_S: Final = 5.0  # that a recovery waits before it is tried again
+_POLL_S: Final = 0.1
+
+
+class Amender:
+    """Reviews the records of our log under merge rules 2, and writes what that yields.
+
+    Attributes:
+        written_end: The offset after the last record that this owner has appended to our log.
+    """
+
+    def __init__(
+        self,
+        context: PartitionContext,
+        state: PartitionState,
+        lifecycle: Lifecycle,
+        snapshots: SnapshotStore,
+    ) -> None:
+        self._region = context.view.region
+        self.amending = Amending(self._region, state, context.encryption)
+        self._context = context
+        self._state = state
+        self._lifecycle = lifecycle
+        self._snapshots = snapshots
+        self._positions: Mapping[str, int] = {}
+        self._reviewed_end = 0  # by earlier owners
+        self.written_end = -1
+        self._has_news = False  # for the note
+        self._is_switching = False
+        self._letters: list[tuple[LogRecord, Refusal]] = []
+        self._refusals: OrderedDict[tuple[int, int], ConflictError] = OrderedDict()
+        self._lock = asyncio.Lock()
+        self._writes: set[asyncio.Task[None]] = set()
+        self._failure: DwcpError | None = None
+
+    @property
+    def is_on(self) -> bool:
+        """Whether our log has switched to merge rules 2."""
+        return self._region in self._state.switches
+
+    async def load(self, positions: Mapping[str, int], end: int) -> None:
+        """Find out what earlier owners have reviewed of a log that ends at `end`.
+
+        Raises:
+            LogError: Kafka failed, or a user's open transaction may hide amendments.
+        """
+        self._positions = positions
+        note = self._snapshots.review_note
+        # Without a note there was no switch, or the snapshots are lost and nobody can tell.
+        self._reviewed_end = end if note is None else note.reviewed_end
+        if note is None or not note.has_unapplied:
+            return
+        partition = self._state.partition
+        start = {partition: max(note.reviewed_end, positions[STATE])}
+        ends = {partition: await self._decided_end()}
+        async for _, record in records_until(self._context.log, STATE, start, ends):
+            if (record.value or b"").startswith(event_header("Amendment")):
+                self.amending.expect_stored(record.value or b"", record.offset)
+
+    def apply(self, record: LogRecord, position: Position) -> Outcome:
+        """Apply a record of our log, and review it unless an earlier owner has."""
+        if not self.is_on and self._lifecycle.phase is Phase.ACTIVE:
+            return self._state.apply(record.value, position, self._context.surprises)
+        if not self.is_on or record.offset < self._reviewed_end:
+            return self._state.apply(record.value, position)
+        is_converted = bool(record.headers) and original_offset(record) is not None
+        self.amending.converted_ms = record.record_time_ms if is_converted else None
+        outcome = self._state.apply(record.value, position, self.amending)
+        self._has_news |= bool(outcome.stamps)
+        for refusal in self.amending.take_refusals():
+            self._letters.append((record, refusal))
+            self._refusals[refusal.version[2:]] = refusal.error
+            if len(self._refusals) > REFUSALS_KEPT:
+                self._refusals.popitem(last=False)
+        return outcome
+
+    def note_merged(self) -> None:
+        """Note that another region's changes were applied, which later reviews must see."""
+        self._has_news |= self.is_on
+
+    def ends_with_marker(self, position: int, end: int) -> bool:
+        """Tell whether only the marker of our last transaction stands between two offsets."""
+        return (position, end) == (self.written_end, self.written_end + 1)
+
+    def refusal(self, offset: int, change_index: int) -> ConflictError | None:
+        """Return why a change that was applied lately has been refused, if it has."""
+        return self._refusals.get((offset, change_index))
+
+    async def write_soon(self) -> None:
+        """Start a transaction if something is to be written; wait only if that is much."""
+        unwritten_bytes = self.amending.unwritten_bytes
+        unwritten_bytes += sum(record.size_bytes for record, _ in self._letters)
+        if unwritten_bytes > UNWRITTEN_BYTES_MAX:
+            await self.flush()
+        elif unwritten_bytes:
+            self.start_write()
+
+    def start_write(self) -> None:
+        """Start a transaction, unless one is waiting behind the one that is under way."""
+        if self.is_on and len(self._writes) <= 1 and self._lifecycle.phase is Phase.ACTIVE:
+            self._start()
+
+    async def switch(self) -> None:
+        """Append the switch to merge rules 2, unless that has been done."""
+        if not self.is_on and not self._is_switching:
+            self._is_switching = True
+            self._reviewed_end = 0
+            await _finished(self._start([NewRecord(None, SWITCH)]))
+
+    async def flush(self) -> None:
+        """Return when the results of all reviews so far are durable.
+
+        Raises:
+            DwcpError: They may not be, and the partition is lost.
+        """
+        if self.is_on:
+            await _finished(self._start())
+
+    async def close(self) -> None:
+        """Give up the writes that are under way."""
+        for task in self._writes:
+            task.cancel()
+        await asyncio.gather(*self._writes, return_exceptions=True)
+
+    def _start(self, records: list[NewRecord] | None = None) -> "asyncio.Task[None]":
+        task = asyncio.ensure_future(self._write(records or []))
+        self._writes.add(task)
+        task.add_done_callback(self._on_written)
+        return task
+
+    def _on_written(self, task: "asyncio.Task[None]") -> None:
+        self._writes.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._lifecycle.lose(error if isinstance(error, DwcpError) else DwcpError(repr(error)))
+
+    async def _write(self, first: list[NewRecord]) -> None:
+        async with self._lock:
+            if self._failure is not None:
+                raise self._failure
+            amendments, letters, self._letters = self.amending.take(), self._letters, []
+            self.amending.forget_applied()
+            note = ReviewNote(
+                max(self._reviewed_end, self._state.vector.get(self._region, 0)),
+                self._positions[REPLICA],
+                self.amending.has_unapplied,
+            )
+            stored = self._snapshots.review_note
+            is_outdated = self._has_news or (stored and stored.has_unapplied != note.has_unapplied)
+            if not (first or amendments or letters or is_outdated):
+                return
+            self._has_news = False
+            self._failure = LogUnavailableError("the last write of amendments has failed")
+            for record, refusal in letters:
+                await self._write_dead_letter(record, refusal)
+            if self._context.encryption is not None:
+                await self._context.encryption.store()
+            await self._append(first, amendments, note)
+            self._failure = None
+
+    async def _append(
+        self, first: list[NewRecord], amendments: list[Amendment], note: ReviewNote
+    ) -> None:
+        records = [_record(amendment.entity_id, amendment.draft) for amendment in amendments]
+        while True:
+            try:
+                offsets = await self._snapshots.note_review(note, first + records)
+                break
+            except RecordTooLargeError as error:
+                if not records:
+                    raise
+                index = max(range(len(records)), key=lambda index: records[index].size_bytes)
+                amendments.pop(index).offset = -1
+                key, value, *_ = records.pop(index)
+                place = Place(STATE, self._state.partition, note.reviewed_end - 1, -2 - index)
+                lost = LogRecord(place.offset, self._state.heard_ms[self._region], key, value, ())
+                await self._context.letters.write_dead_letter(self._region, place, lost, error)
+        self.written_end = offsets[-1] + 1 if offsets else self.written_end
+        for amendment, offset in zip(amendments, offsets[len(first) :], strict=True):
+            amendment.offset = offset
+
+    async def _write_dead_letter(self, record: LogRecord, refusal: Refusal) -> None:
+        change, version, error = refusal
+        place = Place(STATE, self._state.partition, record.offset, version.change_index)
+        alone = record._replace(value=as_batch(change["change_id"].rpartition("/")[0], change))
+        await self._context.letters.write_dead_letter(self._region, place, alone, error)
+
+    async def _decided_end(self) -> int:
+        """Return an offset below which all that earlier owners have committed can be read."""
+        tp, fenced_end = (STATE, self._state.partition), None
+        for _ in range(round(OPEN_TRANSACTION_S / _POLL_S)):
+            bounds = (await self._context.log.partition_offsets([tp]))[tp]
+            if isinstance(bounds, LogError):
+                raise bounds
+            fenced_end = bounds.high_watermark if fenced_end is None else fenced_end
+            if bounds.last_stable_offset >= fenced_end:
+                return fenced_end
+            await asyncio.sleep(_POLL_S)
+        raise LogUnavailableError(
+            f"an open transaction in {STATE}/{tp[1]} hides what the previous owner has written: "
+            "end it, or restart its producer"
+        )
+
+
+async def _finished(write: "asyncio.Task[None]") -> None:
+    """Wait for a write without cancelling it, which would leave its outcome unknown."""
+    await asyncio.wait({write})
+    if write.cancelled():
+        raise LogUnavailableError("the partition was revoked while it wrote amendments")
+    write.result()
+
+
+def _record(entity_id: str, draft: Draft) -> NewRecord:
+    return NewRecord(entity_id.encode(), encode_event("Amendment", draft.to_record(entity_id)))

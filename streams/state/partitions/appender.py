@@ -1,0 +1,73 @@
+"""Appends other regions' records to one partition of `dwcp.replica.state`."""
+
+import asyncio
+from collections import defaultdict
+
+from connectors.log import NewRecord, RecordRange
+from schemas.errors import RecordTooLargeError
+from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.lifecycle import Lifecycle
+from streams.state.records.dead_letters import Place
+from streams.state.records.replication import Origin, replica_records
+from streams.state.snapshots.last_records import LastRecords
+from streams.topics import REPLICA, STATE
+
+
+class ReplicaAppender:
+    """Appends each offset of an origin's log once and in order, whichever route brings it."""
+
+    def __init__(
+        self,
+        context: PartitionContext,
+        state: PartitionState,
+        lifecycle: Lifecycle,
+        last_records: LastRecords,
+    ) -> None:
+        self._context = context
+        self._state = state
+        self._lifecycle = lifecycle
+        self._last_records = last_records
+        self._cursors: dict[str, int] = {}  # by origin; ahead of the version vector until applied
+        self._gaps: dict[str, range] = {}  # the offsets without a record that end at the cursor
+        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    def cursor(self, origin: str) -> int:
+        """Return the next offset wanted of an origin's log; all before it is durable here."""
+        return max(self._cursors.get(origin, 0), self._state.vector.get(origin, 0))
+
+    def note_stored(self, origin: Origin) -> None:
+        """Move the cursor past a record that is in the replica topic, but cannot be applied yet."""
+        self._cursors[origin.region] = max(self._cursors.get(origin.region, 0), origin.offset + 1)
+
+    async def append(self, origin: str, part: RecordRange) -> int:
+        """Append the records from the cursor on, and return their number."""
+        async with self._locks[origin]:
+            self._lifecycle.require_active()
+            cursor, gap = self.cursor(origin), self._gaps.get(origin)
+            gap_from = gap.start if gap and gap.stop == cursor else cursor
+            records = replica_records(origin, part, {part.partition: cursor}, gap_from)
+            if records:
+                try:
+                    await self._append(records)
+                except RecordTooLargeError:
+                    await self._append_singly(origin, part, records)
+                last = part.records[-1]
+                self._last_records.note(origin, last.offset, last.record_time_ms)
+                gap_from = last.offset + 1
+            self._cursors[origin] = max(cursor, part.to_offset)
+            self._gaps[origin] = range(gap_from, self._cursors[origin])
+            return len(records)
+
+    async def _append_singly(self, origin: str, part: RecordRange, copies: list[NewRecord]) -> None:
+        """Append the records that fit our topic, and write a dead letter for each other one."""
+        for record, copy in zip(part.records[-len(copies) :], copies, strict=True):
+            try:
+                await self._append([copy])
+            except RecordTooLargeError as error:
+                place = Place(STATE, part.partition, record.offset)
+                await self._context.letters.write_dead_letter(origin, place, record, error)
+
+    async def _append(self, records: list[NewRecord]) -> None:
+        with self._lifecycle.writing():
+            await self._context.log.append(REPLICA, self._state.partition, records)

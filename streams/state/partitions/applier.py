@@ -1,0 +1,419 @@
+"""Applies the records of `dwcp.state` and `dwcp.replica.state` to one partition, in log order.
+
+Records are applied in runs: consecutive records of one origin, of which only the first may need
+Kafka before it is applied, and only the last afterwards. All bookkeeping is done once for a run.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, takewhile
+from typing import Final
+
+import structlog
+
+from connectors.errors import CorruptBatchError
+from connectors.log import LogRecord
+from connectors.records import batches_until, records_until
+from schemas.clocks import stamp_wall_ms
+from schemas.errors import (
+    EventError,
+    LogError,
+    NewerSchemaError,
+    RecordTooLargeError,
+    UnknownSchemaError,
+)
+from schemas.input_forms import form_of
+from schemas.log_trouble import CorruptLogError, RetentionOverrunError
+from schemas.state_records import MARK
+from streams import topics
+from streams.state.crdt.outcomes import Outcome, Position
+from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.amender import Amender
+from streams.state.partitions.appender import ReplicaAppender
+from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.converter import Converter
+from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.records.dead_letters import Place
+from streams.state.records.pauses import Pause
+from streams.state.records.replication import Origin, read_origin, with_origin_offsets
+from streams.state.snapshots.store import SnapshotStore
+from streams.topics import APPLIED, REPLICA, STATE, UNREADABLE
+
+log = structlog.get_logger(__name__)
+
+# A transaction's marker takes one offset. More may be aborted records, or records that are gone.
+MARKER_OFFSETS: Final = 1
+CONSUMER_S: Final = 0.05
+
+_new_tuple: Final = tuple.__new__  # in half the time of a named tuple's own constructor
+_Placed = tuple[LogRecord, int]  # with its offset in its origin's log
+_Applied = tuple[LogRecord, int, Outcome]
+
+
+class RecordApplier:
+    """Applies each record, writes its dead letter, or pauses its topic.
+
+    Attributes:
+        positions: The next offset to apply, by topic.
+        pauses: The topics of which nothing is applied now, and why.
+    """
+
+    def __init__(  # noqa: PLR0913, PLR0917 - the parts of one partition
+        self,
+        context: PartitionContext,
+        state: PartitionState,
+        lifecycle: Lifecycle,
+        snapshots: SnapshotStore,
+        appender: ReplicaAppender,
+        converter: Converter,
+        amender: Amender,
+    ) -> None:
+        self.positions = dict.fromkeys(APPLIED, 0)
+        self.pauses: dict[str, Pause] = {}
+        self._context = context
+        self._region = context.view.region
+        self._state = state
+        self._partition = state.partition
+        self._lifecycle = lifecycle
+        self._snapshots = snapshots
+        self._appender = appender
+        self._converter = converter
+        self._amender = amender
+        self._catching_up = asyncio.Lock()
+        self._caught_up_end = 0  # of our log; the consumer may still deliver what is before it
+        self._ordered_end = 0  # of the replica topic; see `_apply_own_first`
+        self._replica_start = 0
+        self._unchecked: set[str] = set()  # topics in which even a gap of one offset is replayed
+
+    def seek(self, replica_offset: int) -> None:
+        """Start from a snapshot that has just been loaded."""
+        self.positions[STATE] = self._state.vector.get(self._region, 0)
+        self.positions[REPLICA] = self._replica_start = replica_offset
+
+    def expect_gaps(self) -> None:
+        """Do not assume that the next gap in each topic is a transaction's marker."""
+        self._unchecked.update(APPLIED)
+
+    def has_pending_writes(self) -> bool:
+        """Tell whether an applied record still owes Kafka a write; no snapshot may cover it yet."""
+        return self._context.letters.are_under_way(self._partition)
+
+    async def apply(self, topic: str, records: Sequence[LogRecord], end_offset: int = 0) -> None:
+        """Apply a batch from the consumer, and replay what the consumer skipped.
+
+        `end_offset` is one that the topic is known to have reached.
+        """
+        index = 0
+        while index < len(records) and self._lifecycle.phase is not Phase.CLOSED:
+            record = records[index]
+            # The consumer group may be at records that `dwcp topics accept` has passed over.
+            is_passed_over = topic == REPLICA and record.offset < self._replica_start
+            replayed_end = min(self._caught_up_end, self.positions[STATE]) if topic == STATE else 0
+            is_due = record.offset >= replayed_end and await self._fill_gap(topic, record)
+            if is_due and not is_passed_over:
+                index += await self._apply_next(topic, records, index, end_offset)
+            else:
+                index += 1
+
+    async def replay(self, topic: str, end: int) -> int:
+        """Apply the log from our position up to `end`, and return the number of records.
+
+        Raises:
+            RetentionOverrunError: The log begins after our position.
+            CorruptLogError: A batch is damaged; all before it was applied.
+        """
+        log_, partition, position = self._context.log, self._partition, self.positions[topic]
+        start = (await log_.start_offsets(topic))[partition]
+        if position < start:
+            raise RetentionOverrunError(topic, partition, position, start)
+        count = 0
+        try:
+            async for _, batch in batches_until(
+                log_, topic, {partition: position}, {partition: end}
+            ):
+                await self._apply_batch(topic, batch, end)
+                count += len(batch)
+        except CorruptBatchError as error:
+            raise CorruptLogError(topic, partition, error.args[0]) from error
+        if self._resume(topic):  # the operator's decision was further on in the log
+            return count + await self.replay(topic, end)
+        if topic not in self.pauses:
+            self.positions[topic] = max(self.positions[topic], end)
+        return count
+
+    async def replay_by_time(self, ends: Mapping[str, int]) -> int:
+        """Replay our log, each record after the other regions' earlier ones; return the count."""
+        count = 0
+        own, replicated = (
+            records_until(
+                self._context.log,
+                topic,
+                {self._partition: self.positions[topic]},
+                {self._partition: ends[topic]},
+            )
+            for topic in APPLIED
+        )
+        with contextlib.suppress(CorruptBatchError):  # `replay` reports it
+            async with contextlib.aclosing(own), contextlib.aclosing(replicated):
+                upcoming = await anext(replicated, None)
+                async for _, record in own:
+                    while upcoming and upcoming[1].record_time_ms <= record.record_time_ms:
+                        await self._apply_batch(REPLICA, (upcoming[1],))
+                        upcoming, count = await anext(replicated, None), count + 1
+                    await self._apply_batch(STATE, (record,))
+                    count += 1
+        return count
+
+    async def catch_up(self) -> None:
+        """Return when what our log has now is applied, or paused."""
+        end = (await self._context.log.end_offsets(STATE, [self._partition]))[self._partition]
+        async with self._catching_up:
+            while self.positions[STATE] < end and STATE not in self.pauses:
+                if self._amender.ends_with_marker(self.positions[STATE], end):
+                    return
+                if not await self._is_consumed():  # it is stalled, or only markers are left
+                    self._caught_up_end = end
+                    await self.replay(STATE, end)
+
+    async def resume_paused(self) -> None:
+        """Replay each paused topic that can go on now."""
+        for topic, pause in [*self.pauses.items()]:
+            if self._resume(topic):
+                try:
+                    ends = await self._context.log.end_offsets(topic, [self._partition])
+                    await self.replay(topic, ends[self._partition])
+                except asyncio.CancelledError:  # a transfer's link ended: the next call goes on
+                    self.pauses.setdefault(topic, pause)
+                    raise
+
+    async def _is_consumed(self) -> bool:
+        """Wait briefly for the consumer's next record of our log; a replay costs more."""
+        position, progress = self.positions[STATE], self._context.view.progress
+        return await progress.until(lambda: self.positions[STATE] > position, CONSUMER_S)
+
+    async def _fill_gap(self, topic: str, record: LogRecord) -> bool:
+        """Replay the gap before a delivered record; tell whether the record can be applied."""
+        if record.headers == UNREADABLE:
+            self._unchecked.add(topic)
+            await self.replay(topic, record.offset + 1)
+            return False
+        was_paused = topic in self.pauses
+        if was_paused:
+            await self._apply_batch(topic, (record,))
+            if not self._resume(topic):
+                return False
+        # Another node may have applied and committed what we never saw, or retention deleted it.
+        gap = record.offset - self.positions[topic]
+        if gap > MARKER_OFFSETS or (gap > 0 and (was_paused or topic in self._unchecked)):
+            self._unchecked.add(topic)  # in case the replay fails
+            await self.replay(topic, record.offset)
+        self._unchecked.discard(topic)
+        return topic not in self.pauses
+
+    async def _apply_batch(self, topic: str, records: Sequence[LogRecord], end: int = 0) -> None:
+        index = 0
+        while index < len(records):
+            index += await self._apply_next(topic, records, index, end)
+
+    async def _apply_next(
+        self, topic: str, records: Sequence[LogRecord], start: int, end: int
+    ) -> int:
+        """Apply a run, or show its first record to the pause; return how many were handled."""
+        if topic == STATE:
+            return await self._apply_own(_consecutive(records, start))
+        end = max(end, records[-1].offset + 1)
+        return await self._apply_replicated(_consecutive(records, start), end)
+
+    async def _apply_own(self, records: Iterator[LogRecord]) -> int:
+        first = next(records)
+        origin = Origin(self._region, self._partition, first.offset)
+        if pause := self.pauses.get(STATE):
+            pause.look_at(origin, first)
+            return 1
+        is_new = first.offset >= self._state.vector.get(self._region, 0)
+        if is_new and form_of(first.value) and (pause := await self._convert(origin, first)):
+            self._pause(STATE, pause)
+            return 1
+        if first.size_bytes > topics.SHIPPED_BYTES_MAX:
+            await self._refuse_too_large(first)
+            return 1
+        run = chain((first,), takewhile(_is_ordinary, records))
+        count = await self._apply_run(STATE, self._region, ((r, r.offset) for r in run))
+        await self._amender.write_soon()
+        return count
+
+    async def _refuse_too_large(self, record: LogRecord) -> None:
+        error = RecordTooLargeError(
+            f"a record of {record.size_bytes:,} bytes: links carry "
+            f"{topics.SHIPPED_BYTES_MAX:,} at most, split the document"
+        )
+        if self._state.reject(self._region, record.offset):
+            place = Place(STATE, self._partition, record.offset)
+            await self._context.letters.write_dead_letter(self._region, place, record, error)
+        self._advance(STATE, [record])
+
+    async def _apply_own_first(self, replica_end: int) -> None:
+        """Review our changes before the other regions' later ones, which they had not seen."""
+        self._unchecked.add(REPLICA)  # in case this is cancelled
+        try:
+            await self.catch_up()
+        except LogError as error:  # our log has no leader, so it takes no changes either
+            log.warning("partition.unordered", partition=self._partition, error=str(error))
+        else:
+            self._ordered_end = replica_end
+        self._unchecked.discard(REPLICA)
+
+    async def _apply_replicated(self, records: Iterator[LogRecord], end: int) -> int:
+        first = next(records)
+        if self._is_unordered(first):
+            await self._apply_own_first(end)
+        pause = self.pauses.get(REPLICA)
+        try:
+            origin = read_origin(first.headers)
+        except EventError as error:
+            if not pause:
+                if first.offset >= self.positions[REPLICA]:  # else it has its letter
+                    place = Place(REPLICA, self._partition, first.offset)
+                    await self._context.letters.write_dead_letter("", place, first, error)
+                self._advance(REPLICA, [first])
+            return 1
+        if pause:
+            pause.look_at(origin, first)
+            self._note_unapplied(origin, first)
+            return 1
+        if end > self._ordered_end and self._amender.is_on:
+            records = takewhile(lambda copy: not self._is_unordered(copy), records)
+        run = chain([(first, origin.offset)], with_origin_offsets(records, origin))
+        return await self._apply_run(REPLICA, origin.region, run)
+
+    def _is_unordered(self, copy: LogRecord) -> bool:
+        if copy.offset < self._ordered_end or copy.value == MARK:
+            return False
+        return self._amender.is_on and self._lifecycle.phase is Phase.ACTIVE
+
+    async def _apply_run(self, topic: str, region: str, run: Iterable[_Placed]) -> int:
+        """Apply records up to one that is rejected or pauses the topic, and return their number."""
+        applied: list[_Applied] = []
+        is_own, apply, apply_own = topic == STATE, self._state.apply, self._amender.apply
+        for record, offset in run:
+            copy = None if is_own else record.offset
+            position = _new_tuple(Position, (region, offset, record.record_time_ms, copy))
+            try:
+                outcome = apply_own(record, position) if is_own else apply(record.value, position)
+            except UnknownSchemaError:
+                origin = Origin(region, self._partition, offset)
+                self._note_run(topic, region, applied)
+                self._pause(topic, Pause(origin, NewerSchemaError(*origin)))
+                if not is_own:
+                    self._note_unapplied(origin, record)
+                return len(applied) + 1
+            if outcome.rejected:
+                self._note_run(topic, region, applied)
+                await self._write_dead_letters(topic, region, record, outcome)
+                self._note_run(topic, region, [(record, offset, outcome)])
+                return len(applied) + 1
+            applied.append((record, offset, outcome))
+        self._note_run(topic, region, applied)
+        return len(applied)
+
+    def _note_unapplied(self, origin: Origin, copy: LogRecord) -> None:
+        self._snapshots.last_records.note(origin.region, origin.offset, copy.record_time_ms)
+        self._appender.note_stored(origin)
+
+    def _note_run(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
+        if not applied:
+            return
+        records, offsets, outcomes = zip(*applied, strict=True)
+        touched = [entity for outcome in outcomes for entity in outcome.touched]
+        if topic == REPLICA:
+            newest = records[offsets.index(max(offsets))]
+            self._snapshots.last_records.note(region, max(offsets), newest.record_time_ms)
+            if touched:
+                self._amender.note_merged()
+        if self._lifecycle.phase is not Phase.RECOVERING:
+            self._report(region, records, outcomes)
+            self._context.view.notify(touched)
+        self._advance(topic, records)
+
+    def _advance(self, topic: str, records: Sequence[LogRecord]) -> None:
+        self._snapshots.note_applied(topic, records)
+        # Records come again after a rebalance, so the position must not go back.
+        self.positions[topic] = max(self.positions[topic], records[-1].offset + 1)
+        self._context.view.progress.happened()
+
+    async def _convert(self, origin: Origin, record: LogRecord) -> Pause | None:
+        try:
+            return await self._converter.settle(record)
+        except asyncio.CancelledError:
+            self._unchecked.add(STATE)  # else the gap would pass for a marker
+            raise
+        except LogError as error:
+            if self._lifecycle.phase is Phase.RECOVERING:
+                raise
+            self._lifecycle.lose(error)  # only the next writer can tell what was appended
+            return Pause(origin, error)
+
+    async def _write_dead_letters(
+        self, topic: str, region: str, record: LogRecord, outcome: Outcome
+    ) -> None:
+        for change_index, error, event in outcome.rejected:
+            place = Place(topic, self._partition, record.offset, change_index)
+            rejected = record if event is None else record._replace(value=event)
+            await self._context.letters.write_dead_letter(region, place, rejected, error)
+        if outcome.wanted and topic == STATE:
+            await self._context.letters.ask(outcome.wanted)
+
+    def _report(
+        self, region: str, records: Sequence[LogRecord], outcomes: Sequence[Outcome]
+    ) -> None:
+        context = self._context
+        new = [r for r, outcome in zip(records, outcomes, strict=True) if not outcome.is_duplicate]
+        if len(new) < len(records):
+            context.duplicates[region] += len(records) - len(new)
+        if not new:
+            return
+        context.view.staleness.hear(self._partition, region, new[-1].record_time_ms)
+        for watcher in context.view.record_watchers:
+            for record in new:
+                watcher(region, record)
+        stamps = [stamp for outcome in outcomes for stamp in outcome.stamps]
+        context.changes[region] += len(stamps)
+        if region != self._region:
+            now_ms = time.time_ns() / 1_000_000
+            context.visible_ms.observe([now_ms - stamp_wall_ms(stamp) for stamp in stamps])
+
+    def _pause(self, topic: str, pause: Pause) -> None:
+        self.pauses[topic] = pause
+        log.warning("partition.paused", partition=self._partition, text=str(pause.error))
+
+    def _resume(self, topic: str) -> bool:
+        """End a pause if an operator skipped the record, or a state transfer has covered it."""
+        pause = self.pauses.get(topic)
+        if pause is None:
+            return False
+        region, _, offset = pause.origin
+        if pause.is_decided:
+            self._state.skipped.add((region, offset))
+        elif self._state.vector.get(region, 0) <= offset:
+            return False
+        del self.pauses[topic]
+        return True
+
+
+def _consecutive(records: Sequence[LogRecord], start: int) -> Iterator[LogRecord]:
+    """Yield the records from an index on, up to the next that may follow a hole."""
+    previous = records[start]
+    yield previous
+    for index in range(start + 1, len(records)):
+        record = records[index]
+        gap = record.offset - previous.offset - 1
+        if not 0 <= gap <= MARKER_OFFSETS or record.headers == UNREADABLE:
+            return
+        yield (previous := record)
+
+
+def _is_ordinary(record: LogRecord) -> bool:
+    """Tell whether a record of our log can be applied without asking Kafka first."""
+    return record.size_bytes <= topics.SHIPPED_BYTES_MAX and not form_of(record.value)

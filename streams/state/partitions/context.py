@@ -1,0 +1,39 @@
+"""What the partitions of a node share."""
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from connectors.encryption import Encryption
+from connectors.log import Log
+from streams.monitoring.histogram import Histogram
+from streams.state.partitions.view import StateView
+from streams.state.records.dead_letter_writer import DeadLetterWriter
+from streams.state.records.schema_ids import SchemaIds
+from streams.state.rules.surprises import Surprises
+
+
+@dataclass(frozen=True, slots=True)
+class PartitionContext:
+    """The collaborators of all partitions, and their counts since the node started.
+
+    Attributes:
+        schema_ids: Of the region's Schema Registry; None if none is configured.
+        encryption: The node's keys, if it has any.
+        on_transferred: Called with a partition when a state transfer has become durable.
+        changes: Changes applied, by origin.
+        duplicates: Records that came again and were ignored, by origin.
+        visible_ms: Produce-to-visible times of other regions' changes.
+        surprises: Our changes that merge rules 1 gave an unexpected result.
+    """
+
+    log: Log
+    view: StateView
+    letters: DeadLetterWriter
+    schema_ids: SchemaIds | None
+    encryption: Encryption | None
+    on_transferred: list[Callable[[int], None]] = field(default_factory=list)
+    changes: Counter[str] = field(default_factory=Counter)
+    duplicates: Counter[str] = field(default_factory=Counter)
+    visible_ms: Histogram = field(default_factory=Histogram)
+    surprises: Surprises = field(default_factory=Surprises)

@@ -1,0 +1,70 @@
+"""The periodic work on a node's partitions, other than snapshots."""
+
+import asyncio
+from typing import Final
+
+from streams.state.crdt.partition import BUCKET_COUNT
+from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.surplus import SurplusPartitions
+from streams.topics import APPLIED, STATE
+
+MARK_MS: Final = 1_000  # of silence, after which our log gets a mark
+
+
+class Maintenance:
+    """Marks time, collects garbage and checks the logs; raises `LogError` if Kafka fails."""
+
+    def __init__(self, manager: PartitionManager) -> None:
+        self._manager = manager
+        self._view = manager.view
+        self._log = manager.context.log
+        self._surplus = SurplusPartitions(manager)
+        self._bucket = 0
+        self._marks_failed = False
+
+    async def mark_time(self) -> None:
+        """Write an empty batch where our log is silent, so that readers know they lack nothing.
+
+        A busy log gets one now and then, too: its append time tells the broker's clock.
+        """
+        if self._manager.is_leaving:  # nobody would apply it
+            return
+        staleness = self._view.staleness
+        silent = [
+            p
+            for p in self._view.store.partitions
+            if staleness.age_s(p, self._view.region) * 1_000 >= MARK_MS
+            or not staleness.clock(p).is_fresh
+        ]
+        # Together they take one request, here and for each reader. After a failure, one goes first.
+        groups = (silent[:1], silent[1:]) if self._marks_failed else (silent,)
+        self._marks_failed = True
+        for group in groups:
+            await asyncio.gather(*(staleness.clock(p).mark() for p in group))
+        self._marks_failed = False
+        self._view.progress.happened()
+
+    def collect_garbage(self) -> None:
+        """Collect the next bucket of each partition, and store how far the logs are reviewed."""
+        self._bucket = (self._bucket + 1) % BUCKET_COUNT
+        members, has_reached = self._view.members, self._view.staleness.has_reached
+        partitions = self._manager.active
+        for number, partition in partitions.items():
+            # While some broker's clock is ahead, `heard_ms` claims more than was applied.
+            heard_ms = partition.state.heard_ms
+            if all(has_reached(number, region, heard_ms.get(region, 0)) for region in members):
+                partition.collect(self._bucket)
+        for partition in partitions.values():
+            partition.note_progress()
+
+    async def watch_logs(self) -> None:
+        """Stop partitions whose logs were recreated, truncated or rewritten; sweep added ones."""
+        before = {owned: dict(owned.positions) for owned in self._manager.active.values()}
+        topic_ids = await self._log.topic_ids(APPLIED)
+        ends = {topic: await self._log.end_offsets(topic) for topic in APPLIED}
+        for partition, positions in before.items():
+            own_ends = {topic: ends[topic].get(partition.number, 0) for topic in APPLIED}
+            await partition.check_logs(topic_ids, own_ends, positions)
+        for partition in self._manager.active.values():
+            await partition.check_applied()
+        await self._surplus.sweep(ends[STATE], topic_ids[STATE])

@@ -1,0 +1,320 @@
+"""Recovers and closes a node's partitions as the consumer group assigns and revokes them.
+
+Each assigned partition has a task, which recovers it, and again after each failure or loss. The
+group's callbacks do not wait for that task. A revocation does not cancel it either, because
+aiokafka sometimes swallows a cancellation.
+
+A fenced writer means that another node has the partition, and the group mostly says so a moment
+later. If it does not, one of the two nodes is a zombie. So a fenced node recovers the partition
+only after the group has confirmed its membership.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+
+from connectors.encryption import Encryption
+from connectors.log import Log, LogRecord
+from schemas.errors import DwcpError, LogError
+from schemas.log_trouble import LogTroubleError
+from streams.ownership.assignment import Confirm
+from streams.ownership.io.membership import Membership
+from streams.security.kafka_access import group_of
+from streams.state.crdt.field_types import Merges
+from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.store import StateStore
+from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.lifecycle import Phase, not_active
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.view import StateView
+from streams.state.records.dead_letter_writer import DeadLetterWriter
+from streams.state.records.schema_ids import SchemaIds
+from streams.topics import SNAPSHOTS, STATE
+
+log = structlog.get_logger(__name__)
+
+RETRY_S: Final = 2.0  # longer than a zombie needs to hear from the group that it is out
+TROUBLE_S: Final = 10.0  # between checks whether an operator has decided
+CLOSE_S: Final = 10.0
+RECOVERIES_MAX: Final = 2  # at once: each has all chunks of its snapshot in memory
+
+
+def writer_name(region: str, partition: int) -> str:
+    """Return the transactional id of a partition's only writer."""
+    return f"{group_of(region)}-{partition}"
+
+
+@dataclass(frozen=True, slots=True)
+class StateSettings:
+    """A node's settings for state; see `StateView` and `PartitionContext`."""
+
+    region: str
+    partition_count: int
+    merges: Merges = field(default_factory=dict)
+    encryption: Encryption | None = None
+    schema_ids: SchemaIds | None = None
+
+
+@dataclass(slots=True)
+class _Assignment:
+    is_settled: bool = False  # its first recovery has succeeded or failed
+    is_revoked: bool = False
+    interrupted: asyncio.Event = field(default_factory=asyncio.Event)  # by a loss or the revocation
+
+
+class PartitionManager:
+    """Knows which partitions this node owns, and looks them up.
+
+    Args:
+        settings: Of the node.
+        log_: The region's Kafka.
+        on_moved: Called whenever `announced` has changed.
+        fail: Called with an error that must end the node.
+
+    Attributes:
+        announced: The active partitions that links may carry. It changes once for all partitions
+            of a rebalance, because each change ends all sessions.
+        troubles: Why a partition is not active, by partition.
+        log_id: The topic id of our `dwcp.state`; empty until a partition has been recovered.
+        recovery_costs: Of each partition's last recovery.
+    """
+
+    def __init__(
+        self,
+        settings: StateSettings,
+        log_: Log,
+        on_moved: Callable[[], None],
+        fail: Callable[[BaseException], None],
+    ) -> None:
+        self._owned: dict[int, OwnedPartition] = {}
+        store = StateStore(settings.region, settings.partition_count, _Readable(self._owned))
+        keys = settings.encryption
+        self.view = StateView(store, log_, settings.merges, keys.open_value if keys else None)
+        letters = DeadLetterWriter(settings.region, log_)
+        self.context = PartitionContext(log_, self.view, letters, settings.schema_ids, keys)
+        self.announced: frozenset[int] = frozenset()
+        self.troubles: dict[int, DwcpError] = {}
+        self.log_id = ""
+        self.recovery_costs: dict[int, dict[str, float]] = {}
+        self.is_leaving = False
+        self._on_moved = on_moved
+        self._fail = fail
+        self._assignments: dict[int, _Assignment] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._delivered: defaultdict[int, Counter[str]] = defaultdict(Counter)
+        self._recoveries = asyncio.Semaphore(RECOVERIES_MAX)
+        self._membership = Membership()
+
+    @property
+    def assigned(self) -> frozenset[int]:
+        """The partitions that the group has assigned to this node."""
+        return frozenset(self._assignments)
+
+    @property
+    def active(self) -> dict[int, OwnedPartition]:
+        """The partitions that are recovered and not lost, in order."""
+        return {n: owned for n, owned in sorted(self._owned.items()) if owned.phase is Phase.ACTIVE}
+
+    @property
+    def pauses(self) -> dict[int, DwcpError]:
+        """Why a topic of a partition is paused, by partition."""
+        return {n: p.error for n, owned in self._owned.items() for p in owned.pauses.values()}
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether every assigned partition has been recovered, or is in trouble."""
+        return all(assignment.is_settled for assignment in self._assignments.values())
+
+    def get(self, number: int) -> OwnedPartition:
+        """Return an active partition; raise `PartitionNotHeldError` for any other."""
+        partition = self._owned.get(number)
+        if partition is None or partition.phase is not Phase.ACTIVE:
+            raise not_active(number)
+        return partition
+
+    def cursors(self, origin: str) -> dict[int, int]:
+        """Return the next offset wanted of an origin's log, for each active partition."""
+        return {number: partition.cursor(origin) for number, partition in self.active.items()}
+
+    def add_transfer_listener(self, listener: Callable[[int], None]) -> None:
+        """Call a function with each partition whose state transfer has become durable."""
+        self.context.on_transferred.append(listener)
+
+    async def apply(
+        self, topic: str, number: int, records: Sequence[LogRecord], end_offset: int = 0
+    ) -> None:
+        """Hand a batch to its partition, or leave it to the partition's recovery."""
+        partition = self._owned.get(number)
+        if partition is not None and partition.phase is not Phase.RECOVERING:
+            await partition.apply(topic, records, end_offset)
+        elif records:
+            ends = self._delivered[number]
+            ends[topic] = max(ends[topic], records[-1].offset + 1)
+
+    def assign(self, numbers: Collection[int], confirm: Confirm | None = None) -> None:
+        """Follow a rebalance: revoke the partitions that are gone, and recover the new ones."""
+        if self.is_leaving:
+            return
+        gone, kept = self.assigned.difference(numbers), self.assigned.intersection(numbers)
+        new = set(numbers) - kept
+        self._membership = Membership(confirm)
+        log.info("partitions.assigned", kept=sorted(kept), gone=sorted(gone), new=sorted(new))
+        self.expect_gaps(kept)
+        self._revoke(gone)
+        for number in new:
+            assignment = self._assignments[number] = _Assignment()
+            run = self._run(number, assignment, self._tasks.get(number))
+            self._tasks[number] = asyncio.ensure_future(run)
+        self._announce_active()  # the others may have waited only for those that are gone
+
+    def expect_gaps(self, numbers: Iterable[int]) -> None:
+        """Tell partitions of a rebalance, in which another node may consume some records."""
+        for number in self._owned.keys() & numbers:
+            self._owned[number].expect_gaps()
+
+    async def recover(self, number: int) -> None:
+        """Fence a partition's previous owner and recover it; a failure leaves it closed."""
+        began_s, region = time.monotonic(), self.view.region
+        written = [(SNAPSHOTS, number), (STATE, number)]
+        writer = await self.context.log.open_writer_of(writer_name(region, number), written)
+        partition = OwnedPartition(number, self.context, writer, self._on_lost)
+        self._owned[number] = partition
+        try:
+            cost = await partition.recover(self._delivered[number])
+        except BaseException:
+            await self.release(number)
+            raise
+        self.log_id = partition.log_id(region)
+        self.recovery_costs[number] = cost | {"seconds": round(time.monotonic() - began_s, 3)}
+        log.info("restored", partition=number, **self.recovery_costs[number])
+
+    async def release(self, number: int) -> None:
+        """Forget a partition and close it."""
+        if partition := self._owned.pop(number, None):
+            await partition.close()
+
+    def report_trouble(self, number: int, error: DwcpError) -> None:
+        """Log a partition's trouble once, and let the others go on without it."""
+        if str(self.troubles.get(number)) != str(error):
+            log.error("partition.trouble", partition=number, reason=error.reason, text=str(error))
+        self.troubles[number] = error
+        if assignment := self._assignments.get(number):
+            assignment.is_settled = True
+        self._announce_active()
+
+    async def hand_over(self) -> None:
+        """Before an orderly stop, write last snapshots, so that successors replay nothing."""
+        self.is_leaving = True
+        self._announce(frozenset())
+        # Concurrently, because the time to stop is limited.
+        await asyncio.gather(*map(_write_last_snapshot, self.active.values()))
+
+    async def close(self) -> None:
+        """Revoke all partitions, and wait up to `CLOSE_S` for them to close."""
+        self.is_leaving = True
+        self._revoke(self.assigned)
+        tasks = list(self._tasks.values())
+        if tasks:
+            await asyncio.wait(tasks, timeout=CLOSE_S)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _revoke(self, numbers: frozenset[int]) -> None:
+        for assignment in map(self._assignments.pop, numbers):
+            assignment.is_revoked = True
+            assignment.interrupted.set()
+        self._announce(self.announced - numbers)
+
+    async def _run(
+        self, number: int, assignment: _Assignment, previous: "asyncio.Task[None] | None"
+    ) -> None:
+        """Keep a partition active until it is revoked."""
+        try:
+            if previous is not None:  # it was revoked a moment ago, and may still be closing
+                await asyncio.wait({previous})
+            while not assignment.is_revoked:
+                assignment.interrupted.clear()
+                await self._own(number, assignment)
+                await self.release(number)
+                if not assignment.is_revoked:
+                    assignment.interrupted.clear()
+                needs_operator = isinstance(self.troubles.get(number), LogTroubleError)
+                with contextlib.suppress(TimeoutError):
+                    delay_s = TROUBLE_S if needs_operator else RETRY_S
+                    await asyncio.wait_for(assignment.interrupted.wait(), delay_s)
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if task is not None and not task.cancelling():  # a library let it out
+                self._fail(RuntimeError(f"nobody cancelled the task of partition {number}"))
+            raise
+        except Exception as error:
+            self._fail(error)  # else the partition would have no owner, and nobody would know
+            raise
+
+    async def _own(self, number: int, assignment: _Assignment) -> None:
+        """Recover a partition, and return when that fails or it is lost or revoked."""
+        try:
+            async with self._recoveries:
+                if not assignment.is_revoked:
+                    await self._membership.require()
+                if not assignment.is_revoked:
+                    await self.recover(number)
+        except DwcpError as error:
+            self._membership.note_failure(error)
+            if not assignment.is_revoked:
+                self.report_trouble(number, error)
+            return
+        if not assignment.is_revoked:
+            self.troubles.pop(number, None)
+            assignment.is_settled = True
+            self._announce_active()
+            await assignment.interrupted.wait()
+        if not assignment.is_revoked:
+            self._announce(self.announced - {number})
+
+    def _on_lost(self, number: int, error: DwcpError) -> None:
+        self._membership.note_failure(error)
+        if not self.is_leaving and (assignment := self._assignments.get(number)):
+            self.troubles[number] = error
+            assignment.interrupted.set()
+
+    def _announce_active(self) -> None:
+        if self.is_settled and not self.is_leaving:
+            self._announce(self.assigned.intersection(self.active))
+
+    def _announce(self, numbers: frozenset[int]) -> None:
+        if numbers != self.announced:
+            self.announced = numbers
+            self._on_moved()
+
+
+async def _write_last_snapshot(partition: OwnedPartition) -> None:
+    try:
+        await partition.snapshot()
+    except LogError as error:  # the successor replays a little more
+        log.warning("snapshot.failed", partition=partition.number, error=str(error))
+
+
+class _Readable(Mapping[int, PartitionState]):
+    """The state of each owned partition that has been recovered."""
+
+    def __init__(self, owned: Mapping[int, OwnedPartition]) -> None:
+        self._owned = owned
+
+    def __getitem__(self, number: int) -> PartitionState:
+        if self._owned[number].phase is Phase.RECOVERING:
+            raise KeyError(number)
+        return self._owned[number].state
+
+    def __iter__(self) -> Iterator[int]:
+        return (n for n, owned in self._owned.items() if owned.phase is not Phase.RECOVERING)
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)

@@ -1,0 +1,327 @@
+"""One partition on this node, from its recovery until it is closed."""
+
+import asyncio
+import contextlib
+import gc
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+import structlog
+
+from connectors.log import AtomicWriter, LogRecord, RecordRange
+from schemas.errors import ConflictError, DwcpError, LogError
+from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
+from schemas.registry import Record
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.merging import merge_bucket
+from streams.state.crdt.partition import PartitionState, bucket_of
+from streams.state.partitions.amender import Amender
+from streams.state.partitions.appender import ReplicaAppender
+from streams.state.partitions.applier import RecordApplier
+from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.converter import Converter
+from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.records.pauses import Pause
+from streams.state.snapshots.format import MergedNote
+from streams.state.snapshots.store import SnapshotStore
+from streams.topics import APPLIED, REPLICA, STATE
+
+log = structlog.get_logger(__name__)
+
+
+class OwnedPartition:
+    """The owner of one partition's entities and of its fenced writer.
+
+    A method that writes raises `LogError` if Kafka fails, and the partition is then lost.
+
+    Attributes:
+        last_records: Of the other regions' logs, durable here.
+        positions: The next offset to apply, by topic.
+        pauses: The topics of which nothing is applied now, and why.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        context: PartitionContext,
+        writer: AtomicWriter,
+        on_lost: Callable[[int, DwcpError], None],
+    ) -> None:
+        store = context.view.store
+        self.number = number
+        self.state = state = PartitionState(number, store.partition_count, store.resident)
+        self._context = context
+        self._region = store.region
+        self._writer = writer
+        self._lifecycle = lifecycle = Lifecycle(number, on_lost)
+        self._snapshots = SnapshotStore(store.region, state, context.log, writer)
+        self.last_records = self._snapshots.last_records
+        self._appender = ReplicaAppender(context, state, lifecycle, self.last_records)
+        converter = Converter(context, number, writer)
+        self._amender = Amender(context, state, lifecycle, self._snapshots)
+        self._applier = RecordApplier(
+            context, state, lifecycle, self._snapshots, self._appender, converter, self._amender
+        )
+        self._catch_ups: set[asyncio.Task[None]] = set()
+        self.positions: Mapping[str, int] = self._applier.positions
+        self.pauses: Mapping[str, Pause] = self._applier.pauses
+
+    @property
+    def phase(self) -> Phase:
+        """Its current phase."""
+        return self._lifecycle.phase
+
+    @property
+    def merged_note(self) -> MergedNote:
+        """The last note about `dwcp.merged`."""
+        return self._snapshots.merged_note
+
+    @property
+    def has_unsaved_merges(self) -> bool:
+        """Whether state from a peer is neither in the snapshot nor in the logs."""
+        return self._snapshots.has_unsaved_merges
+
+    def log_id(self, region: str) -> str:
+        """Return the id of the topic that our offsets of a region refer to; empty if unknown."""
+        if region == self._region:
+            return self._snapshots.topic_ids[STATE]
+        return self._snapshots.origins.get(region, "")
+
+    def cursor(self, origin: str) -> int:
+        """Return the next offset wanted of an origin's log; all before it is durable here."""
+        return self._appender.cursor(origin)
+
+    def applied(self) -> tuple[int, dict[str, int]]:
+        """Return the position in the replica topic, and a copy of the version vector."""
+        return self.positions[REPLICA], dict(self.state.vector)
+
+    async def recover(self, delivered: Mapping[str, int]) -> dict[str, float]:
+        """Load the snapshot, replay both topics, become active, and return what that cost.
+
+        Args:
+            delivered: By topic, the end of what the consumer delivered while nobody could apply
+                it. It grows until we are active.
+
+        Raises:
+            LogTroubleError: A log is not the one that the snapshot was taken of.
+        """
+        try:
+            cost = await self._load_and_replay(delivered)
+            self._lifecycle.enter(Phase.ACTIVE)
+            self._applier.expect_gaps()
+            self.state.reach(self.state.floor(self._region))
+            self.state.set_resident(self._context.view.store.resident)  # it may have changed
+            for topic in APPLIED:
+                if self.positions[topic] < delivered[topic]:
+                    await self._applier.replay(topic, delivered[topic])
+            await self._amender.write_soon()
+        except LogTroubleError as error:
+            await self._note_trouble(error)
+            raise
+        return cost
+
+    async def apply(self, topic: str, records: Sequence[LogRecord], end_offset: int = 0) -> None:
+        """Apply a batch that the consumer delivered; records may repeat, or follow a gap."""
+        try:
+            await self._applier.apply(topic, records, end_offset)
+        except LogTroubleError as error:
+            await self.stop(error)
+
+    async def catch_up(self) -> None:
+        """Apply what our log has now. It is safe to cancel."""
+        task = asyncio.ensure_future(self._catch_up())
+        self._catch_ups.add(task)
+        task.add_done_callback(self._on_caught_up)
+        await asyncio.wait({task})
+        self._lifecycle.require_active()
+        task.result()
+
+    async def amend(self) -> int:
+        """Write the amendments of all that is applied, and return the offset after the last."""
+        if self._amender.amending.has_unapplied:
+            await self._amender.flush()
+        return self._amender.written_end
+
+    def expected(self, entity_id: str) -> Entity:
+        """Return an entity as it will be once our amendments are applied; do not change it."""
+        entity = self.state.entities.get(entity_id) or Entity(entity_id, bucket_of(entity_id))
+        return self._amender.amending.view(entity)
+
+    def refusal(self, offset: int, change_index: int) -> ConflictError | None:
+        """Return why a change of our log that was applied lately has been refused, if it has."""
+        return self._amender.refusal(offset, change_index)
+
+    async def switch_rules(self) -> None:
+        """Let all later records of our log follow merge rules 2."""
+        await self._amender.switch()
+
+    def collect(self, bucket: int) -> None:
+        """Collect the garbage of a bucket."""
+        members = self._context.view.members
+        if self._amender.is_on:
+            self._amender.amending.sweep(bucket, members)
+        self.state.collect(bucket, members)
+
+    def note_progress(self) -> None:
+        """Start storing how far our log has been reviewed, if that has changed."""
+        self._amender.start_write()
+
+    def expect_gaps(self) -> None:
+        """Note a rebalance, in which another node may have consumed some records."""
+        self._applier.expect_gaps()
+
+    async def append_replica(self, origin: str, part: RecordRange) -> int:
+        """Append the new records of a range of an origin's log, and return their number.
+
+        Raises:
+            BadUnitError: The range begins after the cursor.
+            PartitionNotHeldError: The partition is no longer active.
+        """
+        return await self._appender.append(origin, part)
+
+    async def merge_bucket(
+        self,
+        bucket: int,
+        entities: Iterable[Record],
+        vector: Mapping[str, int],
+        switches: Mapping[str, int] | None = None,
+    ) -> None:
+        """Join another region's bucket into ours; the next snapshot makes it durable.
+
+        Raises:
+            LogTroubleError: That region has applied more of our log than the log has.
+            PartitionNotHeldError: The partition is no longer active.
+        """
+        if self._amender.is_on:  # a change that the bucket has is not applied, nor reviewed
+            await self.catch_up()
+        end = (await self._context.log.end_offsets(STATE, [self.number]))[self.number]
+        self._lifecycle.require_active()
+        if vector.get(self._region, 0) > end:
+            error = LogTruncatedError(STATE, self.number, vector[self._region], end)
+            await self.stop(error)
+            raise error
+        self.state.note_switches(switches or {})
+        changed = merge_bucket(self.state, bucket, entities, vector)
+        self._context.view.progress.happened()
+        self._context.view.notify(changed)
+
+    async def snapshot(self, max_delay_s: float = 0.0) -> int:
+        """Write what changed since the last snapshot, and return the number of records written.
+
+        A snapshot that is not yet worth its bytes is put off for up to `max_delay_s`.
+        """
+        must_wait = self._applier.has_pending_writes
+        if self.phase is not Phase.ACTIVE or must_wait():
+            return 0
+        with self._lifecycle.writing():
+            try:
+                count, is_transferred = await self._snapshots.write(
+                    self.positions, must_wait, self._amender.flush, max_delay_s
+                )
+                for listener in self._context.on_transferred if is_transferred else ():
+                    listener(self.number)
+                await self._applier.resume_paused()
+            except LogTroubleError as error:
+                await self.stop(error)
+                return 0
+        return count
+
+    async def note_origin(self, origin: str, log_id: str) -> None:
+        """Store the topic id of another region's log, unless one is stored."""
+        with self._lifecycle.writing():
+            await self._snapshots.note_origin(origin, log_id)
+
+    async def note_merged(self, note: MergedNote) -> None:
+        """Store a note about `dwcp.merged`, which also proves that our writer is not fenced."""
+        with self._lifecycle.writing():
+            await self._snapshots.note_merged(note)
+
+    async def check_logs(
+        self, topic_ids: Mapping[str, str], ends: Mapping[str, int], positions: Mapping[str, int]
+    ) -> None:
+        """Stop if a topic was recreated, or ends before `positions`, which predate `ends`."""
+        try:
+            self._snapshots.check_topic_ids(topic_ids)
+        except LogTroubleError as error:
+            await self.stop(error)
+            return
+        for topic, position in positions.items():
+            if ends[topic] < position:
+                await self.stop(LogTruncatedError(topic, self.number, position, ends[topic]))
+                return
+
+    async def check_applied(self) -> None:
+        """Stop if a leader election has replaced records that were applied."""
+        try:
+            await self._snapshots.check_applied()
+        except LogTroubleError as error:
+            await self.stop(error)
+
+    async def stop(self, error: LogTroubleError) -> None:
+        """Lose the partition, and keep every node from recovering it until an operator decides."""
+        await self._note_trouble(error)
+        self._lifecycle.lose(error)
+
+    async def close(self) -> None:
+        """Close the writer, after a moment for a write that is under way."""
+        self._lifecycle.enter(Phase.CLOSED)
+        for task in self._catch_ups:
+            task.cancel()
+        await asyncio.gather(*self._catch_ups, return_exceptions=True)
+        await self._amender.close()
+        await self._writer.close()
+
+    async def _catch_up(self) -> None:
+        try:
+            await self._applier.catch_up()
+        except LogTroubleError as error:
+            await self.stop(error)
+
+    def _on_caught_up(self, task: "asyncio.Task[None]") -> None:
+        self._catch_ups.discard(task)
+        if not task.cancelled():
+            task.exception()  # its caller raises it, unless that has given up
+
+    async def _load_and_replay(self, delivered: Mapping[str, int]) -> dict[str, float]:
+        began_s = time.monotonic()
+        with _gc_paused():
+            entity_count, replica_offset = await self._snapshots.load()
+        self._applier.seek(replica_offset)
+        snapshot_s, count, ends = round(time.monotonic() - began_s, 3), 0, {}
+        for topic in APPLIED:
+            # Read before the end is asked for: the consumer goes on while Kafka answers.
+            seen = max(self.positions[topic], delivered[topic])
+            ends[topic] = (await self._context.log.end_offsets(topic))[self.number]
+            if ends[topic] < seen:
+                raise LogTruncatedError(topic, self.number, seen, ends[topic])
+        await self._amender.load(self.positions, ends[STATE])
+        if note := self._snapshots.review_note:  # reviews must see what their writers had seen
+            for topic, end in ((STATE, note.reviewed_end), (REPLICA, note.replica_offset)):
+                count += await self._applier.replay(topic, min(end, ends[topic]))
+            count += await self._applier.replay_by_time(ends)
+        for topic in APPLIED:
+            count += await self._applier.replay(topic, ends[topic])
+        return {"entities": entity_count, "records_replayed": count, "snapshot_s": snapshot_s}
+
+    async def _note_trouble(self, error: LogTroubleError) -> None:
+        try:
+            if not isinstance(error, LogStoppedError):
+                await self._snapshots.note_trouble(error)
+        except LogError as failure:  # the next owner finds the trouble again
+            log.warning("trouble.unwritten", partition=self.number, error=str(failure))
+
+
+@contextlib.contextmanager
+def _gc_paused() -> Iterator[None]:
+    """Pause the cycle collector: entities form no cycles, and it takes a third of a load's time.
+
+    What is loaded is then frozen, so that a large state does not lengthen the collector's pauses.
+    Reference counting still frees it.
+    """
+    gc.collect()  # what is garbage now would be kept for ever
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -1,0 +1,43 @@
+"""Lets readers wait until something more was applied."""
+
+import asyncio
+from collections.abc import Callable
+
+
+class Progress:
+    """Wakes the waiting readers whenever records have been applied."""
+
+    def __init__(self) -> None:
+        self._obstacle: Callable[[str, int], str] = lambda _origin, _partition: ""
+        self._waiting: set[asyncio.Future[None]] = set()
+
+    def happened(self) -> None:
+        """Tell all who wait to look again."""
+        for waiting in self._waiting:
+            if not waiting.done():
+                waiting.set_result(None)
+        self._waiting.clear()
+
+    def explain_with(self, obstacle: Callable[[str, int], str]) -> None:
+        """Use a function that says what holds back an origin's changes to a partition, if known."""
+        self._obstacle = obstacle
+
+    def explain(self, text: str, origin: str | None, partition: int) -> str:
+        """Return the message for a reader who waited in vain: the obstacle, or else `text`."""
+        obstacle = origin and self._obstacle(origin, partition)
+        return f"changes from {origin} are held back: {obstacle}" if obstacle else text
+
+    async def until(self, is_so: Callable[[], bool], timeout_s: float | None) -> bool:
+        """Wait until something is so, for a time; returns whether it is."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                while not is_so():
+                    waiting = asyncio.get_running_loop().create_future()
+                    self._waiting.add(waiting)
+                    try:
+                        await waiting
+                    finally:
+                        self._waiting.discard(waiting)
+        except TimeoutError:
+            return is_so()
+        return True

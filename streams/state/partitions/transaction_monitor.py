@@ -1,0 +1,84 @@
+"""Asks Kafka whether open transactions hold back the partitions of this node."""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import LogError
+from streams import topics
+from streams.state.partitions.open_transactions import HELD_BACK_S, PartitionWatch
+
+log = structlog.get_logger(__name__)
+
+INTERVAL_S: Final = 2.0
+PRODUCERS_S: Final = 2.0  # for their names; the next check must not wait for these
+
+
+class TransactionMonitor:
+    """Watches the `held` partitions of `dwcp.state` for transactions that stay open."""
+
+    def __init__(self, region: str, log_: Log, held: Callable[[], Collection[int]]) -> None:
+        self._region = region
+        self._log = log_
+        self._held = held
+        self._watches: dict[int, PartitionWatch] = {}
+
+    async def run(self) -> None:
+        """Check until cancelled."""
+        while True:
+            await self._check()
+            await self._find_producers()
+            await asyncio.sleep(INTERVAL_S)
+
+    def to_json(self) -> list[dict[str, Any]]:
+        """Return a row for each partition that has an open transaction, or cannot be checked."""
+        now_s = asyncio.get_running_loop().time()
+        return [row for watch in self._current().values() if (row := watch.to_json(now_s))]
+
+    def with_hidden(self, lag: Mapping[str, int]) -> dict[str, int]:
+        """Add the hidden offsets to the lag by origin: no peer has them, so none reports them."""
+        hidden = sum(watch.hidden for watch in self._current().values())
+        return {**lag, self._region: lag.get(self._region, 0) + hidden} if hidden else {**lag}
+
+    def cause(self, partition: int) -> str:
+        """Describe the open transaction in a partition; empty if none is known."""
+        watch = self._watches.get(partition)
+        return watch.cause() if watch else ""
+
+    def _current(self) -> dict[int, PartitionWatch]:
+        now_s = asyncio.get_running_loop().time()
+        self._watches = {
+            partition: self._watches.get(partition) or PartitionWatch(partition, now_s)
+            for partition in sorted(self._held())
+        }
+        return self._watches
+
+    async def _check(self) -> None:
+        watches = {(topics.STATE, partition): w for partition, w in self._current().items()}
+        try:
+            answers = await self._log.partition_offsets([*watches])
+        except LogError as error:
+            answers = dict.fromkeys(watches, error)
+        for tp, answer in answers.items():
+            watch = watches[tp]
+            if isinstance(answer, LogError):
+                watch.error = answer.reason
+                continue
+            age_s = watch.age_s
+            watch.note(answer, asyncio.get_running_loop().time())
+            if age_s < HELD_BACK_S <= watch.age_s:
+                log.warning("partition.held_back", partition=watch.partition, text=watch.cause())
+
+    async def _find_producers(self) -> None:
+        """Name the producers of transactions that are open for longer than usual."""
+        try:
+            async with asyncio.timeout(PRODUCERS_S):
+                for watch in [*self._watches.values()]:
+                    if watch.age_s > 2 * INTERVAL_S and watch.producer is None:
+                        tp = (topics.STATE, watch.partition)
+                        watch.producer = await self._log.transactional_producer(tp, watch.offset)
+        except (LogError, TimeoutError) as error:  # the transaction is reported without a name
+            log.debug("producer.unknown", error=str(error))

@@ -1,0 +1,57 @@
+"""What readers get of a node's partitions: entities, documents, and news of changes."""
+
+from collections.abc import Callable
+from typing import Any
+
+from connectors.log import Log, LogRecord
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import Merges, Opened
+from streams.state.crdt.store import StateStore
+from streams.state.partitions.progress import Progress
+from streams.state.partitions.staleness import Staleness
+from streams.state.records.last_writes import LastWrite, last_writes
+
+
+class StateView:
+    """The read side of a node's state.
+
+    Attributes:
+        merges: The services' own merge functions.
+        opened: Decrypts values; None if this node has no keys.
+        regions: The active regions, ours too. A fresh read has to show their writes.
+        members: These and the regions that may come back. Tombstones are kept for them.
+        watchers: Called with the entities that changed.
+        record_watchers: Called with the origin of each new record, and the record.
+    """
+
+    def __init__(self, store: StateStore, log_: Log, merges: Merges, opened: Opened | None) -> None:
+        self.store = store
+        self.region = store.region
+        self.merges = merges
+        self.opened = opened
+        self.regions = self.members = frozenset({store.region})
+        self.progress = Progress()
+        self.staleness = Staleness(log_)
+        self.watchers: set[Callable[[list[Entity]], None]] = set()
+        self.record_watchers: set[Callable[[str, LogRecord], None]] = set()
+        self._log = log_
+
+    def document(self, entity: Entity) -> dict[str, Any] | None:
+        """Return an entity's document as readers of this node see it."""
+        return entity.materialise(self.merges.get(entity.entity_type), self.opened)
+
+    async def last_writes(self, entity: Entity, count: int) -> list[LastWrite]:
+        """Return an entity's last writes, the newest first."""
+        partition = self.store.partition_of(entity.entity_id)
+        places = list(entity.places or ())[-count:] if count else []
+        return await last_writes(self._log, self.region, partition, places)
+
+    def set_regions(self, active: set[str], away: set[str]) -> None:
+        """Follow the other regions of the federation."""
+        self.regions = frozenset({self.region, *active})
+        self.members = self.regions | away
+
+    def notify(self, changed: list[Entity]) -> None:
+        """Call the watchers, if any entity changed."""
+        for watcher in self.watchers if changed else ():
+            watcher(changed)

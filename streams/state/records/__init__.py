@@ -1,0 +1,1 @@
+"""The records of `dwcp.state`, `dwcp.replica.state` and `dwcp.deadletter`."""

@@ -1,0 +1,106 @@
+"""What stands for a record of `schemas.input_forms`, in its own log and on links. Pure.
+
+The converted change lands later in the log than its original. It keeps the original's time, and
+as far as possible its place among the writes around it.
+"""
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from connectors.log import LogRecord, NewRecord, RecordRange
+from schemas.clocks import pack_stamp
+from schemas.field_writes import needs_seen
+from schemas.input_forms import form_of
+from schemas.registry import Record, encode_event
+from schemas.state_records import MARK, changes_of
+
+CONVERTED_HEADER: Final = "dwcp-converted-offset"
+"""Names the original. Originals are settled in order, so it also vouches for all before it."""
+_OFFSET_DIGITS_MAX: Final = 19
+_CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
+
+
+def without_originals(part: RecordRange) -> RecordRange:
+    """Return a range as other regions get it: an original keeps only its offset and time."""
+    records = [
+        record._replace(key=None, value=MARK, headers=()) if form_of(record.value) else record
+        for record in part.records
+    ]
+    return part._replace(records=records)
+
+
+def original_offset(record: LogRecord) -> int | None:
+    """Return the offset of the original that a record was written for, if any."""
+    text = dict(record.headers).get(CONVERTED_HEADER, b"")
+    is_offset = text.isdigit() and len(text) <= _OFFSET_DIGITS_MAX and int(text) < record.offset
+    return int(text) if is_offset and not form_of(record.value) else None
+
+
+def overtaken_offsets(records: Sequence[LogRecord]) -> set[int]:
+    """Return the originals that a plain record of the same key follows within their millisecond.
+
+    Between equal timestamps the greater offset wins, which would be the converted change.
+    """
+    later: set[tuple[bytes | None, int]] = set()
+    offsets = set()
+    for record in reversed(records):
+        if form_of(record.value):
+            if (record.key, record.record_time_ms) in later:
+                offsets.add(record.offset)
+        elif record.key is not None and original_offset(record) is None:
+            later.add((record.key, record.record_time_ms))
+    return offsets
+
+
+class Rewriter:
+    """Writes the converted changes of one partition, in the order of their originals.
+
+    A discard or concurrent write must spare what was written after its original, so it names the
+    original's offset in `seen`. It cannot if an earlier insert of the entity was converted and
+    landed behind that offset: then it affects all that stands before it, as usual.
+    """
+
+    def __init__(self, region: str) -> None:
+        self._region = region
+        self._inserted_at: dict[str, float] = {}  # offset of a converted insert, by entity
+
+    def convert(
+        self, original: LogRecord, name: str, event: Record, *, is_overtaken: bool
+    ) -> NewRecord:
+        """Return the record for an original, which decodes to the event `name`."""
+        for change in event["changes"] if name == "StateBatch" else [event]:
+            if change["hybrid_timestamp"] is None:
+                change["hybrid_timestamp"] = pack_stamp(original.record_time_ms) - is_overtaken
+            seen = change.get("seen", [])
+            if (
+                needs_seen(change["deltas"])
+                and self._inserted_at.get(change["entity_id"], -1) < original.offset
+                and all(position["region"] != self._region for position in seen)
+            ):
+                change["seen"] = [*seen, {"region": self._region, "offset": original.offset}]
+            self._note_inserts(change["entity_id"], change["deltas"], math.inf)
+        headers = [header for header in original.headers if header[0] != CONVERTED_HEADER]
+        headers.append((CONVERTED_HEADER, b"%d" % original.offset))
+        return NewRecord(original.key, encode_event(name, event), tuple(headers))
+
+    def note_stored(self, record: LogRecord) -> None:
+        """Remember a converted record that the log holds already.
+
+        Raises:
+            EventError: It is none of ours.
+        """
+        for change in changes_of(record.value, self._region)[1]:
+            self._note_inserts(change["entity_id"], change["deltas"], record.offset)
+
+    def note_appended(self, last_offset: int, next_original: int) -> None:
+        """Note where the latest conversions landed, and forget those before `next_original`."""
+        self._inserted_at = {
+            entity_id: min(offset, last_offset)
+            for entity_id, offset in self._inserted_at.items()
+            if offset >= next_original
+        }
+
+    def _note_inserts(self, entity_id: str, deltas: Iterable[Any], offset: float) -> None:
+        if any(delta["operation"] in _CONTRIBUTING for delta in deltas):
+            self._inserted_at[entity_id] = offset

@@ -1,0 +1,78 @@
+"""Writes dead letters and knows which are under way; asks producers for whole documents."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+import structlog
+
+from connectors.log import Log, LogRecord, NewRecord
+from schemas.errors import DwcpError, LogError, RecordTooLargeError
+from schemas.registry import Record, encode_event
+from streams import topics
+from streams.state.records.dead_letters import Place, dead_letter
+
+log = structlog.get_logger(__name__)
+
+RETRY_S: Final = 1.0
+
+
+class DeadLetterWriter:
+    """The dead letters of one node.
+
+    Attributes:
+        written: Since the start, by reason.
+    """
+
+    def __init__(self, region: str, log_: Log) -> None:
+        self.written: dict[str, int] = {}
+        self._region = region
+        self._log = log_
+        self._under_way: Counter[int] = Counter()
+
+    def are_under_way(self, partition: int) -> bool:
+        """Tell whether a record of the partition is applied and its letter not yet durable."""
+        return self._under_way[partition] > 0
+
+    async def write_dead_letter(
+        self, origin: str, place: Place, record: LogRecord, error: DwcpError
+    ) -> None:
+        """Write a dead letter; goes on trying, for what is not written here would be lost."""
+        self._under_way[place.partition] += 1
+        value_bytes_max = topics.DEADLETTER_VALUE_BYTES_MAX
+        try:
+            while not await self._append(
+                topics.DEADLETTER,
+                dead_letter(
+                    self._region, origin, place, record, error, value_bytes_max=value_bytes_max
+                ),
+            ):
+                value_bytes_max //= 4  # the topic takes less than we set it up for
+        finally:
+            self._under_way[place.partition] -= 1
+        self.written[error.reason] = self.written.get(error.reason, 0) + 1
+        log.warning(
+            "deadletter", reason=error.reason, origin=origin, place=place, detail=str(error)
+        )
+
+    async def ask(self, wanted: Sequence[Record]) -> None:
+        """Ask producers for whole documents; who is gone does not answer."""
+        for one in wanted:
+            if not await self._append(
+                topics.WANTED, NewRecord(None, encode_event("DocumentWanted", one))
+            ):
+                log.warning("wanted.too_large", entity=one["entity_id"])  # no producer of ours
+
+    async def _append(self, topic: str, record: NewRecord) -> bool:
+        """Append a record as soon as Kafka takes it; False when it is too large for that."""
+        while True:
+            try:
+                await self._log.append(topic, 0, [record])
+            except RecordTooLargeError:
+                return False
+            except LogError as failure:
+                log.warning("append.retry", topic=topic, error=str(failure))
+                await asyncio.sleep(RETRY_S)
+            else:
+                return True

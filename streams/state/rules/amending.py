@@ -1,0 +1,176 @@
+"""The amendments of one partition, from the review of a change until they are applied. Pure.
+
+An amendment takes effect where it stands in the log, in the origin too, so state remains a function
+of the logs. Changes that stand before it are reviewed as if it had been applied already.
+"""
+
+import contextlib
+from collections.abc import Callable, Collection, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from schemas.amendments import Step, as_change, check_amendment
+from schemas.changes import LATE, StateChange
+from schemas.clocks import stamp_wall_ms
+from schemas.errors import ConflictError, EventError
+from schemas.ids import Version
+from schemas.registry import decode_event
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.rules2_types import Sum
+from streams.state.rules.excerpts import Cipher
+from streams.state.rules.patch_review import PatchReview
+from streams.state.rules.review import DocumentReview
+from streams.state.rules.screening import is_self_sufficient
+from streams.state.rules.steps import UNWRITTEN, Draft, amended, clearing_leftovers, reset
+
+
+@dataclass(slots=True)
+class Amendment:
+    """A decision about an entity, and its offset in our log once that is known."""
+
+    entity_id: str
+    draft: Draft
+    offset: int = UNWRITTEN
+
+
+class Refusal(NamedTuple):
+    """A change that needs a dead letter."""
+
+    change: StateChange
+    version: Version
+    error: ConflictError
+
+
+class Amending:
+    """Reviews our region's changes of a partition; see `Reviewer`.
+
+    Attributes:
+        converted_ms: While a converted record is applied, its append time; else None.
+        unwritten_bytes: About the size of what `take` would return.
+    """
+
+    def __init__(self, region: str, state: PartitionState, cipher: Cipher | None = None) -> None:
+        self.converted_ms: int | None = None
+        self.unwritten_bytes = 0
+        self._region = region
+        self._state = state
+        self._cipher = cipher
+        self._unwritten: list[Amendment] = []
+        self._refusals: list[Refusal] = []
+        # By entity, the last step that writes each target.
+        self._unapplied: dict[str, dict[tuple[object, ...], tuple[Amendment, Step]]] = {}
+
+    @property
+    def has_unapplied(self) -> bool:
+        """Whether some amendments are not applied yet, as of the last `forget_applied`."""
+        return bool(self._unapplied)
+
+    def review(
+        self, entity: Entity, change: StateChange, version: Version, apply: Callable[[], int | None]
+    ) -> int | None:
+        """See `Reviewer`."""
+        before = self.view(entity)
+        if is_self_sufficient(before, change, version):
+            return apply()
+        is_late = self._is_late(before, change, version)
+        review: DocumentReview | PatchReview
+        if change["operation"] == "patch":
+            if before.hidden_until >= 0 and version.stamp > before.hidden_until:
+                self._queue_all(entity.entity_id, clearing_leftovers(before))
+                before = self.view(entity)
+            seen = {position["region"] for position in change.get("seen") or ()}
+            is_blind = not (seen if self.converted_ms is None else seen - {self._region})
+            review = PatchReview(
+                before, change, version, self._cipher, is_late=is_late, is_blind=is_blind
+            )
+        else:
+            review = DocumentReview(before, change, version, is_late=is_late)
+        added = apply()
+        if draft := review.amendment(self.view(entity)):
+            self._queue_all(entity.entity_id, [draft])
+        if review.refusal is not None:
+            self._refusals.append(Refusal(change, version, review.refusal))
+        return added
+
+    def view(self, entity: Entity) -> Entity:
+        """Return an entity as it will be once our amendments are applied; do not change it."""
+        steps = self._unapplied.get(entity.entity_id)
+        if not steps:
+            return entity
+        applied = self._state.vector.get(self._region, 0)
+        drafts = [Draft(a.draft.stamp, [one]) for a, one in steps.values() if a.offset >= applied]
+        return amended(entity, self._region, drafts)
+
+    def sweep(self, bucket: int, regions: Collection[str]) -> None:
+        """Amend what collection cannot drop by itself, because it counts in the fingerprint."""
+        horizon = self._state.horizon(regions)
+        for entity in self._state.buckets[bucket]:
+            if entity.fields and entity.entity_id not in self._unapplied:
+                if entity.document is None and entity.is_deleted_before(horizon):
+                    self._queue_all(entity.entity_id, clearing_leftovers(entity))
+                if entity.fields.may_have_garbage and (steps := [*self._ended_runs(entity)]):
+                    self._queue_all(entity.entity_id, [Draft(0, steps)])
+
+    def take(self) -> list[Amendment]:
+        """Return what is to be written. Set each one's offset afterwards, to -1 if it is lost."""
+        amendments, self._unwritten, self.unwritten_bytes = self._unwritten, [], 0
+        return amendments
+
+    def take_refusals(self) -> list[Refusal]:
+        """Return the changes that were refused since the last call."""
+        refusals, self._refusals = self._refusals, []
+        return refusals
+
+    def expect_stored(self, event: bytes, offset: int) -> None:
+        """Take into account an amendment that an earlier owner has written."""
+        with contextlib.suppress(EventError):  # it becomes a dead letter
+            change = as_change(decode_event(event)[1], self._region)
+            draft = Draft(check_amendment(change), change["steps"])
+            self._expect(Amendment(change["entity_id"], draft, offset))
+
+    def forget_applied(self) -> None:
+        """Free the amendments that the log is applied past."""
+        applied = self._state.vector.get(self._region, 0)
+        for entity_id, steps in [*self._unapplied.items()]:
+            for key in [key for key, (amendment, _) in steps.items() if amendment.offset < applied]:
+                del steps[key]
+            if not steps:
+                del self._unapplied[entity_id]
+
+    def _queue_all(self, entity_id: str, drafts: list[Draft]) -> None:
+        for draft in drafts:
+            for part, size_bytes in draft.split():
+                self._unwritten.append(Amendment(entity_id, part))
+                self._expect(self._unwritten[-1])
+                self.unwritten_bytes += size_bytes
+
+    def _expect(self, amendment: Amendment) -> None:
+        steps = self._unapplied.setdefault(amendment.entity_id, {})
+        for one in amendment.draft.steps:
+            key = _target(one)
+            steps.pop(key, None)
+            steps[key] = (amendment, one)
+
+    def _is_late(self, entity: Entity, change: StateChange, version: Version) -> bool:
+        """Tell whether the change was written before some that stand ahead of it in the log."""
+        newest = entity.newest
+        if self.converted_ms is None or newest is None or newest.region != self._region:
+            return change["change_id"].endswith(LATE)
+        return stamp_wall_ms(version.stamp) < stamp_wall_ms(newest.stamp) <= self.converted_ms
+
+    def _ended_runs(self, entity: Entity) -> Iterator[Step]:
+        """Yield the resets that end our runs which other regions have reset wholly."""
+        own = ("", self._region)
+        for key, field in entity.fields.items():
+            if isinstance(field, Sum) and own in field.slots and own not in field.live():
+                yield reset(key, field, self._region, field.slots[own][1:3])
+
+
+def _target(one: Step) -> tuple[object, ...]:
+    """Return what is equal for two steps if the later one leaves nothing of the earlier."""
+    operation, path = one["operation"], one["path"]
+    if operation in ("put", "delete", "set", "remove", "void"):
+        return ("write", path)
+    member = None if operation == "keep" or one["field_type"] == Sum.name else repr(one["value"])
+    return (operation, path, one["field_type"], one["region"], member)

@@ -1,0 +1,238 @@
+"""The review of a patch: arrays, resets, stamps, and refusals. Pure."""
+
+import contextlib
+import json
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, Final
+
+from connectors.ciphertext.clear_text import is_ciphertext
+from schemas.amendments import Step, step
+from schemas.changes import StateChange, dump_text, set_field
+from schemas.errors import ConflictError, EntityDeletedError, InvalidChangeError
+from schemas.ids import Version
+from schemas.patching import Missing, plain_value, pointer, segments, value_at
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import FieldKey, SlotKey, member_text
+from streams.state.crdt.fields import RETIRED, is_within
+from streams.state.crdt.rules2 import REPLACING, in_order, needs_keys
+from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum
+from streams.state.rules.excerpts import Cipher, Excerpts, extent
+from streams.state.rules.plain_json import Editor
+from streams.state.rules.review import Review
+from streams.state.rules.steps import Draft, amended, keep, reset, resets
+
+RETRACTED_MAX: Final = 64  # slots of a counter; then its value is written back instead
+VALUE_BYTES_MAX: Final = 900_000  # an amendment has to fit into a record
+
+
+class PatchReview(Review):
+    """A patch edits the document that its region shows, wholly or not at all."""
+
+    def __init__(
+        self,
+        entity: Entity,
+        change: StateChange,
+        version: Version,
+        cipher: Cipher | None,
+        *,
+        is_late: bool,
+        is_blind: bool,
+    ) -> None:
+        super().__init__(change, version, is_late=is_late)
+        self._cipher = cipher
+        self._is_blind = is_blind  # its discards and concurrent writes name no other region
+        self._deltas = in_order(change["deltas"])
+        self._paths = [delta["path"] for delta in self._deltas]
+        self._excerpts = Excerpts(entity.entity_id, cipher)
+        self._editor = Editor({})
+        self._arrays: list[Step] = []
+        self._previous: dict[str, Any] | None = None  # for undoing a refused change
+        self._had_own: dict[FieldKey, set[SlotKey]] = {}
+        try:
+            self._edit(entity)
+        except ConflictError as error:
+            self.refusal = error
+            self._remember(entity)
+
+    def amendment(self, entity: Entity) -> Draft | None:
+        """Return what has to follow the change, given the entity after it."""
+        if self.refusal is not None:
+            return self._undo(entity)
+        arrays = [one["path"] for one in self._arrays]
+        deltas = [d for d in self._deltas if not any(is_within(d["path"], a) for a in arrays)]
+        writes = [d for d in deltas if d["operation"] in ("set", "remove")]
+        steps = self._replaced_contributions(entity, deltas)
+        for array in arrays:
+            steps += self._resets(entity, entity.fields.within(array), own_too=True)
+        if arrays or any(map(needs_keys, writes)) or self._has_lost(entity, writes):
+            steps += [step(d["operation"], d["path"], d["value"]) for d in writes]  # type: ignore[arg-type] # set or remove
+            steps += self._arrays
+        discards = [delta for delta in deltas if delta["operation"] == "discard"]
+        if not steps and not discards and not self._editor.removed:
+            return None
+        scope = self._paths + arrays + self._excerpts.widened
+        stamp = self._stamp_above(entity, entity.fields.overlapping(scope))
+        result = amended(entity, self._version.region, [Draft(stamp, steps)])
+        steps += self._exclusions(result, discards) + self._parents(result, arrays)
+        return Draft(stamp, steps) if steps else None
+
+    def _edit(self, entity: Entity) -> None:
+        if self._version.stamp <= entity.hidden_until:
+            raise EntityDeletedError(
+                f"entity = {entity.entity_id!r:.200}: it was deleted less than a week ago; put it "
+                "before you patch it"
+            )
+        excerpts = self._excerpts
+        document = excerpts.read(entity, self._paths)
+        values = [excerpts.decrypt(plain_value(delta["value"])) for delta in self._deltas]
+        if excerpts.is_opaque:
+            excerpts.refuse_indexes(self._paths)
+            return
+        editor = Editor(document)
+        for delta, value in zip(self._deltas, values, strict=True):
+            editor.apply(delta["operation"], delta["path"], value)
+        self._arrays = [
+            self._write(path, value_at(document, path)) for path in sorted(editor.arrays)
+        ]
+        self._editor = editor
+
+    def _write(self, path: str, value: Any) -> Step:
+        """Return the step that gives a path a value that was derived from the entity."""
+        if isinstance(value, Missing):
+            return step("remove", path)
+        try:
+            delta = set_field(path, value)
+        except InvalidChangeError as error:
+            raise ConflictError(str(error)) from error
+        if self._cipher is not None and self._excerpts.has_decrypted:
+            content = self._cipher.encrypt_content(self._change["entity_id"], {"deltas": [delta]})
+            delta = content["deltas"][0]
+            if not is_ciphertext(delta["value"]):
+                remedy = "add its key-space to encryption.key_spaces, or write the whole array"
+                raise ConflictError(f"path = {path!r:.200}: it is encrypted; {remedy}")
+        if len(dump_text(delta["value"]).encode()) > VALUE_BYTES_MAX:
+            remedy = f"it would have over {VALUE_BYTES_MAX:,} bytes; use an object or a set"
+            raise ConflictError(f"path = {path!r:.200}: {remedy}")
+        return step("set", path, delta["value"])
+
+    def _replaced_contributions(self, entity: Entity, deltas: Iterable[Any]) -> list[Step]:
+        keys: set[FieldKey] = set()
+        steps = []
+        for delta in deltas:
+            operation, path = delta["operation"], delta["path"]
+            if operation in REPLACING:
+                is_spared = operation == "concurrent" and not self._is_blind
+                spared = (path, Siblings.name) if is_spared else None
+                keys.update(key for key in entity.fields.within(path) if key != spared)
+            elif operation == "discard" and self._is_blind:
+                key, member = (path, Members.name), member_text(plain_value(delta["value"]))
+                field: Any = entity.fields.get(key)
+                for (text, region), slot in field.slots.items() if field else ():
+                    if text == member and region != self._version.region:
+                        steps.append(reset(key, field, region, slot[1:3], member))
+        return steps + self._resets(entity, keys, own_too=False)
+
+    def _has_lost(self, entity: Entity, writes: list[Any]) -> bool:
+        """Tell whether something that the writer had seen is stamped later than its writes."""
+        if self._is_late or not writes or entity.newest == self._version:
+            return False
+        keys = entity.fields.overlapping([*(d["path"] for d in writes), *self._excerpts.widened])
+        fields = [entity.fields[key] for key in keys if key[1] != RETIRED]
+        versions = [field.version for field in fields if not isinstance(field, Contributions)]
+        return max([entity.version or self._version, *versions]) > self._version
+
+    def _exclusions(self, entity: Entity, discards: Iterable[Any]) -> list[Step]:
+        """Return the steps that take discarded members out of the arrays beneath their sets."""
+        paths = {delta["path"] for delta in discards}
+        document = self._excerpts.read(entity, paths) if paths else {}
+        beneath: dict[str, set[str]] = {}
+        for path in paths:
+            shown, field = value_at(document, path), entity.fields.get((path, Members.name))
+            if isinstance(shown, list) and isinstance(field, Members):
+                beneath[path] = set(map(member_text, shown)) - field.texts()
+        return [
+            step("exclude", delta["path"], delta["value"])
+            for delta in discards
+            if member_text(plain_value(delta["value"])) in beneath.get(delta["path"], ())
+        ]
+
+    def _parents(self, entity: Entity, arrays: list[str]) -> list[Step]:
+        """Return the steps that keep an object which only its removed members had implied."""
+        parents = set()
+        for path in self._editor.removed:
+            parent = path.rpartition("/")[0]
+            is_expected = isinstance(value_at(self._editor.document, parent), dict)
+            if not is_expected or any(is_within(parent, array) for array in arrays):
+                continue
+            if parent:
+                narrow = self._excerpts.read_narrowly(entity, [path])
+                is_backed = isinstance(value_at(narrow, parent), dict)
+            else:
+                base: Any = entity.fields.get(("", Base.name))
+                is_backed = entity.document is not None or bool(base and base.slots)
+            if not is_backed:
+                parents.add(parent)
+        return [keep(parent, {}) for parent in sorted(parents)]
+
+    def _remember(self, entity: Entity) -> None:
+        if not isinstance(self.refusal, EntityDeletedError) and not self._excerpts.is_opaque:
+            roots = {pointer(segments(path)[:1]) for path in self._paths}
+            self._previous = self._excerpts.read(entity, roots)
+        region = self._version.region
+        for key in entity.fields.at(self._paths):
+            field = entity.fields[key]
+            if isinstance(field, Contributions) and any(r == region for _, r in field.live()):
+                self._had_own[key] = set(field.slots)
+
+    def _undo(self, entity: Entity) -> Draft | None:
+        """Take back what can be taken back exactly, and write the rest as it was before."""
+        previous, steps = self._previous, self._exact_undo(entity)
+        extents = [] if previous is None else sorted({extent(previous, p) for p in self._paths})
+        stamp = self._stamp_above(entity, entity.fields.overlapping(self._paths + extents))
+        for path in extents:
+            result = amended(entity, self._version.region, [Draft(stamp, steps)])
+            value = value_at(previous or {}, path)
+            if _text(value_at(self._excerpts.read(result, [path]), path)) != _text(value):
+                with contextlib.suppress(ConflictError):  # too large: the dead letter has to do
+                    write = self._write(path, value)
+                    steps += self._resets(result, result.fields.within(path), own_too=True)
+                    steps.append(write)
+        return Draft(stamp, steps) if steps else None
+
+    def _exact_undo(self, entity: Entity) -> list[Step]:
+        """Return the steps that take back the change's own writes, and touch nothing else."""
+        steps: list[Step] = []
+        for key in entity.fields.at(dict.fromkeys(self._paths)):
+            field = entity.fields[key]
+            if not isinstance(field, Contributions):
+                is_own = field.version == self._version and not self._excerpts.is_opaque
+                steps += [step("void", key[0])] if is_own else []
+            elif key not in self._had_own:
+                steps += resets(key, field, partial(self._is_own, field))
+            elif isinstance(field, Sum):
+                steps += self._retractions(key, field)
+            else:
+                added = field.slots.keys() - self._had_own[key]
+                steps += (
+                    reset(key, field, slot_key[1], self._version[2:], slot_key[0])
+                    for slot_key in sorted(added)
+                    if slot_key[0] and self._is_own(field, slot_key)
+                )
+        return steps
+
+    def _retractions(self, key: FieldKey, field: Sum) -> list[Step]:
+        region = self._version.region
+        amounts = [
+            d["value"] for d in self._deltas if (d["operation"], d["path"]) == ("add", key[0])
+        ]
+        run = field.run_of(region)
+        if run is None or len(amounts) != 1 or len(field.slots) > RETRACTED_MAX:
+            return []
+        amount = amounts[0] if isinstance(amounts[0], int) else repr(amounts[0])
+        add = json.dumps([run.name, run.add_count, amount])
+        return [{**step("retract", key[0], add), "region": region}]
+
+
+def _text(value: Any) -> str:
+    return "" if isinstance(value, Missing) else member_text(value)

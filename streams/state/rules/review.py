@@ -1,0 +1,123 @@
+"""Compares what a change does by itself with what its writer expects. Pure.
+
+A review has two halves. The constructor sees the entity before the change, and `amendment` sees it
+afterwards and returns the steps that make up the difference.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from schemas.amendments import Step, step
+from schemas.changes import StateChange
+from schemas.errors import ConflictError
+from schemas.ids import Version
+from schemas.patching import Missing
+from streams.state.crdt.documents import parse_document
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import Field, FieldKey, Register, SlotKey
+from streams.state.crdt.fields import is_within
+from streams.state.crdt.reading import build_on, contributions, lay_fields, shown_type
+from streams.state.crdt.rules2 import is_mentioned
+from streams.state.crdt.rules2_types import Contributions, Siblings, Value
+from streams.state.rules.steps import Draft, clearing, keep, resets
+
+
+class Review:
+    """What the reviews of documents and of patches share.
+
+    Attributes:
+        refusal: Why the change cannot be applied; the amendment then undoes it.
+    """
+
+    def __init__(self, change: StateChange, version: Version, *, is_late: bool) -> None:
+        self.refusal: ConflictError | None = None
+        self._change = change
+        self._version = version
+        self._is_late = is_late
+
+    def _resets(self, entity: Entity, keys: Iterable[FieldKey], *, own_too: bool) -> list[Step]:
+        """Return the resets of earlier contributions, and with `own_too` of the change's own."""
+        steps: list[Step] = []
+        for key in sorted(keys):
+            field = entity.fields[key]
+            if isinstance(field, Contributions):
+
+                def is_replaced(slot_key: SlotKey, field: Contributions = field) -> bool:
+                    if self._is_own(field, slot_key):
+                        return own_too
+                    return not self._is_late or field.stamp_of(slot_key) <= self._version.stamp
+
+                steps += resets(key, field, is_replaced)
+        return steps
+
+    def _is_own(self, field: Contributions, slot_key: SlotKey) -> bool:
+        return (slot_key[1], *field.slots[slot_key][1:3]) == self._version[1:]
+
+    def _stamp_above(self, entity: Entity, keys: Iterable[FieldKey]) -> int:
+        """Return a stamp above the change's and, unless that is late, above what it had seen."""
+        versions = [self._version]
+        if not self._is_late:
+            versions += [entity.version or self._version, *(entity.fields[k].version for k in keys)]
+        return max(versions).stamp + 1
+
+
+class DocumentReview(Review):
+    """A put replaces all but the counters and sets that it does not mention; a delete, all."""
+
+    def __init__(
+        self, entity: Entity, change: StateChange, version: Version, *, is_late: bool
+    ) -> None:
+        super().__init__(change, version, is_late=is_late)
+        self._kept: set[str] = set()
+        self._kept_of_rules_1: set[str] = set()
+        self._bases: list[Step] = []
+        items = entity.shown()
+        if change["document"] is not None and not all(isinstance(f, Register) for _, f in items):
+            self._find_kept(entity, parse_document(change["document"]))
+
+    def amendment(self, entity: Entity) -> Draft | None:
+        """Return what has to follow the change, given the entity after it."""
+        fields, document = entity.fields, self._change["document"]
+        has_won = entity.version == self._version
+        if self._is_late and not has_won:
+            return None
+        steps = self._resets(entity, (k for k in fields if k[0] not in self._kept), own_too=False)
+        steps += self._bases
+        steps += clearing(entity, filter(lambda key: self._is_obsolete(entity, key), fields))
+        has_newer_values = any(type(field) in (Register, Value) for field in fields.values())
+        if not self._is_late and (has_newer_values or not has_won):
+            steps.insert(0, step("delete", "") if document is None else step("put", "", document))
+        return Draft(self._stamp_above(entity, fields), steps) if steps else None
+
+    def _find_kept(self, entity: Entity, document: dict[str, Any]) -> None:
+        items = entity.shown()
+        for (path, _), field in items:
+            is_typed = field.merge_rules == 1 and not isinstance(field, Register)
+            if is_typed and not is_mentioned(document, path) and _is_on_top(entity, path, field):
+                self._kept_of_rules_1.add(path)
+        beneath = lay_fields(parse_document(entity.document), items)
+        for path, by_type in contributions(items).items():
+            base = beneath[path]
+            if base is Missing.BLOCKED or is_mentioned(document, path):
+                continue
+            if shown_type(build_on(base, by_type), by_type):
+                self._kept.add(path)
+                is_lost = path not in self._kept_of_rules_1 and Siblings.name not in by_type
+                if is_lost and base is not None and base is not Missing.ABSENT:
+                    self._bases.append(keep(path, base))
+
+    def _is_obsolete(self, entity: Entity, key: FieldKey) -> bool:
+        field = entity.fields[key]
+        if field.merge_rules > 1 or isinstance(field, Register) or entity.fields.is_retired(key):
+            return False
+        is_newer = self._is_late and field.version > self._version
+        return key[0] not in self._kept_of_rules_1 and not is_newer
+
+
+def _is_on_top(entity: Entity, path: str, field: Field) -> bool:
+    """Tell whether no newer write covers a field of merge rules 1."""
+    return not any(
+        (other.version, other_path) > (field.version, path)
+        for (other_path, _), other in entity.shown(entity.fields.overlapping([path]))
+        if other.merge_rules == 1 or (isinstance(other, Value) and is_within(path, other_path))
+    )

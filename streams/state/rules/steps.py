@@ -1,0 +1,105 @@
+"""Builds the steps of amendments, and tries them out. Pure."""
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+from schemas.amendments import Step, as_change, step
+from schemas.changes import dump_text
+from schemas.ids import Version
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import CausalField, Field, FieldKey, SlotKey
+from streams.state.crdt.rules1 import Counter
+from streams.state.crdt.rules2_types import Contributions, Sum, Value
+
+UNWRITTEN: Final = 1 << 62
+"""The offset of an amendment that is not in the log yet: behind every record that is."""
+_PART_BYTES: Final = 512 << 10
+_STEP_BYTES: Final = 100  # beside its path and value
+
+
+class Draft(NamedTuple):
+    """An amendment without its entity's id."""
+
+    stamp: int
+    steps: Sequence[Step]
+
+    def to_record(self, entity_id: str) -> dict[str, Any]:
+        """Return it as an `Amendment`."""
+        return {"entity_id": entity_id, "hybrid_timestamp": self.stamp, "steps": self.steps}
+
+    def split(self) -> Iterator[tuple["Draft", int]]:
+        """Yield it in parts that each fit into a record, with about their size in bytes."""
+        steps: list[Step] = []
+        size_bytes = 0
+        for one in self.steps:
+            step_bytes = _STEP_BYTES + len(f"{one['path']}{one['value']}".encode())
+            if steps and size_bytes + step_bytes > _PART_BYTES:
+                yield Draft(self.stamp, steps), size_bytes
+                steps, size_bytes = [], 0
+            steps.append(one)
+            size_bytes += step_bytes
+        yield Draft(self.stamp, steps), size_bytes
+
+
+def amended(entity: Entity, region: str, drafts: Sequence[Draft]) -> Entity:
+    """Return an entity as it will be once some amendments of our region are applied."""
+    paths = [one["path"] for draft in drafts for one in draft.steps]
+    if not paths:
+        return entity
+    twin = entity.fork(paths)
+    for draft in drafts:
+        change = as_change(draft.to_record(entity.entity_id), region)
+        twin.apply(change, Version(draft.stamp, region, UNWRITTEN, 0), {region: UNWRITTEN + 1}, 2)
+    return twin
+
+
+def keep(path: str, value: Any) -> Step:
+    """Return the step that lets a value stand in for an absent one."""
+    return step("keep", path, {"json": dump_text(value)})
+
+
+def resets(key: FieldKey, field: Field, chosen: Callable[[SlotKey], bool]) -> Iterator[Step]:
+    """Yield, for each region, the step that resets a field up to its last chosen contribution."""
+    if not isinstance(field, CausalField) or isinstance(field, Counter):
+        return
+    last: dict[str, tuple[int, int]] = {}
+    for slot_key in field.live() if isinstance(field, Contributions) else field.slots:
+        if chosen(slot_key):
+            dot = field.slots[slot_key][1:3]
+            last[slot_key[1]] = max(dot, last.get(slot_key[1], dot))
+    for region in sorted(last):
+        yield reset(key, field, region, last[region])
+
+
+def reset(
+    key: FieldKey, field: Field, region: str, dot: tuple[int, int], member: str | None = None
+) -> Step:
+    """Return the step that resets a region's contributions up to an offset and index."""
+    value = json.dumps(field.run_of(region)) if isinstance(field, Sum) else member
+    contribution: Any = {"field_type": key[1], "region": region, "offset": dot[0], "index": dot[1]}
+    return {**step("reset", key[0], value), **contribution}
+
+
+def clearing(entity: Entity, keys: Iterable[FieldKey]) -> list[Step]:
+    """Return the steps that leave nothing of some fields."""
+    steps = []
+    for key in sorted(keys):
+        field = entity.fields[key]
+        if field.merge_rules == 1:
+            steps.append(step("retire", key[0]))
+        elif isinstance(field, Value):
+            steps.append(step("remove", key[0]))
+        steps += resets(key, field, lambda _: True)
+    return steps
+
+
+def clearing_leftovers(entity: Entity) -> list[Draft]:
+    """Return the amendments that remove what only a tombstone hides."""
+    leftovers = entity.leftovers() if entity.hidden_until >= 0 else []
+    drafts = []
+    for rules in (1, 2):  # apart, so that no removal is stamped later than the tombstone's week
+        if keys := [key for key in leftovers if entity.fields[key].merge_rules == rules]:
+            stamp = max(entity.fields[key].version.stamp for key in keys)
+            drafts.append(Draft(max(stamp, 0) + 1, clearing(entity, keys)))
+    return drafts

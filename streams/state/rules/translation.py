@@ -1,0 +1,120 @@
+"""Rewrites a change so that merge rules 1 give the result that its writer expects. Pure.
+
+Those rules replace an array that a path leads into, and start counters and sets from nothing.
+Changes have the JSON form of `schemas.written_changes` here.
+"""
+
+import contextlib
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from schemas.changes import FieldDelta
+from schemas.errors import ConflictError
+from schemas.field_writes import field_deltas
+from schemas.patching import Missing, lay_value, plain_value, value_at
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import member_text
+from streams.state.crdt.fields import is_within
+from streams.state.crdt.rules1 import AddWinsSet, Counter
+from streams.state.crdt.rules2 import in_order
+from streams.state.crdt.rules2_types import Sum, exact_sum, json_number
+from streams.state.rules.excerpts import Cipher, Excerpts, extent
+from streams.state.rules.plain_json import Editor
+
+Written = dict[str, Any]
+_Operation = tuple[str, str, Any]  # name, path, value
+
+
+def translate(entity: Entity, change: Written, cipher: Cipher | None) -> Written:
+    """Return a change in operations of rules 1; the same object if it needs no translation.
+
+    Raises:
+        ConflictError: Those rules cannot express it, or it does not fit the entity.
+    """
+    if "document" in change or not entity.is_visible:
+        return change
+    deltas = in_order(field_deltas(change))
+    paths = [delta["path"] for delta in deltas]
+    excerpts = Excerpts(entity.entity_id, cipher)
+    editor = Editor(excerpts.read(entity, paths))
+    if excerpts.is_opaque:
+        excerpts.refuse_indexes(paths)
+        return change
+    operations: list[_Operation] = []
+    for delta in deltas:
+        operations += _edit(entity, editor, delta, deltas)
+    arrays = editor.arrays
+    if not arrays and len(operations) == len(deltas):
+        return change
+    operations = [op for op in operations if not any(is_within(op[1], array) for array in arrays)]
+    operations += [("set", array, value_at(editor.document, array)) for array in sorted(arrays)]
+    common: Written = {name: change[name] for name in ("entity", "type", "token") if name in change}
+    return common | _written(operations)
+
+
+def _edit(
+    entity: Entity, editor: Editor, delta: FieldDelta, deltas: Sequence[FieldDelta]
+) -> list[_Operation]:
+    """Apply a delta to the document, and return the operations that have that effect."""
+    name, path, value = delta["operation"], delta["path"], plain_value(delta["value"])
+    document, operations = editor.document, [(str(name), path, plain_value(delta["value"]))]
+    outer, current = extent(document, path), value_at(document, path)
+    if outer != path and isinstance(value_at(document, outer), list):
+        editor.apply(name, path, value)
+    elif name in ("set", "remove"):
+        lay_value(document, path, value, is_removed=name == "remove")
+    else:
+        same_path = [other for other in deltas if other["path"] == path]
+        if name == "add":
+            _check_counter(entity, path, current)
+        elif name != "concurrent" and delta is next(filter(_is_set_operation, same_path)):
+            operations = [*_seeding(entity, path, current), *operations]
+        with contextlib.suppress(ConflictError):  # documented: the type that was written last shows
+            editor.apply(name, path, value)
+    return operations
+
+
+def _is_set_operation(delta: FieldDelta) -> bool:
+    return delta["operation"] in ("insert", "discard")
+
+
+def _check_counter(entity: Entity, path: str, current: Any) -> None:
+    """Adding the plain number instead would count it twice if two regions did so at once."""
+    if type(current) not in (int, float):
+        return
+    counter, switched = (entity.fields.get((path, kind.name)) for kind in (Counter, Sum))
+    on_top = switched.read() if switched else 0  # added by regions that have switched already
+    total = counter.read() if counter else 0
+    if current not in (json_number(on_top), json_number(exact_sum(total, on_top))):
+        raise ConflictError(
+            f"path = {path!r:.200}: it holds the plain number {current}, which merge rules 1 do "
+            "not add to; start a counter at 0, or set state.merge_rules: 2"
+        )
+
+
+def _seeding(entity: Entity, path: str, current: Any) -> Iterable[_Operation]:
+    """Return the operations that make the set at a path equal to what readers see there."""
+    if not isinstance(current, list) and current is not Missing.ABSENT:
+        return []
+    field = entity.fields.get((path, AddWinsSet.name))
+    stored = {member_text(member): member for member in (field.read() if field else ())}
+    shown = {member_text(m): m for m in (current if isinstance(current, list) else ())}
+    return [
+        *(("insert", path, shown[text]) for text in sorted(shown.keys() - stored.keys())),
+        *(("discard", path, stored[text]) for text in sorted(stored.keys() - shown.keys())),
+    ]
+
+
+def _written(operations: Iterable[_Operation]) -> Written:
+    members: dict[tuple[str, str], _Operation] = {}  # the last operation on a member counts
+    written: Written = {}
+    for name, path, value in operations:
+        if name in ("insert", "discard"):
+            members[path, member_text(value)] = (name, path, value)
+        elif name == "remove":
+            written.setdefault(name, []).append(path)
+        else:
+            written.setdefault("patch" if name == "set" else name, {})[path] = value
+    for name, path, value in members.values():
+        written.setdefault(name, {}).setdefault(path, []).append(value)
+    return written

@@ -1,0 +1,97 @@
+"""Tries changes on a copy of their entity, so that a writer can refuse them beforehand. Pure."""
+
+from functools import partial
+from typing import Any
+
+from schemas.changes import StateChange, dump_document
+from schemas.errors import ConflictError
+from schemas.field_writes import field_deltas
+from schemas.ids import Version
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.rules2 import in_order
+from streams.state.rules.amending import Amending
+from streams.state.rules.excerpts import Cipher
+from streams.state.rules.steps import UNWRITTEN
+from streams.state.rules.translation import Written, translate
+
+
+class Trial:
+    """The changes of one request to one entity, in order.
+
+    Args:
+        entity: As the region will show it; it is not changed.
+        state: Its partition.
+        region: Ours.
+        stamp: What the changes' hybrid timestamp will be, about.
+        cipher: The node's keys.
+
+    Attributes:
+        needs_amendment: Under merge rules 2, a change will be followed by one.
+    """
+
+    def __init__(
+        self, entity: Entity, state: PartitionState, region: str, stamp: int, cipher: Cipher | None
+    ) -> None:
+        self.needs_amendment = False
+        self._entity = entity
+        self._vector = state.vector
+        self._rules = state.merge_rules(region)
+        self._cipher = cipher
+        self._amending = Amending(region, state, cipher)
+        if self._rules == 1 and entity.newest is not None:  # the writer waits until it wins
+            stamp = max(stamp, entity.newest.stamp + 1)
+        self._version = Version(stamp, region, UNWRITTEN - 1, 0)
+
+    def run(self, written: Written, *, is_last: bool) -> Written:
+        """Return what to write for a change: itself, unless merge rules 1 need a translation.
+
+        Raises:
+            ConflictError: It cannot be applied.
+        """
+        entity = self._amending.view(self._entity)
+        is_removal = "document" not in written and all(
+            delta["operation"] == "remove" for delta in field_deltas(written)
+        )
+        is_deleted = entity.version is not None and (
+            self._rules == 1 or self._version.stamp <= entity.hidden_until
+        )
+        if is_removal and not entity.is_visible and not is_deleted:
+            raise ConflictError(f"entity = {entity.entity_id!r:.200}: there is none to remove from")
+        if self._rules == 1:
+            written = translate(entity, written, self._cipher)
+        if self._rules > 1 or not is_last:
+            self._apply(_as_change(written))
+        return written
+
+    def _apply(self, change: StateChange) -> None:
+        paths = [delta["path"] for delta in in_order(change["deltas"])]
+        self._entity = entity = self._entity.fork(paths or [""])
+        version = self._version
+        self._version = version._replace(change_index=version.change_index + 1)
+        apply = partial(entity.apply, change, version, self._vector, self._rules)
+        if self._rules == 1:
+            apply()
+            return
+        self._amending.review(entity, change, version, apply)
+        for refusal in self._amending.take_refusals():
+            raise refusal.error
+        self.needs_amendment = self._amending.has_unapplied
+
+
+def _as_change(written: Written) -> StateChange:
+    document = written.get("document")
+    change: Any = {
+        "change_id": "",
+        "entity_id": written["entity"],
+        "entity_type": "",
+        "operation": "patch"
+        if "document" not in written
+        else "put"
+        if document is not None
+        else "delete",
+        "document": None if document is None else dump_document(document),
+        "deltas": [] if "document" in written else field_deltas(written),
+    }
+    typed: StateChange = change
+    return typed

@@ -1,0 +1,1 @@
+"""Snapshots of partitions in the compacted topic `dwcp.snapshots`."""

@@ -1,0 +1,138 @@
+"""Checks, after a leader election, that a partition still holds the records that were applied.
+
+Faust's consumer knows no leader epochs. If an unclean election truncates a log and it grows again,
+the consumer reads on as if nothing had happened. So checksums of the records applied lately are
+kept, and compared with the log whenever its leader epoch has changed.
+"""
+
+import json
+import zlib
+from collections import deque
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from connectors.errors import LogDivergedError, OpenTransactionError
+from connectors.log import EpochOffset, Headers, Log, LogRecord, PartitionOffsets, TopicPartition
+from connectors.records import records_until
+
+RECORDS_MAX: Final = 50_000  # remembered between two checks
+HEADER: Final = "dwcp.applied"  # of a snapshot's manifest; older releases ignore headers
+
+
+class AppliedRecords:
+    """Of one partition of one topic.
+
+    Args:
+        leader_epoch: In which the records were read, if known.
+        checksums: Offset and checksum of each, ascending.
+    """
+
+    def __init__(
+        self, leader_epoch: int | None = None, checksums: Iterable[tuple[int, int]] = ()
+    ) -> None:
+        self.leader_epoch = leader_epoch
+        self.checksums = deque(checksums, RECORDS_MAX)
+        self._election: PartitionOffsets | None = None
+
+    def note(self, records: Iterable[LogRecord]) -> None:
+        """Remember records that were applied; their offsets ascend."""
+        last = self.checksums[-1][0] if self.checksums else -1
+        self.checksums += [(r.offset, _checksum(r)) for r in records if r.offset > last]
+
+    async def check(
+        self, log: Log, tp: TopicPartition, bounds: PartitionOffsets, position: int
+    ) -> int | None:
+        """Return the offset from which the log holds other records, if it does.
+
+        Args:
+            log: The region's log.
+            tp: The partition.
+            bounds: Its offsets and leader epoch.
+            position: The next offset to apply, from before `bounds` was asked for.
+        """
+        if self.leader_epoch is None:
+            self.leader_epoch = bounds.leader_epoch
+        if bounds.leader_epoch < self.leader_epoch:  # a former leader has answered
+            return None
+        if bounds.leader_epoch > self.leader_epoch:
+            diverged_at = await self._compare(
+                log, tp, bounds, EpochOffset(position, self.leader_epoch)
+            )
+            if diverged_at is not None:
+                return diverged_at
+            # The consumer may still have records of the former leader in its buffer.
+            if self._election is None or self._election.leader_epoch != bounds.leader_epoch:
+                self._election = bounds
+            elif position >= self._election.last_stable_offset:
+                self.leader_epoch = bounds.leader_epoch
+        while len(self.checksums) > 1 and self.checksums[1][0] < position:
+            self.checksums.popleft()  # the last one vouches for those before it
+        return None
+
+    async def _compare(
+        self, log: Log, tp: TopicPartition, bounds: PartitionOffsets, position: EpochOffset
+    ) -> int | None:
+        applied = {
+            at: crc for at, crc in self.checksums if bounds.start_offset <= at < position.offset
+        }
+        if not applied:
+            return None
+        first, end = min(applied), min(max(applied) + 1, bounds.last_stable_offset)
+        records = records_until(log, tp[0], {tp[1]: first}, {tp[1]: end})
+        stored = {record.offset: _checksum(record) async for _, record in records}
+        differing = next((at for at, crc in applied.items() if stored.get(at) != crc), None)
+        if differing is None:
+            return None
+        if differing > first:
+            return max(at for at in applied if at < differing) + 1
+        failure = (await log.check_positions({tp: position})).get(tp)
+        if isinstance(failure, OpenTransactionError):
+            return first
+        if failure is not None and not isinstance(failure, LogDivergedError):
+            raise failure
+        return min(first, failure.diverged_at) if failure else first
+
+
+def to_headers(applied: Mapping[str, AppliedRecords]) -> Headers:
+    """Return what a manifest keeps: the last record of each topic."""
+    last = {
+        topic: [records.leader_epoch, *records.checksums[-1]]
+        for topic, records in applied.items()
+        if records.checksums
+    }
+    return ((HEADER, json.dumps(last).encode()),)
+
+
+def from_headers(headers: Headers) -> dict[str, AppliedRecords]:
+    """Undo `to_headers`; a manifest of an older release has nothing."""
+    last = json.loads(dict(headers).get(HEADER, b"{}"))
+    return {
+        topic: AppliedRecords(epoch, [(at, crc)]) for topic, (epoch, at, crc, *_) in last.items()
+    }
+
+
+async def find_divergence(
+    log: Log, partition: int, applied: Mapping[str, AppliedRecords]
+) -> dict[str, int]:
+    """Return, by topic, from which offset a partition holds other records than were applied.
+
+    Raises:
+        LogError: Kafka does not say.
+    """
+    positions = {
+        topic: records.checksums[-1][0] + 1 if records.checksums else 0
+        for topic, records in applied.items()
+    }
+    diverged = {}
+    for tp, bounds in (
+        await log.partition_offsets([(topic, partition) for topic in applied])
+    ).items():
+        if not isinstance(bounds, PartitionOffsets):
+            raise bounds
+        if (at := await applied[tp[0]].check(log, tp, bounds, positions[tp[0]])) is not None:
+            diverged[tp[0]] = at
+    return diverged
+
+
+def _checksum(record: LogRecord) -> int:
+    return zlib.crc32(record.value or b"", record.record_time_ms & 0xFFFFFFFF)

@@ -1,0 +1,267 @@
+"""Reads and writes one partition of `dwcp.snapshots`, through the owner's fenced writer."""
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
+
+from connectors.log import Append, AtomicWriter, Headers, Log, LogRecord, NewRecord, record_sizes
+from connectors.records import records_until
+from schemas.errors import LogUnavailableError
+from schemas.log_trouble import (
+    LogRewrittenError,
+    LogStoppedError,
+    LogTroubleError,
+    TopicRecreatedError,
+)
+from streams.state.crdt.partition import PartitionState
+from streams.state.snapshots.applied_records import (
+    AppliedRecords,
+    find_divergence,
+    from_headers,
+    to_headers,
+)
+from streams.state.snapshots.format import (
+    LOGS_KEY,
+    MANIFEST_KEY,
+    MERGED_KEY,
+    REVIEW_KEY,
+    TROUBLE_KEY,
+    MergedNote,
+    ReviewNote,
+    SnapshotReader,
+    bucket_key,
+    chunk_numbers,
+    encode_bucket,
+    encode_manifest,
+    origin_key,
+    take_dirty,
+)
+from streams.state.snapshots.last_records import LastRecords
+from streams.state.snapshots.pacing import SnapshotPacing
+from streams.topics import APPLIED, REPLICA, SNAPSHOTS, STATE
+
+TRANSACTION_BYTES: Final = 64 << 10  # small buckets are written together, up to this size
+
+Flush = Callable[[], Awaitable[None]]
+
+
+class SnapshotStore:
+    """The snapshot of one partition, and the notes that its next owner needs.
+
+    Attributes:
+        topic_ids: Ids of the topics that our offsets refer to, by name.
+        origins: Ids of the other regions' `dwcp.state`, by region.
+        last_records: Of the other regions' logs.
+        merged_note: The last note about `dwcp.merged`.
+        review_note: The last note about reviews, if any.
+    """
+
+    def __init__(self, region: str, state: PartitionState, log_: Log, writer: AtomicWriter) -> None:
+        self.topic_ids: dict[str, str] = {}
+        self.origins: dict[str, str] = {}
+        self.last_records = LastRecords()
+        self.merged_note = MergedNote()
+        self.review_note: ReviewNote | None = None
+        self._region = region
+        self._state = state
+        self._partition = state.partition
+        self._log = log_
+        self._writer = writer
+        self._applied = {topic: AppliedRecords() for topic in APPLIED}
+        self._pacing = SnapshotPacing()
+        self._chunks: dict[int, set[int]] = {}  # numbers in the topic, by bucket
+        self._snapshots_id = ""
+        self._lock = asyncio.Lock()
+        self._manifest: tuple[int, dict[str, int]] = (0, {})
+        self._saved_merges: int | None = None  # None until this owner's first snapshot
+
+    @property
+    def has_unsaved_merges(self) -> bool:
+        """Whether state from a peer is neither in the snapshot nor in the logs."""
+        return self._state.merges != (self._saved_merges or 0)
+
+    async def load(self) -> tuple[int, int]:
+        """Load the snapshot, and return its entity count and its offset in the replica topic.
+
+        Raises:
+            LogTroubleError: It was taken of other topics, or an operator has to decide first.
+        """
+        self._snapshots_id = (await self._log.topic_ids([SNAPSHOTS]))[SNAPSHOTS]
+        start = {self._partition: (await self._log.start_offsets(SNAPSHOTS))[self._partition]}
+        ends = await self._log.end_offsets(SNAPSHOTS)
+        reader, applied = SnapshotReader(self._state), {}
+        async for _, record in records_until(self._log, SNAPSHOTS, start, ends):
+            reader.feed(record.key or b"", record.value)
+            if record.key == MANIFEST_KEY:
+                applied = from_headers(record.headers)
+                self.last_records.load(record.headers)
+        self._applied |= applied
+        entity_count = 0
+        for loaded in reader.steps():
+            entity_count += loaded
+            await asyncio.sleep(0)  # lets the other partitions go on
+        if reader.trouble:
+            raise LogStoppedError(self._partition, reader.trouble)
+        self.topic_ids = await self._log.topic_ids(APPLIED)
+        self._check_ids(reader.logs, self.topic_ids)
+        if not reader.logs:
+            await self._append([NewRecord(LOGS_KEY, json.dumps(self.topic_ids).encode())])
+        await self.check_applied()
+        self._chunks, self.origins = reader.standing, reader.origins
+        self.merged_note = MergedNote.decode(reader.merged_note)
+        self.review_note = reader.review_note
+        return entity_count, reader.replica_offset
+
+    def note_applied(self, topic: str, records: Sequence[LogRecord]) -> None:
+        """Keep records' checksums for the manifest, and count their bytes for the pacing."""
+        self._applied[topic].note(records)
+        self._pacing.log_bytes += sum(record_sizes(records))
+
+    def check_topic_ids(self, current: Mapping[str, str]) -> None:
+        """Raise `TopicRecreatedError` unless these are the topics that our offsets refer to."""
+        self._check_ids(self.topic_ids, current)
+
+    async def check_applied(self) -> None:
+        """Raise `LogRewrittenError` if a leader election has replaced applied records."""
+        diverged = await find_divergence(self._log, self._partition, self._applied)
+        for topic, offset in diverged.items():
+            raise LogRewrittenError(topic, self._partition, offset)
+
+    async def write(
+        self,
+        positions: Mapping[str, int],
+        must_wait: Callable[[], bool],
+        flush: Flush,
+        max_delay_s: float,
+    ) -> tuple[int, bool]:
+        """Write the buckets that changed, then the manifest.
+
+        Args:
+            positions: The next offset to apply, by topic.
+            must_wait: Asked before each transaction. If so, the rest is left to the next snapshot.
+            flush: Awaited between encoding something and writing it.
+            max_delay_s: How long a snapshot that is not worth its bytes may be put off.
+
+        Returns:
+            The number of records written, and whether they completed a state transfer.
+        """
+        # A concurrent snapshot's manifest would cover buckets that this one, if it is cancelled,
+        # never writes.
+        async with self._lock:
+            try:
+                headers = self._headers()
+                is_deferred = await self._can_defer(max_delay_s)
+            except LogUnavailableError:  # a leader election: no reason to lose the partition
+                return 0, False
+            if not is_deferred:
+                return await self._write(positions, must_wait, flush)
+            # The old offsets with new checksums, so that a recovery still notices a truncated log.
+            replica_offset, floor = self._manifest
+            manifest = encode_manifest(floor, self._region, replica_offset)
+            await self._append([NewRecord(MANIFEST_KEY, manifest, headers)])
+            return 1, False
+
+    async def note_trouble(self, error: LogTroubleError) -> None:
+        """Tell all later owners that an operator has to decide."""
+        text = json.dumps({"reason": error.reason, "topic": error.topic, "text": str(error)})
+        await self._append([NewRecord(TROUBLE_KEY, text.encode())])
+
+    async def note_origin(self, origin: str, log_id: str) -> None:
+        """Store the topic id of another region's log, unless one is stored."""
+        if log_id and not self.origins.get(origin):
+            await self._append([NewRecord(origin_key(origin), log_id.encode())])
+            self.origins[origin] = log_id
+
+    async def note_merged(self, note: MergedNote) -> None:
+        """Store what later owners must know about `dwcp.merged`."""
+        await self._append([NewRecord(MERGED_KEY, note.encode())])
+        self.merged_note = note
+
+    async def note_review(self, note: ReviewNote, records: Sequence[NewRecord]) -> list[int]:
+        """Store a note together with records of our log, and return their offsets."""
+        noted = [NewRecord(REVIEW_KEY, note.encode())]
+        appends = [Append(SNAPSHOTS, self._partition, noted, topic_id=self._snapshots_id)]
+        if records:
+            appends.append(Append(STATE, self._partition, records, topic_id=self.topic_ids[STATE]))
+        offsets = await self._writer.append_all(appends)
+        self.review_note = note
+        return offsets[1] if records else []
+
+    def _headers(self) -> Headers:
+        return to_headers(self._applied) + self.last_records.to_headers()
+
+    def _check_ids(self, known: Mapping[str, str], current: Mapping[str, str]) -> None:
+        for topic, topic_id in known.items():
+            if current[topic] != topic_id:
+                raise TopicRecreatedError(topic, self._partition, topic_id, current[topic])
+
+    async def _can_defer(self, max_delay_s: float) -> bool:
+        """Tell whether no snapshot is due, and the logs have all that the last one lacks."""
+        now_s = asyncio.get_running_loop().time()
+        is_replayable = self._saved_merges == self._state.merges
+        if not is_replayable or self._pacing.is_due(self._state.dirty, now_s, max_delay_s):
+            return False
+        replica_offset, floor = self._manifest
+        for topic, offset in ((STATE, floor.get(self._region, 0)), (REPLICA, replica_offset)):
+            if (await self._log.start_offsets(topic, [self._partition]))[self._partition] > offset:
+                return False
+        await self.check_applied()
+        return True
+
+    async def _write(
+        self, positions: Mapping[str, int], must_wait: Callable[[], bool], flush: Flush
+    ) -> tuple[int, bool]:
+        state, replica_offset = self._state, positions[REPLICA]
+        floor = state.floor(self._region)
+        if not state.dirty and self._manifest == (replica_offset, floor):
+            return 0, False
+        manifest = encode_manifest(floor, self._region, replica_offset)
+        unsaved, merges = take_dirty(state), state.merges
+        headers, written = self._headers(), 0
+        try:
+            try:
+                await self.check_applied()  # else the manifest could vouch for a rewritten log
+            except LogUnavailableError:
+                return 0, False
+            unwritten = deque(unsaved)
+            while unwritten:
+                if must_wait():
+                    return written, False
+                written += await self._write_buckets(unwritten, flush)
+            await flush()
+            await self._append([NewRecord(MANIFEST_KEY, manifest, headers)])
+            unsaved = []
+        finally:
+            state.dirty.update(unsaved)
+        self._manifest, self._saved_merges = (replica_offset, floor), merges
+        self._pacing.note_snapshot(asyncio.get_running_loop().time())
+        return written + 1, state.reach(floor)
+
+    async def _write_buckets(self, unwritten: deque[int], flush: Flush) -> int:
+        """Write the next buckets and delete their old chunks, in one transaction."""
+        records: list[NewRecord] = []
+        stale: list[tuple[int, int]] = []
+        sizes: dict[int, int] = {}
+        while unwritten and sum(sizes.values()) < TRANSACTION_BYTES:
+            bucket = unwritten.popleft()
+            values = encode_bucket(self._state, bucket, is_stored=True)
+            sizes[bucket] = sum(map(len, values))
+            stored = self._chunks.setdefault(bucket, set())
+            numbers = chunk_numbers(stored, len(values))
+            stale += [(bucket, number) for number in sorted(stored.difference(numbers))]
+            stored.update(numbers)
+            keys = (bucket_key(bucket, number) for number in numbers)
+            records += [NewRecord(key, value) for key, value in zip(keys, values, strict=True)]
+        records += [NewRecord(bucket_key(*chunk), None) for chunk in stale]
+        await flush()
+        await self._append(records)
+        self._pacing.bucket_bytes |= sizes
+        for bucket, number in stale:
+            self._chunks[bucket].discard(number)
+        return len(records)
+
+    async def _append(self, records: list[NewRecord]) -> None:
+        # A manifest in a topic that has lost its buckets would load as an empty partition.
+        await self._writer.append(SNAPSHOTS, self._partition, records, topic_id=self._snapshots_id)

@@ -1,1 +1,0 @@
-"""Comparisons at work, in the sessions of links."""

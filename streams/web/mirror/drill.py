@@ -1,0 +1,199 @@
+"""`POST /mirror/drill`: rehearses the loss of the region "from", and stores the verdict.
+
+It answers in JSON lines: `done` and `planned` every second, and last the `report`. With
+"grant": true it first adds the missing ACLs. It also takes the lists of `Hints`.
+"""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from schemas.errors import DwcpError, InvalidChangeError, LogError
+from streams.mirror.cutover.journal import hints_of
+from streams.mirror.cutover.rehearsal import (
+    READING_S,
+    WRITING_S,
+    Rehearsal,
+    group_obstacles,
+    stray_text,
+)
+from streams.mirror.cutover.standby_rights import standby_groups, standby_topics
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.copy_status import Row, total
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.offset_sync.reports import unmatched_rules
+from streams.mirror.protocol.queries import Json
+from streams.mirror.rights.comparison import acl_rows
+from streams.mirror.rights.policy import Hints
+from streams.mirror.status.readiness import Verdict, topic_verdict
+from streams.web.mirror.cutover_fields import read_options
+from streams.web.server.lines import begin_lines, error_line
+
+PROGRESS_S: Final = 1.0
+NOTES: Final = (
+    "Lost means not mirrored yet, not what --at or the standby's retention leaves out.",
+    (
+        f"The counts assume that producers write for {WRITING_S:g} s, and consumers commit for "
+        f"{READING_S:g} s, after the standby's last contact. More load or lag gives more."
+    ),
+    (
+        "The drill's duration is no recovery time: it includes neither detecting the loss nor "
+        "restarting the applications."
+    ),
+    (
+        "Rights are read from ACLs. Logins, hosts and super users are not checked, and writes "
+        "only where the standby has a topic of the source's name."
+    ),
+)
+
+
+class Survey(NamedTuple):
+    """Asks all nodes of the region for their status rows, and for their groups as of now."""
+
+    topics: Callable[[], Awaitable[list[Row]]]
+    groups: Callable[[], Awaitable[list[Row]]]
+
+
+def add_drill_route(
+    app: web.Application, mirror: Mirror, survey: Callable[[web.Request], Survey]
+) -> None:
+    """Add the route."""
+
+    async def on_drill(request: web.Request) -> web.StreamResponse:
+        fields = await read_options(request, mirror, {"from": "", "grant": False})
+        rehearsal = Rehearsal(mirror.reverser, fields["from"])
+        response = await begin_lines(request)
+        task = asyncio.create_task(drill(mirror, survey(request), rehearsal, fields))
+        try:
+            while not (await asyncio.wait([task], timeout=PROGRESS_S))[0]:
+                await response.write(_line({"done": rehearsal.done, "planned": rehearsal.planned}))
+            await response.write(_line({"report": task.result()}))
+        except DwcpError as error:
+            await response.write(error_line(error.reason, str(error)))
+        finally:
+            task.cancel()
+        return response
+
+    app.router.add_post("/mirror/drill", on_drill)
+
+
+async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Json) -> Json:
+    """Return the report; raises InvalidChangeError, or LogError if our own Kafka fails."""
+    source, region, hints, at_ms = (
+        fields["from"],
+        mirror.clusters.region,
+        hints_of(fields),
+        wall_ms(),
+    )
+    rows = standby_topics(await survey.topics(), source)
+    if not rows:
+        remedy = f"{region} is the standby for none of its topics: see `dwcp mirror status`"
+        raise InvalidChangeError("from", source, remedy)
+    all_groups = await survey.groups()
+    groups, unsynced, strays = standby_groups(all_groups, source), list[str](), list[str]()
+    rules = [home for home in mirror.homes.all() if home.region == source]
+    try:
+        await rehearsal.run(rows, groups, survey.groups)
+        unsynced, strays = await _other_groups(mirror, source, rows)
+    except LogError as error:
+        rehearsal.errors.append(f"{source} could not be compared: {error}")
+    rights, doubts = await _rights(mirror, fields, rows, groups)
+    topics, results = [*map(rehearsal.topic_result, rows)], [*map(rehearsal.group_result, groups)]
+    problems = [*_status_problems(mirror, source, rows, groups), *rehearsal.errors, *doubts]
+    problems += (*strays, *_count_problems(topics, results))
+    report = {
+        "from": source,
+        "to": region,
+        "at_ms": at_ms,
+        "time": datetime.fromtimestamp(at_ms // 1_000, UTC).isoformat(),
+        "duration_s": round((wall_ms() - at_ms) / 1_000, 1),
+        "ok": not (problems or rights["missing_rights"]),
+        "lost": total(topic["lost"] for topic in topics),
+        "would_skip": total(group["would_skip"] for group in results),
+        "would_repeat": total(group["would_repeat"] for group in results),
+        "topics": topics,
+        "groups": results,
+        **rights,
+        "problems": [*dict.fromkeys(problems)],
+        "warnings": [
+            *(f"group {r['name']}: {r['reason']}" for r in unmatched_rules(rules, all_groups, ())),
+            *_warnings(results, unsynced, hints),
+        ],
+        "notes": NOTES,
+    }
+    await mirror.journal.save_drill(report, hints)
+    return report
+
+
+async def _other_groups(
+    mirror: Mirror, source: str, topics: Sequence[Row]
+) -> tuple[list[str], list[str]]:
+    """Return the source's consumers that no rule selects, and texts on those with a wrong home."""
+    clusters, homes = mirror.clusters, mirror.homes
+    there = await clusters.consumers(source, [row["topic"] for row in topics])
+    here = await clusters.consumers(clusters.region, [row["target"] for row in topics])
+    return [name for name in there if homes.of(name) is None], [
+        stray_text(name, source, homes.region_of(name))
+        for name, consumer in there.items()
+        if homes.of(name) and not homes.is_from(name, source)
+        if consumer.has_members or name not in here
+    ]
+
+
+async def _rights(
+    mirror: Mirror, fields: Json, topics: Sequence[Row], groups: Sequence[Row]
+) -> tuple[Json, list[str]]:
+    rights, source, granted = mirror.standby_rights, fields["from"], []
+    await rights.read(source, hints_of(fields))
+    shortfall = rights.shortfall(source, topics, groups)
+    if fields["grant"] and not shortfall.obstacles:
+        await mirror.clusters.changes(mirror.clusters.region).grant(granted := shortfall.grants)
+        await rights.read(source, hints_of(fields))
+        shortfall = rights.shortfall(source, topics, groups)
+    acls = {"missing_rights": shortfall.missing, "to_grant": shortfall.grants, "granted": granted}
+    return {key: acl_rows(acls[key]) for key in acls}, [*shortfall.obstacles, *shortfall.doubts]
+
+
+def _status_problems(
+    mirror: Mirror, source: str, topics: Sequence[Row], groups: Sequence[Row]
+) -> Iterator[str]:
+    for row in topics:
+        if topic_verdict(row) != Verdict.READY:
+            yield f"topic {row['topic']} is {row['state']}: {row['reason']}".removesuffix(": ")
+    for row in mirror.status.left_out():
+        if row["from"] == source and not row.get("is_copy"):
+            yield f"topic {row['topic']} is left out: {row['reason']}"
+    if groups and not mirror.group_sync.is_current:
+        yield "the offset sync has not finished a round recently"
+    for row in groups:
+        yield from group_obstacles(row, mirror.clusters.region)
+
+
+def _count_problems(topics: Sequence[Json], groups: Sequence[Json]) -> Iterator[str]:
+    for topic in topics:
+        if topic["lost"] is None:
+            yield f"topic {topic['topic']}: what would be lost is unknown"
+    for group in groups:
+        if None in (group["would_skip"], group["would_repeat"]):
+            yield f"group {group['group']}: what it would skip or repeat is unknown"
+        elif group["would_skip"]:
+            yield f"group {group['group']} would skip {group['would_skip']:,} records"
+
+
+def _warnings(groups: Sequence[Json], unsynced: Sequence[str], hints: Hints) -> Iterator[str]:
+    for name in unsynced:
+        yield f"group {name} reads these topics, but no rule syncs its offsets"
+    for group in groups:
+        if count := group["not_compared"]:
+            text = f"{count:,} offsets of its backlog were not compared: see `dwcp mirror verify`"
+            yield f"group {group['group']}: {text}"
+    if hints.ignore:
+        yield f"rights were not checked for {', '.join(hints.ignore)}"
+
+
+def _line(value: Json) -> bytes:
+    return json.dumps(value).encode() + b"\n"

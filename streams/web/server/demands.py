@@ -1,0 +1,113 @@
+"""Refuses a token, bound, condition or dry run that a route would ignore.
+
+Other unknown parameters and headers are accepted: programs send them, and lose nothing.
+"""
+
+import difflib
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from aiohttp import web
+
+from schemas.errors import InvalidChangeError
+from schemas.tokens import read_token
+from streams.web.server.access import READING, Handler
+
+DRY_RUN_ROUTES: Final = (
+    "/state",
+    "/logs/{log}",
+    "/links/shape",
+    "/placements",
+    "/mirror/failover",
+    "/mirror/failback",
+    "/mirror/promote",
+    "/mirror/reverse",
+    "/mirror/cutover",
+    "/mirror/fence",
+    "/deadletters/{number}/replay",
+)
+_READS: Final = ("GET /state", "GET /state/{entity}", "GET /watch", "GET /answers/{path}")
+_HONOURED_BY: Final[Mapping[str, tuple[str, ...]]] = {
+    "token": (*_READS, "POST /state"),
+    "max_staleness_s": _READS,
+    "on_stale": _READS,
+    "dry_run": tuple(f"POST {route}" for route in DRY_RUN_ROUTES),
+    "changed_from": ("GET /kv/{key}", "GET /answers/{path}"),
+    "expected": (),
+}
+_SYNONYMS: Final = {"after": "token", "stale": "", "maxstale": "max_staleness_s"}
+_SIMILARITY_MIN: Final = 0.8
+_NO: Final = ("false", "0", "no")
+_CONDITION: Final = 'no route takes it: for a conditional write, send "expected" in a POST /kv/KEY'
+_REPEAT: Final = "no route takes it: puts and patches are safe to repeat, and /kv has sessions"
+_WRITE_HEADERS: Final = {
+    **dict.fromkeys(("If-Match", "If-None-Match", "If-Range"), _CONDITION),
+    **dict.fromkeys(("If-Modified-Since", "If-Unmodified-Since"), _CONDITION),
+    **dict.fromkeys(("Idempotency-Key", "X-Idempotency-Key"), _REPEAT),
+}
+# The others only let a cache save bytes: the whole answer meets them.
+_READ_HEADERS: Final = dict.fromkeys(("If-Match", "If-Unmodified-Since"), _CONDITION)
+_FILES: Final = "/console/{name}"  # aiohttp evaluates conditions on files
+
+
+@web.middleware
+async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Raise InvalidChangeError, before the route does anything."""
+    route = request.match_info.route
+    if route.resource is not None and route.method != "*" and route.resource.canonical != _FILES:
+        is_read = request.method in READING
+        for name, remedy in (_READ_HEADERS if is_read else _WRITE_HEADERS).items():
+            if name in request.headers:
+                raise InvalidChangeError(name, request.headers[name], remedy)
+        asked = f"{'GET' if is_read else request.method} {route.resource.canonical}"
+        for name, value in request.query.items():
+            _check_parameter(asked, name, value)
+    return await handler(request)
+
+
+def refuse_in_body(fields: Mapping[str, Any], remedy: str) -> None:
+    """Raise InvalidChangeError for a demand among fields of a body that nobody reads."""
+    for name, value in fields.items():
+        if value not in (None, "", False) and _demand_of(name):
+            raise InvalidChangeError(name, value, remedy)
+
+
+def _check_parameter(asked: str, name: str, value: str) -> None:
+    demand = _demand_of(name)
+    if not demand or _is_harmless(asked, demand, value):
+        return
+    if asked not in (routes := _HONOURED_BY[demand]):
+        takers = ", ".join(route for route in routes if "/answers" not in route)
+        remedy = f"{asked} would ignore it: leave it out; it is for {takers}"
+        raise InvalidChangeError(name, value, remedy if routes else _CONDITION)
+    if name != demand:
+        raise InvalidChangeError(name, value, f"there is no such parameter: write {demand}")
+    if demand == "dry_run" and value != "true":
+        raise InvalidChangeError(name, value, "write true or false")
+
+
+def _demand_of(name: str) -> str:
+    """Return the demand that a name is, or is a misspelling of; else nothing."""
+    if name in _HONOURED_BY:
+        return name
+    letters = re.sub(r"[^a-z]", "", name[:100].lower())
+    if "staleness" in letters:
+        return "max_staleness_s"
+    if letters in _SYNONYMS:
+        return _SYNONYMS[letters]
+    demands = {demand.replace("_", ""): demand for demand in _HONOURED_BY}
+    similar = difflib.get_close_matches(letters, demands, 1, _SIMILARITY_MIN)
+    return demands[similar[0]] if similar else ""
+
+
+def _is_harmless(asked: str, demand: str, value: str) -> bool:
+    if demand == "dry_run":
+        return asked.startswith("GET") or value.lower() in _NO
+    if demand == "token":  # one that names no writes is somebody else's, such as a proxy's
+        try:
+            return not any(read_token(value).values())
+        except InvalidChangeError:
+            return True
+    # Without a token or a bound, which are checked, `on_stale` asks for nothing.
+    return not value or (demand == "on_stale" and asked not in _READS)

@@ -1,0 +1,1 @@
+"""A node as a Faust worker: its app, driver and credentials."""

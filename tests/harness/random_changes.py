@@ -1,0 +1,54 @@
+"""Random changes in their JSON form, on so few paths that they often meet."""
+
+NAMES = ("a", "a", "b", "b", "0", "1", "-", "x/~")
+SCALARS = (0, 1, 7, 0.1, "s", "t", True, None)
+
+
+def any_path(dice):
+    names = [dice.choice("ab"), *dice.choices(NAMES, k=dice.choice((0, 0, 1, 1, 2)))]
+    return "".join("/" + name.replace("~", "~0").replace("/", "~1") for name in names)
+
+
+def any_value(dice, depth=2):
+    kind = dice.random() if depth else 1
+    if kind < 0.3:
+        return {name: any_value(dice, depth - 1) for name in dice.sample(NAMES, dice.randrange(3))}
+    if kind < 0.55:
+        return [any_value(dice, depth - 1) for _ in range(dice.randrange(4))]
+    return dice.choice(SCALARS)
+
+
+def any_change(dice):
+    kind = dice.random()
+    if kind < 0.05:
+        return {"document": None}
+    if kind < 0.25:
+        return {"document": {name: any_value(dice) for name in "abc" if dice.random() < 0.5}}
+    change = {}
+    for _ in range(dice.choice((1, 1, 1, 2, 3))):
+        operation, path = (
+            dice.choice(
+                [
+                    "patch",
+                    "patch",
+                    "add",
+                    "add",
+                    "insert",
+                    "discard",
+                    "remove",
+                    "remove",
+                    "concurrent",
+                ]
+            ),
+            any_path(dice),
+        )
+        if operation == "remove":
+            change.setdefault(operation, []).append(path)
+        else:
+            value = {
+                "add": dice.choice((1, -1, 5, 0.2)),
+                "insert": dice.sample(SCALARS, 2),
+                "discard": dice.sample(SCALARS, 3),
+            }.get(operation) or any_value(dice)
+            change.setdefault(operation, {})[path] = value
+    return change

@@ -1,0 +1,100 @@
+"""`FakeClient` answers as a node does."""
+
+import json
+import random
+
+import pytest
+from dwcp_client import Client, DwcpError, FakeClient
+
+from tests.harness.random_changes import any_change, any_value
+
+
+@pytest.fixture(params=[1, 2])
+async def clients(request, node):
+    for partition in node.manager.active.values() if request.param == 2 else ():
+        await partition.switch_rules()
+    async with Client(node.url) as real:
+        yield real, FakeClient(merge_rules=request.param)
+
+
+def any_calls(dice):
+    """Return the method, arguments and options of the calls that make up a change."""
+    change = any_change(dice)
+    if "document" in change:
+        document, options = change["document"], {"type": dice.choice(("", "vm", "rack"))}
+        return [("delete", (), {}) if document is None else ("put", (document,), options)]
+    for members in (*change.get("insert", {}).values(), *change.get("discard", {}).values()):
+        members += [any_value(dice) for _ in range(dice.randrange(2))]
+    fields, remove = change.pop("patch", {}), change.pop("remove", [])
+    patches = [("patch", (fields,), {"remove": remove})] if fields or remove else []
+    return patches + [(method, (values,), {}) for method, values in change.items()]
+
+
+async def outcome(client, entity, method, arguments, options):
+    """Return the refusal, if any, and the entity as JSON, in which 1, 1.0 and true differ."""
+    token = refusal = None
+    try:
+        token = await getattr(client, method)(entity, *arguments, **options)
+    except DwcpError as error:
+        refusal = error.status, error.reason
+    found = await client.get(entity, token=token)
+    return refusal, found and (found.type, json.dumps(found.document, sort_keys=True))
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_random_calls_have_the_same_results(clients, seed):
+    dice = random.Random(seed)
+    for entity in (f"vm-{number}" for number in range(8)):
+        history = []
+        for call in (call for _ in range(dice.choice((3, 30))) for call in any_calls(dice)):
+            history.append(call)
+            real, fake = [await outcome(client, entity, *call) for client in clients]
+            assert fake == real, history
+    real, fake = [{one.entity: one async for one in client.entities()} for client in clients]
+    assert fake == real
+
+
+def nested(depth):
+    return {"a": nested(depth - 1)} if depth else 1
+
+
+async def test_unusual_input_has_the_same_results(clients):
+    calls = [
+        ("put", {1: (2, 3)}),
+        ("put", [1]),
+        ("put", {"n": float("nan")}),
+        ("put", {"text": "\ud800"}),
+        ("put", nested(100)),
+        ("put", nested(101)),
+        ("patch", {}),
+        ("patch", {"power": "on"}),
+        ("patch", {"/b" * 101: 1}),
+        ("patch", {"/n": float("inf")}),
+        ("patch", {"/": 1, "/~": 2, "/big": 1 << 70}),
+        ("add", {"/big": 1}),
+        ("add", {"/n": True}),
+        ("add", {"/n": "1"}),
+        ("add", {"/n": 1 << 54}),
+        ("add", {"/n": 2.0}),
+        ("insert", {"/ports": []}),
+        ("insert", {"/ports": [80, 443, 22, 22]}),
+    ]
+    for method, argument in calls:
+        real, fake = [await outcome(client, "vm", method, (argument,), {}) for client in clients]
+        assert fake == real, (method, argument)
+    for client in clients:
+        for entity in ("", "x" * 1_025):
+            with pytest.raises(DwcpError, match="1 to 1,024 bytes"):
+                await client.put(entity, {})
+
+
+async def test_a_conflict_is_raised_after_one_request(clients, monkeypatch):
+    real, _ = clients
+    await real.put("vm", {"disks": []})
+    ask, requests = real._ask, []
+    monkeypatch.setattr(real, "_ask", lambda *a, **k: requests.append(a) or ask(*a, **k))
+
+    with pytest.raises(DwcpError, match="names no element") as refused:
+        await real.patch("vm", {"/disks/3": 1})
+
+    assert (refused.value.status, refused.value.reason, len(requests)) == (409, "Conflict", 1)

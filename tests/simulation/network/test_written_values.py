@@ -1,0 +1,209 @@
+"""What `POST /state` acknowledges is what a read with its token shows."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from schemas.clocks import pack_stamp
+from schemas.field_writes import add_to_field
+from schemas.tokens import read_token
+from streams import topics
+from streams.state.admin.offset_reset import accept
+from tests.harness.clocks import HOUR_MS, Clock
+from tests.harness.events import patch
+from tests.harness.events import put as put_event
+from tests.harness.memory_region import MemoryRegion, new_cluster
+from tests.harness.oracles.json_document import JsonDocument
+from tests.harness.random_changes import any_change
+from tests.harness.web_node import WebNode, hear
+
+DISKS = {"disks": [{"gb": 10}, {"gb": 20}]}
+
+
+@pytest.fixture
+async def switched(node):
+    await switch(node)
+    return node
+
+
+@pytest.fixture(params=[1, 2])
+async def either(node, request):
+    if request.param == 2:
+        await switch(node)
+    return node
+
+
+async def switch(node):
+    for partition in node.manager.active.values():
+        await partition.switch_rules()
+        await partition.catch_up()
+
+
+async def write(node, *changes):
+    """Return the status, and the entity as the token shows it, or the reason."""
+    status, body = await node.post("/state", {"changes": [{"entity": "vm", **c} for c in changes]})
+    if status != 200:
+        return status, body["error"]["reason"]
+    return status, (await node.get(f"/state/vm?token={body['token']}"))[1].get("document")
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(switched, seed):
+    dice, model = Random(seed), JsonDocument()
+    for _ in range(40):
+        changes = [any_change(dice) for _ in range(dice.choice((1, 1, 3)))]
+        trial = JsonDocument(model.value, model.typed)
+        trial.is_deleted = model.is_deleted
+        fits = all(
+            (trial.value is not None or [*c] != ["remove"]) and trial.write(c) for c in changes
+        )
+
+        status, shown = await write(switched, *changes)
+
+        model = trial if fits else model
+        assert (status, shown) == (200, model.value) if fits else status == 409, changes
+    assert switched.region.shown("vm") == model.value
+    assert switched.region.count(topics.DEADLETTER) == 0
+
+
+@pytest.mark.parametrize(
+    ("document", "change", "expected"),
+    [
+        (DISKS, {"patch": {"/disks/0/gb": 50}}, {"disks": [{"gb": 50}, {"gb": 20}]}),
+        (DISKS, {"add": {"/disks/1/gb": 5}}, {"disks": [{"gb": 10}, {"gb": 25}]}),
+        (DISKS, {"remove": ["/disks/0"]}, {"disks": [{"gb": 20}]}),
+        ({"ips": [1]}, {"patch": {"/ips/-": 2}}, {"ips": [1, 2]}),
+        ({"ports": {"22": 1}}, {"patch": {"/ports/80": 2}}, {"ports": {"22": 1, "80": 2}}),
+        ({"tags": ["db", "x"]}, {"insert": {"/tags": ["ssd"]}}, {"tags": ["db", "ssd", "x"]}),
+        ({"tags": ["db", "x"]}, {"discard": {"/tags": ["db"]}}, {"tags": ["x"]}),
+        ({"starts": 0}, {"add": {"/starts": 1}}, {"starts": 1}),
+    ],
+)
+async def test_a_patch_starts_from_the_value_that_was_put(either, document, change, expected):
+    assert await write(either, {"document": document}, change) == (200, expected)
+    await either.post("/state", {"entity": "other", "document": document})
+    _, body = await either.post("/state", {"entity": "other", **change})
+    assert (await either.read(f"/state/other?token={body['token']}"))["document"] == expected
+
+
+@pytest.mark.parametrize("path", ["/disks/2/gb", "/disks/name", "/disks/01"])
+async def test_a_path_that_names_no_element_stores_nothing(either, path):
+    await write(either, {"document": DISKS})
+
+    assert await write(either, {"add": {"/n": 1}}, {"patch": {path: 1}}) == (409, "Conflict")
+    assert await write(either, {"patch": {"/x": 1}}) == (200, DISKS | {"x": 1})
+
+
+async def test_concurrent_requests_to_one_array_all_take_effect(either):
+    await write(either, {"document": {"ips": []}})
+
+    await asyncio.gather(*(write(either, {"patch": {"/ips/-": n}}) for n in range(20)))
+
+    assert sorted((await write(either, {"add": {"/n": 0}}))[1]["ips"]) == [*range(20)]
+
+
+async def test_of_concurrent_removals_of_the_last_element_one_is_acknowledged(either):
+    await write(either, {"document": {"ips": [1]}})
+
+    results = await asyncio.gather(*(write(either, {"remove": ["/ips/0"]}) for _ in range(3)))
+
+    assert sorted(status for status, _ in results) == [200, 409, 409]
+
+
+def hold_back(node, monkeypatch, *, is_hidden):
+    """Let readers of the log stop at the first record of which `is_hidden` says so."""
+    cluster = node.region.cluster
+    offsets = cluster.offsets
+
+    def visible(topic):
+        bounds = offsets(topic)
+        for number, (start, end) in enumerate(bounds if topic == topics.STATE else ()):
+            records = cluster.read_uncommitted((topic, number))
+            bounds[number] = (start, next((r.offset for r in records if is_hidden(r)), end))
+        return bounds
+
+    monkeypatch.setattr(cluster, "offsets", visible)
+
+
+async def test_a_token_covers_an_amendment_whose_commit_marker_is_late(switched, monkeypatch):
+    await write(switched, {"document": {"ips": []}})
+    hold_back(switched, monkeypatch, is_hidden=lambda record: record.key == b"vm")
+
+    status, body = await switched.post("/state", {"entity": "vm", "patch": {"/ips/-": 1}})
+
+    (stored,) = body["stored"]
+    assert status == 200
+    assert read_token(body["token"])[stored["partition"]]["eu-west"] > stored["offset"] + 1
+
+
+async def test_a_patch_behind_an_open_transaction_is_not_acknowledged(switched, monkeypatch):
+    await write(switched, {"document": {"n": 1}})
+    hold_back(switched, monkeypatch, is_hidden=lambda record: b"/n" in (record.value or b""))
+
+    assert await write(switched, {"add": {"/n": 1}}) == (503, "OutcomeUnknown")
+    assert await write(switched, {"add": {"/n": 1}}) == (503, "NotYet")
+    monkeypatch.undo()
+    assert await write(switched, {"add": {"/n": 1}}) == (200, {"n": 3})
+
+
+async def test_patches_go_on_in_a_log_that_was_truncated():
+    region = await MemoryRegion("eu-west", new_cluster(1)).restart()
+    async with WebNode(region, is_folding=False) as node:
+        for _ in range(5):
+            await node.post("/state", {"entity": "vm", "document": {"ips": []}})
+        await region.fold()
+        await region.manager.snapshot_all()
+        await region.manager.release(0)
+
+        region.cluster.cut_end(topics.STATE, 0, 0)
+        await accept(region.log, "eu-west", 0, {})
+        await region.manager.recover(0)
+
+        assert (await node.post("/state", {"entity": "vm", "patch": {"/ips/-": 1}}))[0] == 200
+
+
+async def test_a_removed_set_starts_empty(either):
+    await write(either, {"insert": {"/ports": [22, 23]}}, {"remove": ["/ports"]})
+
+    assert await write(either, {"insert": {"/ports": [443]}}) == (200, {"ports": [443]})
+
+
+async def test_a_removal_creates_no_entity(either):
+    assert await write(either, {"remove": ["/x"]}) == (409, "Conflict")
+
+
+async def test_rules_1_refuse_to_add_to_a_plain_number(node):
+    await write(node, {"document": {"free": 100}})
+
+    assert await write(node, {"add": {"/free": -1}}) == (409, "Conflict")
+    await switch(node)
+    assert await write(node, {"add": {"/free": -1}}) == (200, {"free": 99})
+
+
+async def test_a_region_that_has_not_switched_yet_adds_to_the_counter_of_one_that_has(node):
+    await write(node, {"add": {"/n": 1}})
+    state = node.manager.view.store.partitions[node.manager.view.store.partition_of("vm")]
+    state.note_switches({"us-east": 0})
+    await hear(node, 1, patch("vm", add_to_field("/n", 5), add_to_field("/m", 5)))
+
+    assert await write(node, {"add": {"/n": 1, "/m": 1}}) == (200, {"n": 7, "m": 6})
+
+
+async def test_a_recreated_id_inherits_nothing(switched):
+    await hear(switched, 0, patch("vm", add_to_field("/restarts", 7)))
+    await write(switched, {"insert": {"/keys": ["a"]}, "add": {"/n": 1}}, {"document": None})
+
+    assert await write(switched, {"add": {"/n": 1}}) == (409, "EntityDeleted")
+    assert await write(switched, {"document": {"keys": ["b"]}}) == (200, {"keys": ["b"]})
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [({"document": {}}, {}), ({"document": None}, None), ({"patch": {"/a": 2}}, {"a": 2})],
+)
+async def test_a_write_replaces_a_value_that_is_stamped_in_the_future(switched, change, expected):
+    future = put_event("vm", '{"a":1}', hybrid_timestamp=pack_stamp(Clock(HOUR_MS)()))
+    await hear(switched, 0, future, ago_s=-3_600)
+
+    assert await write(switched, change) == (200, expected)

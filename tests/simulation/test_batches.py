@@ -1,0 +1,89 @@
+"""However the consumer cuts a log into batches, a partition ends the same."""
+
+from random import Random
+
+import pytest
+
+from connectors.log import NewRecord
+from schemas.amendments import SWITCH
+from schemas.field_writes import add_to_field
+from schemas.registry import MAGIC
+from streams.state.records.replication import Origin, origin_headers
+from streams.topics import APPLIED, DEADLETTER, REPLICA, STATE
+from tests.harness.events import APPENDED_MS, batch, delete, event, patch, put
+from tests.harness.memory_region import MemoryRegion, new_cluster
+
+NEWER_SCHEMA = MAGIC + bytes(8)
+
+
+def random_value(dice, region):
+    def change():
+        entity = f"vm-{dice.randrange(4)}"
+        makers = (
+            lambda: put(entity, f'{{"n":{dice.randrange(9)}}}', origin_region=region),
+            lambda: put(entity, "no JSON", origin_region=region),
+            lambda: patch(entity, add_to_field("/count", 1), origin_region=region),
+            lambda: delete(entity, origin_region=region),
+        )
+        return dice.choices(makers, (6, 1, 6, 1))[0]()
+
+    return dice.choices((event(change()), batch(change(), change()), b"junk"), (12, 3, 1))[0]
+
+
+def filled_cluster(seed):
+    """Our log has aborted stretches; the replica topic has two origins, and faults."""
+    dice, cluster = Random(seed), new_cluster(1, clock=lambda: APPENDED_MS)
+    offsets = {"iad": 0, "sin": 0}
+    for number in range(120):
+        value = NEWER_SCHEMA if seed % 3 == 0 and number == 100 else random_value(dice, "ams")
+        cluster.append(STATE, 0, NewRecord(None, value), is_aborted=dice.random() < 0.2)
+        region = dice.choices([*offsets], (4, 1))[0]
+        offsets[region] += dice.choices((1, 0), (9, 1))[0]
+        headers = origin_headers(Origin(region, 0, offsets[region])) if number % 25 else ()
+        value = SWITCH if seed % 2 and offsets[region] == 1 else random_value(dice, region)
+        value = NEWER_SCHEMA if seed % 5 == 0 and number == 90 else value
+        cluster.append(REPLICA, 0, NewRecord(None, value, headers, APPENDED_MS + number))
+    return cluster
+
+
+async def outcome(seed, batch_size):
+    ams = MemoryRegion("ams", new_cluster(1, clock=lambda: APPENDED_MS))
+    await ams.manager.recover_all()
+    watched = set()
+    ams.manager.view.watchers.add(lambda entities: watched.update(e.entity_id for e in entities))
+    source, dice = filled_cluster(seed), Random(seed)
+    for topic in APPLIED:
+        records = source.read(topic, 0, 0, 120).records
+        by_offset = {record.offset: record for record in records}
+        for offset in range(120):
+            _, time_ms, key, value, headers = by_offset.get(offset, records[0])
+            record = NewRecord(key, value, headers, time_ms)
+            ams.cluster.append(topic, 0, record, is_aborted=offset not in by_offset)
+        delivered = records[:40] + records[45:70] + records[60:]  # a hole, and a step back
+        while delivered:
+            count = batch_size(dice)
+            await ams.manager.apply(topic, 0, delivered[:count])
+            del delivered[:count]
+    owned, context = ams.manager.get(0), ams.manager.context
+    return {
+        "entities": {name: ams.shown(name) for name in owned.state.entities},
+        "fingerprint": owned.state.fingerprint,
+        "vector": owned.state.vector,
+        "positions": dict(owned.positions),
+        "pauses": {topic: pause.origin for topic, pause in owned.pauses.items()},
+        "cursors": [owned.cursor(region) for region in ("iad", "sin")],
+        "last records": dict(owned.last_records),
+        "counts": (context.changes, context.duplicates, context.visible_ms.count),
+        "letters": [record.key for record in ams.stored(DEADLETTER)],
+        "watched": watched,
+    }
+
+
+@pytest.mark.parametrize("seed", range(15))
+async def test_batches_give_what_single_records_do(seed):
+    singly = await outcome(seed, lambda _: 1)
+
+    assert await outcome(seed, lambda dice: dice.randint(1, 30)) == singly
+    assert await outcome(seed, lambda _: 1_000) == singly
+    assert singly["letters"]
+    assert len(singly["pauses"]) >= (seed % 5 == 0)

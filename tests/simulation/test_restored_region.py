@@ -1,0 +1,316 @@
+"""A region's Kafka is restored from a disk backup, and takes writes before its links return."""
+
+import copy
+import json
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryLog
+from connectors.producer import ProducerSettings, StateProducer
+from schemas.errors import ConfigError
+from schemas.log_trouble import LogStoppedError
+from streams import topics
+from streams.federation.peers import EVICTED, Peer, Peers
+from streams.security.residency import Residency
+from streams.state.admin.offset_reset import accept
+from streams.state.admin.salvage import salvage
+from tests.harness.partitions import DrivenManager
+from tests.harness.simulated.topology import Federation, simulated
+from tests.harness.statuses import health
+
+REMEDY = "dwcp topics salvage"
+
+
+async def started(edges, **settings):
+    federation = Federation(edges, partition_count=1)
+    federation["a"].configure(**settings)
+    federation.start()
+    await federation.sleep(2)
+    return federation
+
+
+async def write(region, *changes):
+    """Append changes as JSON, one record each."""
+    records = [NewRecord(None, json.dumps({"entity": "vm/1"} | c).encode()) for c in changes]
+    await MemoryLog(region.cluster).append(topics.STATE, 0, records)
+
+
+async def add(region, count):
+    await write(region, *[{"add": {"/n": 1}}] * count)
+
+
+def shown(region, entity_id="vm/1"):
+    entity = region.node.manager.view.store.get(entity_id)
+    return entity and entity.materialise()
+
+
+def back_up(region):
+    return copy.deepcopy(region.cluster._topics)
+
+
+def restore(region, backup):
+    """Topic ids and leader epochs are as they were."""
+    region.cluster._topics = backup
+
+
+async def forked(federation, new_count=7):
+    """Add 5, back up, add 30, restore, and add more; region `a` is left down."""
+    region = federation["a"]
+    await add(region, 5)
+    await federation.sleep(1)
+    await region.node.manager.snapshot_all()
+    backup = back_up(region)
+    await add(region, 30)
+    await federation.sleep(1)
+    federation.kill("a")
+    ((_, old_end),) = region.cluster.offsets(topics.STATE)
+    await federation.sleep(1)
+    restore(region, backup)
+    ((_, end),) = region.cluster.offsets(topics.STATE)
+    await add(region, old_end - end if new_count == "equal" else new_count)
+
+
+async def restart(federation, name, *, has_snapshot=True):
+    if has_snapshot:
+        await federation[name].node.manager.snapshot_all()
+    federation.kill(name)
+    federation.start(name)
+    await federation.sleep(1)
+
+
+def evict(federation, name, *peers):
+    for peer in peers:
+        federation[peer].peers.known[name] = Peer(state=EVICTED)
+
+
+def logs(federation, *names):
+    return [MemoryLog(federation[name].cluster) for name in names]
+
+
+def assert_alarm(region):
+    row = region.origin("a")
+    assert REMEDY in health(origins=[row])["links"][1]
+
+
+@pytest.mark.parametrize("new_count", [0, 7, "equal", 100])
+@pytest.mark.parametrize("peer", ["runs", "restarts", "crashes"])
+@simulated
+async def test_the_region_is_stopped_and_its_peer_takes_nothing(new_count, peer):
+    pair = await started(["ab"])
+    await forked(pair, new_count)
+    if peer != "runs":
+        await restart(pair, "b", has_snapshot=peer == "restarts")
+    pair.start("a")
+    await pair.sleep(40)
+
+    assert shown(pair["b"]) == {"n": 35}
+    assert_alarm(pair["b"])
+    assert REMEDY in pair["a"].node.losses[0]
+    with pytest.raises(LogStoppedError, match=REMEDY):
+        await DrivenManager("a", 1, *logs(pair, "a")).recover_all()
+
+
+@simulated
+async def test_a_peer_remembers_after_its_copies_have_expired():
+    pair = await started(["ab"])
+    await forked(pair, 100)
+    await pair["b"].node.manager.snapshot_all()
+    pair["b"].cluster.truncate(topics.REPLICA, 0, 10_000)
+    await restart(pair, "b")
+    pair.start("a")
+    await pair.sleep(10)
+
+    assert shown(pair["b"]) == {"n": 35}
+    assert_alarm(pair["b"])
+
+
+@simulated
+async def test_a_restore_under_an_open_link_is_noticed():
+    pair = await started(["ab"])
+    backup = back_up(pair["a"])
+    await add(pair["a"], 3)
+    await pair.sleep(1)
+    pair["a"].node.manager.is_leaving = True  # no marks: Kafka is away
+    await pair.sleep(10)
+    restore(pair["a"], pair["a"].cluster._topics | {topics.STATE: backup[topics.STATE]})
+    await add(pair["a"], 50)
+    await pair.sleep(2)
+
+    assert shown(pair["b"]) == {"n": 3}
+    assert_alarm(pair["b"])
+
+
+@pytest.mark.parametrize("new_count", [7, 100])
+@pytest.mark.parametrize("is_reading", [False, True])
+@simulated
+async def test_a_peer_that_reads_its_kafka_takes_nothing(new_count, is_reading):
+    pair = Federation(["ab"], partition_count=1)
+    pair["b"].reads_kafka_of = ("a",)
+    pair.start()
+    await pair.sleep(2)
+    backup = back_up(pair["a"])
+    await add(pair["a"], 30)
+    await pair.sleep(1)
+    pair.kill("a")
+    await pair.sleep(20 if is_reading else 1)
+    restore(pair["a"], backup)
+    await add(pair["a"], new_count)
+    await pair.sleep(30)
+
+    assert shown(pair["b"]) == {"n": 30}
+    assert REMEDY in pair["b"].node.fallbacks[0].status.error
+
+
+async def split_histories(new_count):
+    """Region b has the old history, and c, which was cut off since the backup, the new one."""
+    ring = await started(["ab", "ac", "bc"])
+    ring.kill("c")
+    await forked(ring, new_count)
+    ring.cut("a", "b")
+    ring.cut("b", "c")
+    ring.start("a", "c")
+    await ring.sleep(3)
+    ring.heal("b", "c")
+    await ring.sleep(45)
+    return ring
+
+
+@pytest.mark.parametrize("new_count", [7, 100])
+@simulated
+async def test_a_neighbour_does_not_forward_the_other_history(new_count):
+    ring = await split_histories(new_count)
+
+    assert (shown(ring["b"]), shown(ring["c"])) == ({"n": 35}, {"n": 5 + new_count})
+    assert_alarm(ring["b"])
+
+
+@simulated
+async def test_a_dry_run_shows_who_has_taken_the_new_history():
+    ring = await split_histories(100)
+    (old,) = await salvage(*logs(ring, "a", "b"), is_dry_run=True)
+    (new,) = await salvage(*logs(ring, "a", "c"), is_dry_run=True)
+    assert (old.is_forked, new.is_forked) == (True, False)
+    assert new.from_offset is None or new.from_offset > old.from_offset
+
+    ring.kill("c")
+    evict(ring, "a", "b")
+    evict(ring, "c", "b")
+    await ring.sleep(1)
+    await salvage(*logs(ring, "a", "b"))
+    await ring.sleep(1)
+    assert shown(ring["b"]) == {"n": 135}
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+@simulated
+async def test_the_remedy_keeps_the_writes_of_both_histories_once(merge_rules):
+    line = Federation(["ab", "bc", "bd"], partition_count=1)
+    a, b = line["a"], line["b"]
+    line.start("a", "b", "c")
+    await line.sleep(2)
+    for name in "abc" if merge_rules == 2 else "":
+        await line[name].node.manager.get(0).switch_rules()
+    settings, text = ProducerSettings(diff_bytes=1 << 20), "x" * 2_000
+    async with StateProducer(*logs(line, "a"), name="service", settings=settings) as producer:
+        await (await producer.put("vm/2", {"text": text, "v": 1}))
+        await write(a, {"insert": {"/tags": ["early", "gone"]}})
+        await forked(line)
+        await (await producer.put("vm/2", {"text": text, "v": 2}))  # a patch of the first
+        await write(a, {"insert": {"/tags": ["new", "brief"]}})
+        await write(a, {"patch": {"/owner": "a", "/os": "x"}})
+        await (await producer.write_fields("vm/1", {"discard": {"/tags": ["gone", "brief"]}}))
+    line.start("a")
+    await line.sleep(5)
+    await write(b, {"patch": {"/owner": "b"}})
+    with pytest.raises(ConfigError, match="dwcp federation evict a"):
+        await salvage(*logs(line, "a", "b"))
+
+    evict(line, "a", "b")
+    await line.sleep(1)
+    (first,), (second,) = [await salvage(*logs(line, "a", "b")) for _ in range(2)]
+    line.start("d")  # its successor
+    await line.sleep(20)
+
+    assert (first.is_forked, first.saved, first.unsaved, second.saved) == (True, 11, {}, 0)
+    for name in "bcd":
+        assert shown(line[name]) == {"n": 42, "tags": ["early", "new"], "owner": "b", "os": "x"}
+        assert shown(line[name], "vm/2") == {"text": text, "v": 2}
+
+
+@simulated
+async def test_the_remedy_names_what_it_cannot_save():
+    pair = await started(["ab"], residency=Residency(key_spaces={"home": ()}))
+    await forked(pair, 1)
+    await write(pair["a"], {"entity": "home/1", "document": {}}, {"add": {"/n": 1}, "__faust": {}})
+    evict(pair, "a", "b")
+    await pair.sleep(1)
+
+    (result,) = await salvage(*logs(pair, "a", "b"))
+    resident, unconverted = result.unsaved.values()
+    assert "residency keeps it from b" in resident
+    assert "not converted yet" in unconverted
+    assert not any(b"home/1" in record.value for record in pair["b"].records(topics.STATE))
+
+    pair["a"].peers = Peers("a", {})
+    pair.start("a")
+    await pair.sleep(1)
+    (result,) = await salvage(*logs(pair, "a", "b"))
+    await pair.sleep(1)
+    assert (len(result.unsaved), shown(pair["b"])) == (1, {"n": 37})
+
+
+@pytest.mark.parametrize("last", ["marker", "withheld", "converted", "expired", "transferred"])
+@simulated
+async def test_an_intact_log_raises_no_alarm(last):
+    residency = Residency(key_spaces={"home": ()} if last == "withheld" else {})
+    line = await started(["ab", "bc"], residency=residency)
+    a = line["a"]
+    a.node.manager.is_leaving = True  # no marks, so that this record stays the last
+    await add(a, 1)
+    if last == "marker":
+        a.cluster.append(topics.STATE, 0, NewRecord(None, b""), is_aborted=True)
+    elif last == "withheld":
+        await write(a, {"entity": "home/1", "document": {}})
+    elif last == "converted":
+        await write(a, {"entity": "vm/2", "document": {}, "__faust": {}})
+    await line.sleep(1)
+    line.kill("b")
+    if last == "transferred":
+        await line.write("a", 2)
+        await line.sleep(1)
+    await a.node.manager.snapshot_all()
+    if last in ("expired", "transferred"):
+        a.cluster.truncate(topics.STATE, 0, 10_000)
+    line.kill("a")
+    await line.sleep(10)
+    line.start("a", "b")
+    await line.sleep(10)
+    for name in "bc":
+        await restart(line, name)
+    await add(a, 1)
+    await line.sleep(10)
+
+    for name in "bc":
+        assert (shown(line[name]), line[name].origin("a")["state"]) == ({"n": 2}, "up")
+
+
+@simulated
+async def test_peers_go_on_once_an_operator_has_accepted_the_log():
+    pair = await started(["ab"])
+    await forked(pair, 100)
+    pair.start("a")
+    await pair.sleep(5)
+    (found,) = await salvage(*logs(pair, "a", "b"), is_dry_run=True)
+    await pair["b"].node.manager.snapshot_all()
+    pair.kill("a")
+    pair.kill("b")
+
+    await accept(*logs(pair, "b"), "b", 0, {"a": found.from_offset})
+    await accept(*logs(pair, "a"), "a", 0, {})
+    pair.start()
+    written = await pair.write("a")
+    await pair.sleep(4)
+
+    assert written <= pair["b"].entities()
+    assert pair["b"].origin("a")["state"] == "up"

@@ -1,0 +1,253 @@
+"""Regions switch to merge rules 2 when all their state nodes ask for it, and not before."""
+
+from dataclasses import replace
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryLog
+from schemas.errors import ConfigError
+from schemas.field_writes import set_field
+from schemas.registry import decode_event
+from streams import topics
+from streams.federation.peers import Peers
+from streams.ownership import assignment
+from streams.ownership.assignment import CAPABILITIES, MERGE_RULES, MIRROR, ROLES, Member
+from streams.state.admin.offset_reset import accept
+from streams.state.admin.operators import skip_record
+from streams.state.gossip.agreement import agreed_rules, awaited_nodes, awaited_regions
+from streams.state.gossip.directory import RegionEntry
+from streams.state.gossip.origins import Standing
+from streams.state.gossip.rules_switch import FIRST_SESSION_S, RulesSwitch
+from tests.harness.events import event, patch, put
+from tests.harness.simulated.topology import Federation, Node, simulated
+from transport.messages import RULES_SWITCH
+
+OLD = 0
+
+
+def member(name, rules, roles=ROLES):
+    announced = {MERGE_RULES[rules]} if rules else set()
+    return Member(name, "", frozenset(), CAPABILITIES | announced, frozenset(roles))
+
+
+def assigned(*members):
+    """Return the first member's assignment, as it reads it."""
+    by_id = {one.node: one for one in members}
+    own = assignment.assign(by_id, 2)[members[0].node]
+    data = assignment.encode_owners(by_id, assignment.assign_state(by_id, 2), own)
+    return assignment.decode_assignment(data, ())
+
+
+def start(federation, **settings):
+    """Start regions, each with its `state.merge_rules`, and return their switches."""
+    switches = {}
+    for name, setting in settings.items():
+        federation.kill(name)
+        federation.start(name)
+        node = federation[name].node
+        if setting == OLD:
+            node.is_old = True
+            continue
+        switches[name] = switch = RulesSwitch(node.exchange, setting)
+        switch.assign(assigned(member(node.host, setting)))
+        node.spawn(switch.run())
+    return switches
+
+
+@pytest.fixture(autouse=True)
+def _old_nodes_lack_the_capability(monkeypatch):
+    current = Node._identity
+
+    def identity(node):
+        found = current(node)
+        lacking = {RULES_SWITCH} if getattr(node, "is_old", False) else set()
+        return replace(found, capabilities=found.capabilities - lacking)
+
+    monkeypatch.setattr(Node, "_identity", identity)
+
+
+async def write_array(log):
+    """Write what needs an amendment in region a."""
+    changes = (put("e", '{"disks": [1]}'), patch("e", set_field("/disks/0", 2)))
+    values = [event(change | {"origin_region": "a"}) for change in changes]
+    await log.append(topics.STATE, 0, [NewRecord(b"e", value) for value in values])
+
+
+def in_force(switches):
+    return {name: switch.to_json()["in_force"] for name, switch in switches.items()}
+
+
+def waits(switch):
+    return "; ".join(switch.to_json()["troubles"])
+
+
+def test_a_region_asks_for_the_lowest_rules_of_its_state_nodes():
+    new = member("new", 2)
+    assert agreed_rules(assigned(new, member("mirror", OLD, {MIRROR}))) == 2
+    assert agreed_rules(assigned(member("mirror", 1, {MIRROR}))) == 1
+    mixed = assigned(new, member("unset", 1), member("old", OLD))
+    assert agreed_rules(mixed) == 0
+    assert list(map(str, awaited_nodes("a", mixed))) == [
+        "node old runs an earlier release: upgrade it, and set `state.merge_rules: 2`",
+        "node unset has `state.merge_rules: 1`: set it to 2",
+    ]
+    led_by_old = mixed._replace(unready=())
+    assert "earlier release" in str(*awaited_nodes("a", led_by_old))
+    assert "consumer group" in str(*awaited_nodes("a", None))
+
+
+@pytest.mark.parametrize("standing", Standing)
+@pytest.mark.parametrize("entries", [{}, {"b": RegionEntry()}, {"b": RegionEntry(merge_rules=1)}])
+def test_only_an_evicted_region_is_not_waited_for(standing, entries):
+    awaited = [one.region for one in awaited_regions({"b": standing}, entries, set(), set())]
+    assert awaited == ([] if standing is Standing.EVICTED else ["b"])
+
+
+@simulated
+async def test_all_wait_for_a_distant_region_and_then_switch():
+    federation = Federation(["ab", "bc"])
+    switches = start(federation, a=2, b=2)
+    await federation.sleep(2 * FIRST_SESSION_S)
+    assert "region c has not announced its rules" in waits(switches["a"])
+    switches |= start(federation, c=1)
+    await federation.sleep(20)
+    assert in_force(switches) == {"a": 1, "b": 1, "c": 1}
+    assert "region c has a node that has `state.merge_rules: 1`" in waits(switches["a"])
+    assert not waits(switches["c"])
+
+    switches |= start(federation, c=2)
+    await federation.write_everywhere()
+    await federation.sleep(20)
+    await federation.converge()
+    assert in_force(switches) == {"a": 2, "b": 2, "c": 2}
+    assert switches["a"].to_json() == {
+        "setting": 2,
+        "in_force": 2,
+        "unswitched": [],
+        "origins": {"b": 2, "c": 2},
+        "waiting_for": [],
+        "notes": [],
+        "troubles": [],
+    }
+
+
+@simulated
+async def test_a_region_without_peers_switches_and_does_not_switch_back():
+    federation = Federation(["ab"])
+    federation["a"].peers = Peers("a", {})
+    switches = start(federation, a=2)
+    await federation.sleep(1)
+    assert in_force(switches) == {"a": 2}
+    switches = start(federation, a=1)
+    await federation.sleep(1)
+    assert in_force(switches) == {"a": 2}
+    assert "does not switch back" in switches["a"].to_json()["notes"][0]
+
+
+@simulated
+async def test_an_entry_from_before_a_rollback_does_not_count():
+    federation = Federation(["ab"])
+    start(federation, a=1, b=2)
+    await federation.sleep(5)
+    federation.kill("b")
+    switches = start(federation, a=2)
+    await federation.sleep(2)
+    start(federation, b=OLD)
+    await federation.sleep(2 * FIRST_SESSION_S)
+    assert federation["a"].node.exchange.directory.entries["b"].merge_rules == 2
+    assert in_force(switches) == {"a": 1}
+    assert "region b has a node that runs an earlier release" in waits(switches["a"])
+
+
+@simulated
+async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_old_node():
+    federation = Federation(["ab"])
+    start(federation, a=1, b=2)
+    await federation.sleep(5)
+    federation.kill("b")
+    federation.start("b")
+    await federation.sleep(10)
+    entries = federation["a"].node.exchange.directory.entries
+    assert entries["b"].merge_rules == 2
+    switch = RulesSwitch(exchange := federation["b"].node.exchange, 2)
+    switch.assign(assigned(member("new", 2), member("old", OLD)))
+    await federation.sleep(2)
+    assert entries["b"].merge_rules == 0
+    switch.assign(assigned(member("new", 2)))
+    await federation.sleep(2)
+    exchange.directory.announce("b", RegionEntry(neighbours=("a",)), 0)  # as an old node writes it
+    await federation.sleep(2)
+    assert exchange.directory.entries["b"].merge_rules == 2
+
+
+async def switched_pair_and(setting):
+    """Let c join a and b after they have switched."""
+    federation = Federation(["ab", "bc"])
+    peers, federation["b"].peers = federation["b"].peers, Peers("b", {"a": ()})
+    switches = start(federation, a=2, b=2)
+    await federation.sleep(5)
+    assert in_force(switches) == {"a": 2, "b": 2}
+    await federation.write_everywhere()
+    federation["b"].peers = peers
+    return federation, switches | start(federation, b=2, c=setting)
+
+
+@simulated
+async def test_a_region_that_joins_with_rules_1_converges_and_is_named():
+    federation, switches = await switched_pair_and(1)
+    await federation.converge(within_s=30)
+    status = switches["a"].to_json()
+    assert (status["in_force"], status["origins"], status["troubles"]) == (2, {"b": 2, "c": 1}, [])
+    assert status["notes"] == ["region c has a node that has `state.merge_rules: 1`: set it to 2"]
+    assert in_force(switches)["c"] == 1
+
+
+@simulated
+async def test_neither_the_switch_nor_an_amendment_can_be_skipped():
+    federation = Federation(["ab"], partition_count=1)
+    start(federation, a=2, b=2)
+    await federation.sleep(5)
+    log = MemoryLog(federation["a"].cluster)
+    await write_array(log)
+    await federation.sleep(2)
+    records = federation["a"].records(topics.STATE)
+    offsets = {decode_event(record.value)[0]: record.offset for record in records}
+    for name in ("RulesSwitch", "Amendment"):
+        with pytest.raises(ConfigError, match="upgrade the nodes"):
+            await skip_record(log, 0, offsets[name])
+    assert federation["a"].records(topics.STATE) == records
+
+
+@simulated
+async def test_a_partition_that_is_recovered_later_is_switched_too():
+    federation = Federation(["ab"])
+    federation["a"].peers, federation["a"].shares = Peers("a", {}), [(0,)]
+    switches = start(federation, a=2)
+    await federation.sleep(2)
+    await (manager := federation["a"].node.manager).recover(1)
+    assert switches["a"].to_json()["unswitched"] == [1]
+    await federation.sleep(2)
+    await manager.get(1).catch_up()
+    assert in_force(switches) == {"a": 2}
+
+
+@simulated
+async def test_a_log_that_was_replaced_is_switched_again():
+    federation = Federation(["ab"], partition_count=1)
+    region = federation["a"]
+    region.peers, log = Peers("a", {}), MemoryLog(region.cluster)
+    start(federation, a=2)
+    await federation.sleep(20)
+    await region.node.manager.snapshot_all()
+    federation.kill("a")
+    region.cluster.delete(topics.STATE)
+    specs = topics.topic_specs(topics.TopicSettings(1))
+    region.cluster.create(next(spec for spec in specs if spec.name == topics.STATE))
+    await accept(log, "a", 0, {}, has_peers=False)
+    switches = start(federation, a=2)
+    await federation.sleep(2)
+    assert in_force(switches) == {"a": 2}
+    await write_array(log)
+    await federation.sleep(2)
+    assert region.node.manager.view.store.get("e").materialise() == {"disks": [2]}

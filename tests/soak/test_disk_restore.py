@@ -1,0 +1,59 @@
+"""A region's broker is restored from a copy of its disk, and takes writes before its node runs."""
+
+import json
+import shutil
+
+from connectors.embedded.settings import DATA_NAME
+from streams.topics import STATE
+from tests.harness.cli import dwcp
+from tests.harness.faust_workers import documents, http
+from tests.harness.polling import eventually
+from tests.harness.regions import running_regions
+from tests.harness.servers import call
+from tests.harness.stock import StockKafka
+
+ADD = b'{"entity": "vm", "add": {"/n": 1}}'
+
+
+def test_it_is_stopped_and_both_histories_are_saved(tmp_path):
+    with running_regions(tmp_path, partition_count=1) as regions:
+        east, west = regions.regions.values()
+        data, backup = east.broker.data_dir / DATA_NAME, tmp_path / "backup"
+
+        def add(count):
+            StockKafka(east.broker.bootstrap).write(STATE, [ADD] * count, 0)
+
+        def until_total(total):
+            eventually(lambda: documents(west) == {"vm": {"n": total}}, f"{total} in west")
+
+        add(5)
+        until_total(5)
+        call(east.stop_node())
+        call(east.broker.stop())
+        shutil.copytree(data, backup)
+        call(east.broker.start())
+        call(east.start_nodes())
+        add(30)
+        until_total(35)
+        call(east.stop_node())
+        call(east.broker.stop())
+        shutil.rmtree(data)
+        backup.rename(data)
+        call(east.broker.start())
+        add(200)
+        call(east.start_nodes())
+
+        for region in (east, west):
+            url = f"{region.url}/status"
+            eventually(
+                lambda url=url: "topics salvage" in str(json.loads(http(url))["modules"]), url
+            )
+        assert call(dwcp("state", "verify", "--url", west.url))[0] == 1
+        until_total(35)
+
+        http(f"{west.url}/federation/evict", {"region": "east"})
+        clusters = ("--from", east.broker.bootstrap, "--bootstrap", west.broker.bootstrap)
+        eventually(lambda: call(dwcp("topics", "salvage", *clusters))[0] == 0, "the salvage")
+        again = json.loads(call(dwcp("topics", "salvage", *clusters, "--json"))[1])
+        assert again["partitions"][0]["saved"] == 0
+        until_total(235)

@@ -1,0 +1,160 @@
+"""Writers on a broker that completes a transaction without writing all of its markers."""
+
+import asyncio
+import contextlib
+import json
+
+import pytest
+
+from connectors.log import Append, NewRecord, TopicSpec
+from tests.harness.faults.broker import DamagedKafka, FrontedBroker
+from tests.harness.faust_kafka import Kafka
+from tests.harness.faust_workers import http
+from tests.harness.kafka import unique_topic
+from tests.harness.polling import eventually
+from tests.harness.regions import new_broker, running, running_regions
+from tests.harness.servers import call
+from tests.harness.stock import StockKafka
+from tests.harness.waiting import until
+
+OFFSETS = "__consumer_offsets"
+
+
+class Broker(FrontedBroker):
+    """Without the proxy: aiokafka would not find one at a new port."""
+
+    async def start(self):
+        self.broker = new_broker(self.folder, self._settings, port=self._direct_port)
+        await self.broker.start()
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    settings = {"offsets.topic.num.partitions": "1"}
+    with running(Broker(tmp_path_factory.mktemp("kafka"), settings)) as broker:
+        yield broker
+
+
+@pytest.fixture
+async def kafka(site, tmp_path, monkeypatch):
+    async with contextlib.AsyncExitStack() as stack:
+        kafka = Kafka(site.direct_bootstrap, tmp_path, stack)
+        stack.push_async_callback(kafka.log.close)
+        await kafka.log.create_topics([TopicSpec(kafka.source, 1), TopicSpec(kafka.target, 1)])
+        monkeypatch.setattr("dwcp.faust.app.STATE_TOPIC", kafka.target)
+        yield kafka
+
+
+async def lose_markers(site, *topics):
+    await site.stop()
+    for topic in topics:
+        site.lose_last_marker(topic)
+    await site.start()
+
+
+@pytest.mark.parametrize("has_takeover", [False, True])
+@pytest.mark.parametrize("lost", ["both", "offset", "changes"])
+async def test_an_idle_app_restores_its_last_commit(site, kafka, lost, has_takeover):
+    await kafka.feed(b"1", b"2")
+    app = await kafka.counter()
+    await kafka.expect_counted([1, 2])
+    await kafka.until_committed()
+    if has_takeover:
+        await app.stop()
+
+    topics = {"both": [OFFSETS, kafka.target], "offset": [OFFSETS], "changes": [kafka.target]}
+    await lose_markers(site, *topics[lost])
+    kafka.stock = StockKafka(site.direct_bootstrap)  # the old one waits for its coordinator
+    if has_takeover:
+        app = await kafka.counter()
+
+    await kafka.expect_counted([1, 2])
+    await kafka.until_committed()
+    await kafka.feed(b"3")
+    await kafka.expect_counted([1, 2, 3])
+    assert not app.crashed
+
+
+async def test_a_transaction_that_lost_its_abort_markers_stays_aborted(site, kafka):
+    await kafka.feed(b"1")
+    killed = await kafka.transaction(f"{kafka.group}:{kafka.source}:0")
+    await killed.send_and_wait(kafka.target, b"0")
+    await killed.abort_transaction()
+    await until_marked(kafka.log, [kafka.target])
+    await lose_markers(site, kafka.target)
+
+    await kafka.counter()
+
+    await kafka.expect_counted([1])
+
+
+async def until_marked(log, topics):
+    async def has_markers():
+        return all([(await log.end_offsets(topic))[0] for topic in topics])
+
+    await until(has_markers, 30, "the markers")
+
+
+async def test_both_parts_of_a_fenced_writer_s_transaction_become_readable(site, kafka):
+    """An idle writer; one that goes on in one partition and is then replaced; one that is gone."""
+    names = _, busy, gone = [unique_topic(name) for name in ("idle", "busy", "gone")]
+    places = {name: [(f"{name}-{part}", 0) for part in ("notes", "changes")] for name in names}
+    topics = [topic for name in names for topic, _ in places[name]]
+    await kafka.log.create_topics([TopicSpec(topic, 1) for topic in topics])
+    writers = {name: await kafka.log.open_writer_of(name, places[name]) for name in names}
+    for name, writer in writers.items():
+        await writer.append_all([Append(*tp, [NewRecord(None, b"1")]) for tp in places[name]])
+    await until_marked(kafka.log, topics)
+    await writers[gone].close()
+    writers[busy]._watching.cancel()
+
+    await lose_markers(site, *topics[:-2], topics[-1])
+    await writers[busy].append(*places[busy][0], [NewRecord(None, b"2")])
+    await writers[busy].close()
+    writers[busy] = await kafka.log.open_writer(busy)
+    writers[gone] = await kafka.log.open_writer_of(gone, places[gone])
+
+    await until_marked(kafka.log, topics)
+    values = [await asyncio.to_thread(kafka.stock.values, topic) for topic in topics]
+    assert values == [[b"1"], [b"1"], [b"1", b"2"], [b"1"], [b"1"], [b"1"]]
+    for writer in writers.values():
+        await writer.close()
+
+
+@pytest.mark.parametrize("has_takeover", [False, True])
+def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path, has_takeover):
+    config = {"state": {"merge_rules": 2}}
+    options = {"partition_count": 1, "make_broker": DamagedKafka, "node_config": config}
+    with running_regions(tmp_path, ("east",), **options) as regions:
+        region = regions.regions["east"]
+
+        def write(text):
+            StockKafka(region.broker.direct_bootstrap).write("dwcp.state", [text])
+
+        def until_shown(disks):
+            def is_shown():
+                with contextlib.suppress(OSError):
+                    return json.loads(http(f"{region.url}/state/a"))["document"] == {"disks": disks}
+
+            eventually(is_shown, f"the disks {disks}")
+
+        def is_switched():
+            return json.loads(http(f"{region.url}/status"))["merge_rules"]["in_force"] == 2
+
+        eventually(is_switched, "merge rules 2")
+        http(f"{region.url}/state", {"entity": "a", "document": {"disks": [1]}})
+        until_shown([1])
+        write(b'{"entity": "a", "patch": {"/disks/-": 2}}')
+        until_shown([1, 2])
+        if has_takeover:
+            call(region.stop_node())
+
+        call(region.broker.stop())
+        for topic in ("dwcp.state", "dwcp.snapshots"):
+            region.broker.lose_last_marker(topic)
+        call(region.broker.start())
+        if has_takeover:
+            call(region.start_nodes())
+
+        write(b'{"entity": "a", "patch": {"/disks/-": 3}}')
+        until_shown([1, 2, 3])

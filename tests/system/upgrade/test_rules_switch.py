@@ -1,0 +1,68 @@
+"""The switch to merge rules 2 beside nodes of 0.3.0; tests/soak has the long form."""
+
+import contextlib
+import os
+from unittest.mock import patch
+
+from dwcp.client.http import get_json, post_json
+from schemas.partitioning import partition_of
+from streams import topics
+from tests.harness.asking import shown, until_document
+from tests.harness.regions import Regions, running
+from tests.harness.releases import FOURTH, unpack_release
+from tests.harness.stock import StockKafka
+from tests.harness.upgrade.load import TopicLoad
+from tests.harness.upgrade.rules_switch import Writer, documents, until_verified
+
+IDS = {partition_of(f"vm-{number}", 2): f"vm-{number}" for number in range(20)}
+
+
+async def test_an_old_node_pauses_goes_on_mirroring_and_continues_when_upgraded(tmp_path):
+    """Of partition 0 it would need a state transfer; in partition 1 it meets the switch."""
+    old, state = unpack_release(FOURTH, tmp_path).env, {"merge_rules": 2}
+    cluster = Regions(tmp_path, ("east",), partition_count=2, node_config={"state": state})
+    east = cluster.regions["east"]
+    async with contextlib.AsyncExitStack() as stack:
+        stack.enter_context(running(cluster))
+        await cluster.wait_for_rules()
+        await (writer := Writer(east)).connect(stack)
+        for entity in IDS.values():
+            await writer.produce(entity, document={"n": 100})
+            await writer.produce(entity, add={"/n": -1})
+            await until_document(east, entity, {"n": 99})
+        StockKafka(east.broker.bootstrap).trim(topics.STATE, 2)
+
+        del state["merge_rules"]
+        with patch.dict(os.environ, old):
+            west = await cluster.join("west")
+        status = await shown(west.url, "/status", lambda s: "1" in s["ownership"]["troubles"])
+        assert "newer schema" in status["modules"]["state"]["cause"]
+        status = await shown(
+            east.url, "/status", lambda s: "needs the state" in str(s["links_out"])
+        )
+        assert "region west has a node that runs an earlier" in status["merge_rules"]["notes"][0]
+        await (mirrored := TopicLoad(east, west, {"orders": 1})).start(stack)
+        await mirrored.check("beside paused state")
+        (verdict,) = (await post_json(east.url, "/state/verify", {}))["peers"]
+        assert (verdict["repaired"], verdict["unsettled"]) == (0, 2)
+        assert await documents(west) == {}
+
+        async def restart_west(environment):
+            await west.stop_node()
+            with patch.dict(os.environ, environment):
+                await west.start_node()
+
+        await restart_west({})
+        for entity in IDS.values():
+            await until_document(west, entity, {"n": 99})
+        await until_verified(west)
+        assert (await get_json(west.url, "/status"))["merge_rules"]["in_force"] == 1
+
+        await restart_west(old)  # its snapshots now name the switches of east
+        status = await shown(west.url, "/status", lambda s: len(s["ownership"]["troubles"]) == 2)
+        assert (status["entities"], status["modules"]["state"]["health"]) == (0, "failed")
+        await mirrored.check("beside unreadable snapshots")
+
+        await restart_west({})
+        for entity in IDS.values():
+            await until_document(west, entity, {"n": 99})

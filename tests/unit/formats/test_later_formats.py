@@ -1,0 +1,67 @@
+"""What releases from 0.2.0 on stored and sent, as in COMMIT.json, is still read and written."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from connectors.log import LogRecord
+from schemas.registry import fingerprint_of, wire_schema
+from streams.mirror.positions.records import position_record, read_positions
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
+from streams.ownership import assignment
+from tests.harness.events import header_before_switch
+from tests.harness.releases import FOURTH, THIRD
+from transport.messages import supported_capabilities
+
+
+@pytest.fixture(params=[THIRD, FOURTH])
+def golden(request):
+    return json.loads(Path(__file__).with_name(f"{request.param}.json").read_text())
+
+
+def test_with_its_capabilities_a_message_has_its_format(golden):
+    capabilities = frozenset(golden["capabilities"])
+
+    assert capabilities <= supported_capabilities()
+    for name, fingerprint in golden["fingerprints"].items():
+        assert fingerprint_of(wire_schema(name, capabilities)).hex() == fingerprint, name
+
+
+def test_its_events_keep_their_headers(golden):
+    headers = golden["event_headers"]
+
+    assert {name: header_before_switch(name).hex() for name in headers} == headers
+
+
+def test_its_rules_are_stored_again_with_every_field(golden):
+    loader = RuleLoader(rules := Rules())
+    for key, value in golden["rules"]:
+        loader.load(key.removeprefix(RULES), json.loads(value))
+    stored = {k: v for rule in rules.all() for k, v in stored_rule(rule.key, rule).items()}
+
+    assert [*stored] == [key for key, _ in golden["rules"]]
+    for key, value in golden["rules"]:
+        assert (json.loads(value) or {}).items() <= json.loads(
+            json.dumps(stored[key] or {})
+        ).items()
+
+
+def test_its_position_is_stored_again_byte_for_byte(golden):
+    key, value, headers = golden["position"]
+    headers = tuple((name, text.encode()) for name, text in headers)
+    record = LogRecord(0, 0, key.encode(), value.encode(), headers)
+
+    ((tp, position),) = read_positions("east", [record])[0].items()
+
+    assert position_record("east", tp, position)[:3] == record[2:]
+
+
+def test_its_members_and_leaders_share_the_work_with_ours(golden):
+    old = assignment.Member.decode(golden["member"].encode(), "")
+    new = assignment.Member("west-2", "", frozenset(), assignment.CAPABILITIES)
+
+    led_by_old = assignment.decode_assignment(golden["owners"].encode(), [])
+
+    assert assignment.assign({"a": old, "b": new}, 2)["b"][:3] == led_by_old[:3]

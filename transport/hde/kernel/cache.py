@@ -1,0 +1,123 @@
+"""The last text of each entity. Both ends change it alike, so nothing about forgetting travels.
+
+A text is held as edits of a template, which is the first text with the same punctuation: a fleet's
+documents then take about a quarter of their size. A full cache admits an entity only in place of
+one that has been idle for long. Evicting the least recently used would leave no hit at all when a
+larger fleet reports in turn.
+"""
+
+from typing import Final, NamedTuple
+
+from transport.hde.kernel.columns import MASK, Reader, Writer
+from transport.hde.kernel.edits import Script, read_edits, write_edits
+
+TEMPLATES: Final = 4_093  # numbered from 1
+ENTRY_BYTES: Final = 48  # what C needs beside an entry's name and text
+_PACKED_BYTES_MIN: Final = 96
+_TEMPLATE_SHARE: Final = 8  # templates take at most an eighth
+_CLOCK_MASK: Final = (1 << 32) - 1
+
+
+class Entry(NamedTuple):
+    """An entity; with a template of 0, `stored` is the text itself."""
+
+    name: bytes
+    stored: bytes
+    template: int
+    used_at: int
+
+    @property
+    def size_bytes(self) -> int:
+        """What it counts against the budget."""
+        return ENTRY_BYTES + len(self.name) + len(self.stored)
+
+
+def template_for(text: bytes) -> int:
+    """Return the number of the template that a text probably resembles."""
+    marks = text.count(b'"') + 67 * text.count(b",") + 1_031 * text.count(b"{")
+    return 1 + (marks + 257 * len(text).bit_length()) % TEMPLATES
+
+
+class Cache:
+    """Entries by number, within a budget."""
+
+    def __init__(self) -> None:
+        self.entries: list[Entry] = []
+        self.numbers: dict[bytes, int] = {}
+        self.templates: dict[int, bytes] = {}
+        self.size_bytes = 0
+        self._template_bytes = self._budget_bytes = self._clock = self._dice = 0
+
+    def limit(self, budget_bytes: int) -> None:
+        """Set the budget, and forget the newest entities until it is kept."""
+        self._budget_bytes = budget_bytes
+        while self.size_bytes > budget_bytes and self.entries:
+            self._remove(len(self.entries) - 1)
+        if self.size_bytes > budget_bytes:
+            self.templates.clear()
+            self.size_bytes = self._template_bytes = 0
+
+    def text(self, number: int) -> bytes:
+        """Return an entity's last text."""
+        entry = self.entries[number]
+        if not entry.template:
+            return entry.stored
+        stored = Reader(entry.stored)
+        return read_edits(self.templates[entry.template], Script(*[stored] * 4), MASK)
+
+    def keep(self, number: int | None, name: bytes, text: bytes) -> None:
+        """Remember the text of an entity, which has no number if it is new, if there is room."""
+        self._clock = (self._clock + 1) & _CLOCK_MASK
+        template = 0 if number is None else self.entries[number].template
+        entry = Entry(name, *self._pack(text, template or self._template(text)), self._clock)
+        if number is None:
+            if self.size_bytes + entry.size_bytes > self._budget_bytes:
+                self._evict_if_idle()
+            if self.size_bytes + entry.size_bytes <= self._budget_bytes:
+                self.numbers[name] = len(self.entries)
+                self.entries.append(entry)
+                self.size_bytes += entry.size_bytes
+            return
+        self.size_bytes += entry.size_bytes - self.entries[number].size_bytes
+        self.entries[number] = entry
+        if self.size_bytes > self._budget_bytes:
+            self._remove(number)
+
+    def _template(self, text: bytes) -> int:
+        """Return a text's template, which may be the text itself from now on; 0 for none."""
+        template, size_bytes = template_for(text), ENTRY_BYTES + len(text)
+        if template not in self.templates:
+            if (
+                self._template_bytes + size_bytes > self._budget_bytes // _TEMPLATE_SHARE
+                or self.size_bytes + size_bytes > self._budget_bytes
+            ):
+                return 0
+            self.templates[template] = text
+            self._template_bytes += size_bytes
+            self.size_bytes += size_bytes
+        return template
+
+    def _pack(self, text: bytes, template: int) -> tuple[bytes, int]:
+        if template and len(text) >= _PACKED_BYTES_MIN:
+            stored = Writer()
+            write_edits(self.templates[template], text, Script(*[stored] * 4))
+            if len(stored) < len(text):
+                return bytes(stored), template
+        return text, 0
+
+    def _evict_if_idle(self) -> None:
+        """Draw an entry, and how many rounds of the whole cache it may have missed: 1 to 16."""
+        if count := len(self.entries):
+            self._dice = (self._dice * 6364136223846793005 + 1442695040888963407) & MASK
+            number, rounds = (self._dice >> 28 & _CLOCK_MASK) % count, 1 + (self._dice >> 60)
+            if (self._clock - self.entries[number].used_at) & _CLOCK_MASK > rounds * count:
+                self._remove(number)
+
+    def _remove(self, number: int) -> None:
+        """Forget an entity; the last one takes its number."""
+        removed, last = self.entries[number], self.entries[-1]
+        self.entries[number] = last
+        self.numbers[last.name] = number
+        self.entries.pop()
+        self.numbers.pop(removed.name, None)
+        self.size_bytes -= removed.size_bytes
