@@ -80,11 +80,9 @@ async def _apply_all(stream: Any, topic: str, manager: PartitionManager, fail: F
     async def apply_events() -> None:
         async for delivery in stream:
             partition = delivery.fetched.partition
-            high_watermark = stream.app.monitor.tp_end_offsets.get((topic, partition)) or 0
-            end_offset = max(high_watermark, delivery.fetched.to_offset)
             with _failing(fail):
                 for records in delivery.portions():
-                    await manager.apply(topic, partition, records, end_offset)
+                    await manager.apply(topic, partition, records, delivery.fetched_s)
                     await asyncio.sleep(0)
 
     await in_time_slices(apply_events())

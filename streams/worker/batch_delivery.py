@@ -8,6 +8,7 @@ The private names are aiokafka's; `tests/unit/test_private_names.py` fails when 
 
 # ruff: noqa: SLF001
 
+import time
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -34,6 +35,7 @@ class Delivery(NamedTuple):
 
     fetched: FetchedBatches
     record_count: int
+    fetched_s: float  # by `time.monotonic`, after Kafka answered
 
     def portions(self) -> Iterator[list[LogRecord]]:
         """Yield the records, and a stand-in for a damaged one: an error would end the node."""
@@ -81,7 +83,9 @@ class _PartitionRecords(PartitionRecords):  # type: ignore[misc] # aiokafka is u
             count = sum(min(header.record_count, header.next_offset - start) for header in headers)
             topic, partition = self._tp
             delivery = Delivery(
-                FetchedBatches(topic, partition, start, end, end, batches, error), count
+                FetchedBatches(topic, partition, start, end, end, batches, error),
+                count,
+                time.monotonic(),
             )
             time_ms = headers[-1].last_time_ms if headers else 0
             size = sum(map(len, batches))

@@ -6,6 +6,7 @@ Kafka before it is applied, and only the last afterwards. All bookkeeping is don
 
 import asyncio
 import contextlib
+import math
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, takewhile
@@ -83,7 +84,6 @@ class RecordApplier:
         self._amender = amender
         self._catching_up = asyncio.Lock()
         self._caught_up_end = 0  # of our log; the consumer may still deliver what is before it
-        self._ordered_end = 0  # of the replica topic; see `_apply_own_first`
         self._replica_start = 0
         self._unchecked: set[str] = set()  # topics in which even a gap of one offset is replayed
 
@@ -100,10 +100,10 @@ class RecordApplier:
         """Tell whether an applied record still owes Kafka a write; no snapshot may cover it yet."""
         return self._context.letters.are_under_way(self._partition)
 
-    async def apply(self, topic: str, records: Sequence[LogRecord], end_offset: int = 0) -> None:
+    async def apply(self, topic: str, records: Sequence[LogRecord], fetched_s: float) -> None:
         """Apply a batch from the consumer, and replay what the consumer skipped.
 
-        `end_offset` is one that the topic is known to have reached.
+        `fetched_s` is a moment of `time.monotonic` at which the records were in the topic.
         """
         index = 0
         while index < len(records) and self._lifecycle.phase is not Phase.CLOSED:
@@ -113,7 +113,7 @@ class RecordApplier:
             replayed_end = min(self._caught_up_end, self.positions[STATE]) if topic == STATE else 0
             is_due = record.offset >= replayed_end and await self._fill_gap(topic, record)
             if is_due and not is_passed_over:
-                index += await self._apply_next(topic, records, index, end_offset)
+                index += await self._apply_next(topic, records, index, fetched_s)
             else:
                 index += 1
 
@@ -128,12 +128,12 @@ class RecordApplier:
         start = (await log_.start_offsets(topic))[partition]
         if position < start:
             raise RetentionOverrunError(topic, partition, position, start)
-        count = 0
+        count, began_s = 0, time.monotonic()
         try:
             async for _, batch in batches_until(
                 log_, topic, {partition: position}, {partition: end}
             ):
-                await self._apply_batch(topic, batch, end)
+                await self._apply_batch(topic, batch, began_s)
                 count += len(batch)
         except CorruptBatchError as error:
             raise CorruptLogError(topic, partition, error.args[0]) from error
@@ -166,9 +166,8 @@ class RecordApplier:
                     count += 1
         return count
 
-    async def catch_up(self) -> None:
-        """Return when what our log has now is applied, or paused."""
-        end = (await self._context.log.end_offsets(STATE, [self._partition]))[self._partition]
+    async def catch_up(self, end: int) -> None:
+        """Return when our log is applied up to an offset, or paused."""
         async with self._catching_up:
             while self.positions[STATE] < end and STATE not in self.pauses:
                 if self._amender.ends_with_marker(self.positions[STATE], end):
@@ -212,19 +211,20 @@ class RecordApplier:
         self._unchecked.discard(topic)
         return topic not in self.pauses
 
-    async def _apply_batch(self, topic: str, records: Sequence[LogRecord], end: int = 0) -> None:
+    async def _apply_batch(
+        self, topic: str, records: Sequence[LogRecord], fetched_s: float = math.inf
+    ) -> None:
         index = 0
         while index < len(records):
-            index += await self._apply_next(topic, records, index, end)
+            index += await self._apply_next(topic, records, index, fetched_s)
 
     async def _apply_next(
-        self, topic: str, records: Sequence[LogRecord], start: int, end: int
+        self, topic: str, records: Sequence[LogRecord], start: int, fetched_s: float
     ) -> int:
         """Apply a run, or show its first record to the pause; return how many were handled."""
         if topic == STATE:
             return await self._apply_own(_consecutive(records, start))
-        end = max(end, records[-1].offset + 1)
-        return await self._apply_replicated(_consecutive(records, start), end)
+        return await self._apply_replicated(_consecutive(records, start), fetched_s)
 
     async def _apply_own(self, records: Iterator[LogRecord]) -> int:
         first = next(records)
@@ -254,21 +254,22 @@ class RecordApplier:
             await self._context.letters.write_dead_letter(self._region, place, record, error)
         self._advance(STATE, [record])
 
-    async def _apply_own_first(self, replica_end: int) -> None:
+    async def _apply_own_first(self, fetched_s: float) -> None:
         """Review our changes before the other regions' later ones, which they had not seen."""
         self._unchecked.add(REPLICA)  # in case this is cancelled
         try:
-            await self.catch_up()
+            await self.catch_up(await self._context.log_ends.after(self._partition, fetched_s))
         except LogError as error:  # our log has no leader, so it takes no changes either
             log.warning("partition.unordered", partition=self._partition, error=str(error))
-        else:
-            self._ordered_end = replica_end
         self._unchecked.discard(REPLICA)
 
-    async def _apply_replicated(self, records: Iterator[LogRecord], end: int) -> int:
+    async def _apply_replicated(self, records: Iterator[LogRecord], fetched_s: float) -> int:
         first = next(records)
-        if self._is_unordered(first):
-            await self._apply_own_first(end)
+        if self._amender.is_on and self._lifecycle.phase is Phase.ACTIVE:
+            if first.value == MARK:  # changes no entity, so an idle node need not ask Kafka
+                records = takewhile(lambda copy: copy.value == MARK, records)
+            else:
+                await self._apply_own_first(fetched_s)
         pause = self.pauses.get(REPLICA)
         try:
             origin = read_origin(first.headers)
@@ -283,15 +284,8 @@ class RecordApplier:
             pause.look_at(origin, first)
             self._note_unapplied(origin, first)
             return 1
-        if end > self._ordered_end and self._amender.is_on:
-            records = takewhile(lambda copy: not self._is_unordered(copy), records)
         run = chain([(first, origin.offset)], with_origin_offsets(records, origin))
         return await self._apply_run(REPLICA, origin.region, run)
-
-    def _is_unordered(self, copy: LogRecord) -> bool:
-        if copy.offset < self._ordered_end or copy.value == MARK:
-            return False
-        return self._amender.is_on and self._lifecycle.phase is Phase.ACTIVE
 
     async def _apply_run(self, topic: str, region: str, run: Iterable[_Placed]) -> int:
         """Apply records up to one that is rejected or pauses the topic, and return their number."""

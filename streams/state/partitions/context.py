@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from connectors.encryption import Encryption
 from connectors.log import Log
 from streams.monitoring.histogram import Histogram
+from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
@@ -28,6 +29,7 @@ class PartitionContext:
     """
 
     log: Log
+    log_ends: LogEnds
     view: StateView
     letters: DeadLetterWriter
     schema_ids: SchemaIds | None

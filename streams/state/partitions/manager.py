@@ -11,6 +11,7 @@ only after the group has confirmed its membership.
 
 import asyncio
 import contextlib
+import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -31,6 +32,7 @@ from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Phase, not_active
+from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
@@ -97,7 +99,9 @@ class PartitionManager:
         keys = settings.encryption
         self.view = StateView(store, log_, settings.merges, keys.open_value if keys else None)
         letters = DeadLetterWriter(settings.region, log_)
-        self.context = PartitionContext(log_, self.view, letters, settings.schema_ids, keys)
+        self.context = PartitionContext(
+            log_, LogEnds(log_, self._owned), self.view, letters, settings.schema_ids, keys
+        )
         self.announced: frozenset[int] = frozenset()
         self.troubles: dict[int, DwcpError] = {}
         self.log_id = ""
@@ -147,12 +151,12 @@ class PartitionManager:
         self.context.on_transferred.append(listener)
 
     async def apply(
-        self, topic: str, number: int, records: Sequence[LogRecord], end_offset: int = 0
+        self, topic: str, number: int, records: Sequence[LogRecord], fetched_s: float = math.inf
     ) -> None:
         """Hand a batch to its partition, or leave it to the partition's recovery."""
         partition = self._owned.get(number)
         if partition is not None and partition.phase is not Phase.RECOVERING:
-            await partition.apply(topic, records, end_offset)
+            await partition.apply(topic, records, fetched_s)
         elif records:
             ends = self._delivered[number]
             ends[topic] = max(ends[topic], records[-1].offset + 1)

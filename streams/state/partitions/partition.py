@@ -120,10 +120,10 @@ class OwnedPartition:
             raise
         return cost
 
-    async def apply(self, topic: str, records: Sequence[LogRecord], end_offset: int = 0) -> None:
+    async def apply(self, topic: str, records: Sequence[LogRecord], fetched_s: float) -> None:
         """Apply a batch that the consumer delivered; records may repeat, or follow a gap."""
         try:
-            await self._applier.apply(topic, records, end_offset)
+            await self._applier.apply(topic, records, fetched_s)
         except LogTroubleError as error:
             await self.stop(error)
 
@@ -194,7 +194,7 @@ class OwnedPartition:
         """
         if self._amender.is_on:  # a change that the bucket has is not applied, nor reviewed
             await self.catch_up()
-        end = (await self._context.log.end_offsets(STATE, [self.number]))[self.number]
+        end = await self._context.log_ends.now(self.number)
         self._lifecycle.require_active()
         if vector.get(self._region, 0) > end:
             error = LogTruncatedError(STATE, self.number, vector[self._region], end)
@@ -273,7 +273,7 @@ class OwnedPartition:
 
     async def _catch_up(self) -> None:
         try:
-            await self._applier.catch_up()
+            await self._applier.catch_up(await self._context.log_ends.now(self.number))
         except LogTroubleError as error:
             await self.stop(error)
 

@@ -42,7 +42,7 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_p
         asyncio.Event(),
     )
 
-    async def apply(_topic, _partition, records, _end_offset):
+    async def apply(_topic, _partition, records, _fetched_s):
         await is_released.wait()
         offsets.extend(record.offset for record in records)
         batch_sizes.append(len(records))
