@@ -28,7 +28,7 @@ from dwcp.machine import machine
 
 DEFAULTS = {
     "kinds": {"changes": 30_000, "rounds": 3, "delays": 200},
-    "fleet": {"changes": 60_000, "rounds": 1, "delays": 2_000},
+    "fleet": {"changes": 60_000, "rounds": 1, "delays": 6_000},  # a whole snapshot interval
 }
 
 

@@ -42,25 +42,24 @@ async def run_plan(plan: Plan) -> dict[str, Any]:
         tool("python")  # installing it later would disturb a measurement
     if plan.profile:
         plan.profile.mkdir(parents=True, exist_ok=True)
-    rows, delays, lone_rows = [], [], []
-    for size in plan.fleets:
-        fleet_rows, fleet_delays = await _run_fleet(plan, size)
-        rows += fleet_rows
-        delays += fleet_delays
+    rows, lone_rows = [], []
+    for size in plan.fleets if plan.shapes else ():
+        rows += await _run_fleet(plan, size)
         if plan.nodes > 1:
-            lone = plan._replace(nodes=1, rivals=(), delays=0, profile=None)
-            lone_rows += (await _run_fleet(lone, size))[0]
-    merged_delays_ms = {f"{row['fleet']:,} entities": row["merged_ms"] for row in delays}
-    if Rival.RELEASE in plan.rivals and plan.delays and not plan.release:
-        released = plan._replace(shapes=(), release=RELEASES[-1])
-        delays += (await _run_fleet(released, plan.fleets[0]))[1]
+            lone_rows += await _run_fleet(plan._replace(nodes=1, rivals=(), profile=None), size)
+    delays = await _run_delays(plan) if plan.delays else []
+    merged_delays_ms = {
+        f"{row['fleet']:,} entities": row["merged_ms"]
+        for row in delays
+        if row["release"] == plan.release
+    }
     report = {"release": plan.release, "rows": rows, "one_node_rows": lone_rows, "delays": delays}
     return report | {"merged_delay_ms": merged_delays_ms}
 
 
-async def _run_fleet(plan: Plan, size: int) -> tuple[list[Row], list[Row]]:
+async def _run_fleet(plan: Plan, size: int) -> list[Row]:
     _progress(f"{size:,} VMs: starting {plan.release or 'this tree'}, {plan.nodes} in each region")
-    fleet, rows, delays = Fleet(size, ORIGIN, plan.partitions), [], []
+    fleet, rows = Fleet(size, ORIGIN, plan.partitions), []
     async with two_regions(plan.nodes, plan.partitions, plan.release) as regions:
         idle_mb = regions.memory_mb()
         for shape in plan.shapes:
@@ -69,16 +68,38 @@ async def _run_fleet(plan: Plan, size: int) -> tuple[list[Row], list[Row]]:
                 rows.append(await _run_shape(plan, regions, fleet, shape))
         if not rows:
             await _write_all(regions, fleet, Shape.PUT)
-        if plan.delays:
-            _progress(f"timing {plan.delays:,} changes at {CHANGES_PER_S} a second")
-            percentiles = await time_changes(regions, fleet, plan.delays)
-            delays.append({"fleet": size, "release": plan.release, **percentiles})
         if Shape.PATCH in plan.shapes:
             rows.append(await _run_shape(plan, regions, fleet, Shape.PATCH))
     for row in rows:
         for name, node in row["nodes"].items():
             node["idle_memory_mb"] = round(idle_mb[name])
-    return rows, delays
+    return rows
+
+
+async def _run_delays(plan: Plan) -> list[Row]:
+    """Time this tree and the last release in turns, because the machine's speed drifts."""
+    cases = [(size, plan.release) for size in plan.fleets]
+    if Rival.RELEASE in plan.rivals and not plan.release:
+        cases.append((plan.fleets[0], RELEASES[-1]))
+    rounds = [[await _time_fleet(plan, *case) for case in cases] for _ in range(plan.rounds)]
+    return [
+        {"fleet": size, "release": release, "rounds": turns}
+        | {
+            figure: {name: median(turn[figure][name] for turn in turns) for name in percentiles}
+            for figure, percentiles in turns[0].items()
+        }
+        for (size, release), *turns in zip(cases, *rounds, strict=True)
+    ]
+
+
+async def _time_fleet(plan: Plan, size: int, release: str | None) -> Row:
+    """Use new regions, so that every case has the same history and equally warm brokers."""
+    _progress(f"{size:,} VMs: timing {release or 'this tree'} at {CHANGES_PER_S} changes a second")
+    fleet = Fleet(size, ORIGIN, plan.partitions)
+    async with two_regions(plan.nodes, plan.partitions, release) as regions:
+        await _write_all(regions, fleet, Shape.PUT)
+        await time_changes(regions, fleet, max(1, plan.delays // 2))  # to warm up
+        return await time_changes(regions, fleet, plan.delays)
 
 
 async def _write_all(regions: Regions, fleet: Fleet, shape: Shape) -> None:
