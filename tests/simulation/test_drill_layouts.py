@@ -139,3 +139,14 @@ async def test_without_a_position_the_loss_is_unknown(regions):
     await regions.target.rule_store.save([Rule("east", "t")])
     await pause_s(2)
     assert (await drill(regions))["lost"] is None
+
+
+@either_route
+async def test_records_that_no_acl_explains_leave_the_permissions_unknown(locked, is_direct):
+    """As under RBAC, where role bindings give access."""
+    await enforce(locked.east)
+    async with syncing(locked, is_direct=is_direct):
+        await add(locked, "empty")
+        (problem,) = (await drill(locked))["problems"]
+        assert "no ACL in east allows writes to t," in problem
+        assert (await drill(locked, ignore=["User:*"]))["ok"]

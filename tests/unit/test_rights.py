@@ -33,7 +33,12 @@ def compared(source, target, name="t", hints=NO_HINTS):
         ("a READ topic t*", "b READ topic t; a READ topic tt*", "a READ topic t"),
         ("a READ,DESCRIBE topic t", "* READ topic t*", ""),
         ("a@10.0.0.1 READ topic t", "a@10.1.0.1 ALL topic *", ""),
-        ("a@10.0.0.1 READ topic t", "", "a@10.0.0.1 READ topic t"),
+        (
+            "* READ topic t; deny b ALL topic t",
+            "b WRITE topic t",
+            "* READ topic t; deny b READ topic t",
+        ),
+        ("a WRITE topic *; deny a ALL transactional-id dwcp-*", "", "a WRITE topic t"),
         ("a READ topic t; deny * ALL topic t*", "", ""),
         ("a READ topic other; a READ group g", "", ""),
         ("a READ topic t; a READ group *", "a READ topic t", "a READ group g"),
@@ -68,6 +73,39 @@ def test_nobody_needs_to_write_to_a_mirror_topic_with_a_prefix():
 def test_no_grant_helps_against_a_deny():
     (obstacle,) = compared(policy("a READ topic t"), policy("deny * ALL topic *")).obstacles
     assert "denies READ on topic t for User:a" in obstacle
+
+
+@pytest.mark.parametrize(
+    ("source", "target"),
+    [
+        ("* WRITE topic t; deny b ALL topic t", "b WRITE topic t"),
+        ("* WRITE topic t; deny b WRITE topic *", "b ALL topic t*"),
+        ("* DESCRIBE topic t; deny b DESCRIBE topic t", "b READ topic t"),
+        ("* READ topic t; * READ group g; deny b ALL group g", "* READ topic t; b READ group *"),
+        (
+            "* WRITE topic t; * WRITE transactional-id x*; deny * ALL transactional-id xy*",
+            "* WRITE topic t; b WRITE transactional-id xyz",
+        ),
+    ],
+)
+def test_a_grant_takes_no_permission_away(source, target):
+    shortfall = compared(policy(source), policy(target))
+
+    assert shortfall.missing
+    assert shortfall.grants == []
+    assert "User:b" in shortfall.obstacles[0]
+
+
+def test_a_permission_for_the_sources_address_stays_in_doubt_after_the_grant():
+    acl = "a@10.0.0.1 READ topic t"
+    assert {*compared(policy(acl), policy()).grants} == parsed(acl)
+    assert "10.0.0.1" in compared(policy(acl), policy(acl)).doubts[0]
+    assert not compared(policy(acl), policy(f"{acl}; a@10.1.0.1 READ topic t")).doubts
+
+
+def test_a_fence_that_stops_nobody_says_so():
+    notes = plan_fence(policy("a WRITE topic u"), ["t", "u"], [], NO_HINTS).notes
+    assert "no producer of t is fenced" in notes[0]
 
 
 def test_an_open_standby_gets_no_first_acl():

@@ -98,7 +98,12 @@ class StandbyRights:
             for entry in row["partitions"]
             if entry["region"] == self._clusters.region
         )
-        scope = Scope(frozenset(names), frozenset(row["group"] for row in groups))
+        written = frozenset(
+            row["topic"]
+            for row in topics
+            if any(p.get("offset") for p in row["partitions"].values())
+        )
+        scope = Scope(frozenset(names), frozenset(row["group"] for row in groups), written)
         result = self._compare(policies.source, policies.target, scope, policies.hints)
         return result._replace(doubts=[error, *result.doubts]) if error else result
 

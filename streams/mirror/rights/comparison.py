@@ -30,10 +30,14 @@ class Use(Enum):
 
 
 class Scope(NamedTuple):
-    """What applications use: each topic's name at the source and at the standby, and groups."""
+    """What applications use: each topic's name at the source and at the standby, and groups.
+
+    `written` are those of the source's topics that are known to have had a producer.
+    """
 
     topics: frozenset[tuple[str, str, Use]]
     groups: frozenset[str]
+    written: frozenset[str] = frozenset()
 
 
 class Shortfall(NamedTuple):
@@ -54,21 +58,43 @@ class Shortfall(NamedTuple):
 
 def compare_rights(source: Policy, target: Policy, scope: Scope, hints: Hints) -> Shortfall:
     """Compare two clusters."""
-    missing = {
-        right._replace(name=name): right
-        for right, name in _rights(source, scope, hints)
-        if not target.allows(right._replace(name=name))
-    }
-    denials = {acl for wanted, right in missing.items() for acl in _denials(source, right, wanted)}
-    denials = {acl for acl in denials if acl.principal not in target.own}
-    rights = sorted(missing)
+    needed = {right._replace(name=name): right for right, name in _rights(source, scope, hints)}
+    missing = sorted(wanted for wanted in needed if not target.allows(wanted))
     obstacles = [
         f"{target.region} denies {right_text(row)}: remove that ACL, or --ignore the principal"
-        for row in acl_rows(filter(target.denies, rights))
+        for row in acl_rows(filter(target.denies, missing))
     ]
-    obstacles += [*filter(None, (target.undecided(right[:3]) for right in rights))][:1]
-    doubts = [] if hints.ignores(EVERYONE) else _unnamed_users(source, target, scope)
-    return Shortfall(rights, [*sorted(denials - target.acls), *rights], obstacles, doubts)
+    obstacles += [*filter(None, (target.undecided(wanted[:3]) for wanted in missing))][:1]
+    denials, allows = set[Acl](), []
+    for wanted in missing:
+        narrowing = {
+            acl
+            for acl in _denials(source, needed[wanted], wanted)
+            if acl.principal not in target.own
+        }
+        if locked_out := sorted({name for acl in narrowing for name in target.locked_out_by(acl)}):
+            obstacles.append(
+                f"{_text(wanted)} comes with a DENY in {source.region} that would lock out "
+                f"{', '.join(locked_out)} in {target.region}: add the ACLs there yourself"
+            )
+        else:
+            denials |= narrowing
+            allows.append(wanted)
+    doubts = (
+        []
+        if hints.ignores(EVERYONE)
+        else _unnamed_users(source, target, scope) or _unnamed_writers(source, scope)
+    )
+    doubts += _old_addresses(target, needed)
+    return Shortfall(missing, [*sorted(denials - target.acls), *allows], obstacles, doubts)
+
+
+def writers_of(policy: Policy, topic: str) -> set[str]:
+    """Return the principals that may write to a topic, as far as ACLs tell."""
+    pattern = (Resource.TOPIC, topic, False)
+    if policy.is_open and not policy.covering(pattern):
+        return {EVERYONE}
+    return {right.principal for right in rights_on(policy, pattern) if right.operation == "WRITE"}
 
 
 def rights_on(policy: Policy, pattern: Pattern) -> set[Acl]:
@@ -104,6 +130,10 @@ def right_text(row: Mapping[str, Any]) -> str:
 def acl_text(row: Mapping[str, Any]) -> str:
     """Describe one of `acl_rows`."""
     return f"{'ALLOW' if row['is_allowed'] else 'DENY'} {right_text(row)}"
+
+
+def _text(right: Acl) -> str:
+    return right_text(acl_rows([right])[0])
 
 
 def _rights(source: Policy, scope: Scope, hints: Hints) -> Iterator[tuple[Acl, str]]:
@@ -149,7 +179,7 @@ def _denials(source: Policy, right: Acl, wanted: Acl) -> Iterator[Acl]:
             and acl.operation in (right.operation, "ALL")
         ):
             principal = right.principal if acl.principal == EVERYONE else acl.principal
-            yield acl._replace(principal=principal)
+            yield acl._replace(principal=principal, operation=right.operation)
 
 
 def _unnamed_users(source: Policy, target: Policy, scope: Scope) -> list[str]:
@@ -173,3 +203,31 @@ def _unnamed_users(source: Policy, target: Policy, scope: Scope) -> list[str]:
             )
             return [source.undecided(here) or target.undecided(there) or text]
     return []
+
+
+def _unnamed_writers(source: Policy, scope: Scope) -> list[str]:
+    """Role bindings and super users give access that no ACL shows."""
+    for topic in sorted(scope.written):
+        if not (writers_of(source, topic) or source.undecided((Resource.TOPIC, topic, False))):
+            text = (
+                f"no ACL in {source.region} allows writes to {topic}, so its producers are super "
+                "users or have roles: check their permissions yourself, then add "
+                f"--ignore '{EVERYONE}' to `dwcp mirror drill`"
+            )
+            return [text]
+    return []
+
+
+def _old_addresses(target: Policy, needed: Collection[Acl]) -> list[str]:
+    """Kafka compares the client's address, which usually changes with the region."""
+    doubts: dict[str, str] = {}
+    for wanted in sorted(right for right in needed if right.host != "*"):
+        hosts = {acl.host for acl in target.allowing(wanted)}
+        is_open = target.is_open and not target.covering(wanted[:3])
+        if not is_open and all(h != "*" and wanted._replace(host=h) in needed for h in hosts):
+            doubts.setdefault(
+                wanted.principal,
+                f"{_text(wanted)} works only from that address: allow the one that it has in "
+                f"{target.region}, or --ignore the principal",
+            )
+    return [*doubts.values()]

@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from connectors.acls import Acl, Resource
-from streams.mirror.rights.comparison import rights_on
+from streams.mirror.rights.comparison import writers_of
 from streams.mirror.rights.policy import EVERYONE, Hints, Policy
 
 
@@ -29,21 +29,25 @@ def plan_fence(
     if not policy.is_enforced:
         reason = "ACLs are ignored" if "*" in hints.ignore else f"{region} has no authorizer"
         return Fence([], [], [f"{reason}, so nothing is fenced: stop the producers yourself"])
-    acls, spared, obstacles = [], set[str](), []
+    acls, spared, obstacles, notes = [], set[str](), [], []
     for topic in topics:
         pattern = (Resource.TOPIC, topic, False)
         obstacles.append(policy.undecided(pattern))
         is_open = policy.is_open and not policy.covering(pattern)
-        rights = rights_on(policy, pattern)
-        writers = {EVERYONE} if is_open else {r.principal for r in rights if r.operation == "WRITE"}
+        writers = writers_of(policy, topic)
         if producers and EVERYONE in writers:
             writers = writers - {EVERYONE} | {*producers}
             spared.add("all whom --producer does not name")
         spared |= {name for name in writers if name in policy.own or hints.ignores(name)}
         denied = sorted(writers - spared)
+        if not denied:
+            notes.append(
+                f"no producer of {topic} is fenced, because no ACL in {region} names an "
+                "application that may write to it: stop its producers yourself"
+            )
         if is_open and denied:  # its first ACL would shut out everyone else
             acls.append(Acl(*pattern, EVERYONE, "*", "ALL"))
         acls += (Acl(*pattern, name, "*", "WRITE", is_allowed=False) for name in denied)
     note = f"these can still write in {region}: {', '.join(['super users', *sorted(spared)])}"
     ours = [acl for acl in acls if acl not in policy.acls]
-    return Fence(ours, [*filter(None, obstacles)][:1], [note])
+    return Fence(ours, [*filter(None, obstacles)][:1], [*notes, note])

@@ -65,6 +65,8 @@ class Policy:
             if acl.resource == Resource.TRANSACTIONAL_ID
             and acl.name.startswith("dwcp-")
             and acl.principal != EVERYONE
+            and acl.is_allowed
+            and not self.denies(acl._replace(operation="WRITE"))
             and self.allows(Acl(*positions, acl.principal, acl.host, "WRITE"))
         }
 
@@ -97,15 +99,36 @@ class Policy:
 
     def allows(self, right: Acl) -> bool:
         """Tell whether a principal has a right from some host: a standby has other hosts."""
-        if not (acls := self.covering(right[:3])):
+        if not self.covering(right[:3]):
             return bool(self.is_open)
+        return not self.denies(right) and bool(self.allowing(right))
+
+    def allowing(self, right: Acl) -> list[Acl]:
+        """Return the ALLOWs that give a permission, whatever their hosts."""
         operations = (right.operation, "ALL", *_IMPLIED_BY.get(right.operation, ()))
-        return not self.denies(right) and any(
-            acl.is_allowed
+        return [
+            acl
+            for acl in self.covering(right[:3])
+            if acl.is_allowed
             and acl.principal in (right.principal, EVERYONE)
             and acl.operation in operations
-            for acl in acls
-        )
+        ]
+
+    def locked_out_by(self, denial: Acl) -> list[str]:
+        """Return the principals that would lose a permission if a DENY were added."""
+        narrower = self.within(denial[:3])
+        principals = {denial.principal}
+        if denial.principal == EVERYONE:
+            principals.update(acl.principal for acl in (*self.covering(denial[:3]), *narrower))
+        patterns = {acl[:3] for acl in (denial, *narrower)}
+        return [
+            principal
+            for principal in sorted(principals)
+            if any(
+                self.allows(Acl(*pattern, principal, denial.host, denial.operation))
+                for pattern in patterns
+            )
+        ]
 
     def undecided(self, pattern: Pattern) -> str:
         """Ask for the hint without which nothing can be said about a resource; else empty."""

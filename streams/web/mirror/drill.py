@@ -45,7 +45,7 @@ NOTES: Final = (
         "restarting the applications."
     ),
     (
-        "Rights are read from ACLs. Logins, hosts and super users are not checked, and writes "
+        "Rights are read from ACLs. Logins and super users are not checked, and writes "
         "only where the standby has a topic of the source's name."
     ),
 )
