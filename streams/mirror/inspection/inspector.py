@@ -71,6 +71,7 @@ class Inspector:
             "partitions": self._answer_partitions,
             "describe": self._answer_describe,
             "readers": self._answer_readers,
+            "retained": self._answer_retained,
         }
 
     async def window(self, region: str, range_: LogRange, limit: int = RECORDS_MAX) -> Window:
@@ -202,6 +203,16 @@ class Inspector:
     async def _answer_offsets_at(self, peer: str, query: Json) -> Json:
         topic, partition, *_ = self._permitted(peer, query)
         return {"offsets": await self.offsets_at(self.region, topic, partition, query["times_ms"])}
+
+    async def _answer_retained(self, peer: str, query: Json) -> Json:
+        """Give each partition's first offset that has not expired; see `TrimCheck`."""
+        topic, numbers = self._visible(peer, query["topic"]), query["partitions"]
+        if query["since_ms"] is None:
+            offsets = await self._log.start_offsets(topic, numbers)
+        else:
+            times_ms = dict.fromkeys(numbers, int(query["since_ms"]))
+            offsets = await self._log.offsets_at(topic, times_ms)
+        return {"offsets": [offsets[number] for number in numbers]}
 
     async def _answer_window(self, peer: str, query: Json) -> Json:
         limit = min(query["limit"], RECORDS_MAX)

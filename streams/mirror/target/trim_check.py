@@ -13,12 +13,11 @@ from weakref import WeakKeyDictionary
 import structlog
 
 from connectors.log import Log
-from schemas.errors import LogError, ResidencyError
+from schemas.errors import LogError
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.protocol.queries import Json
 from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.task import MirrorTask
@@ -31,14 +30,13 @@ CLOCK_SKEW_MS: Final = 60_000  # records this close to expiry do not count
 
 
 class TrimCheck:
-    """Asks and answers. A partition is asked about when its start moves, and while it lacks any."""
+    """A partition is asked about when its start moves, and while it lacks any."""
 
     def __init__(self, log_: Log, inspector: Inspector, tasks: Mapping[str, MirrorTask]) -> None:
         self._log = log_
         self._inspector = inspector
         self._tasks = tasks
         self._harmless: WeakKeyDictionary[Partition, tuple[str, int]] = WeakKeyDictionary()
-        inspector.queries.handlers["retained"] = self._answer
 
     async def run(self) -> None:
         """Check until cancelled."""
@@ -96,15 +94,3 @@ class TrimCheck:
                 f"{offset}, which have not expired at the source; delete the topic to refill it"
             )
             partition.note_check(Trimmed(Problem(Cause.TARGET_TRIMMED, text)))
-
-    async def _answer(self, peer: str, query: Json) -> Json:
-        topic, numbers = query["topic"], query["partitions"]
-        if text := self._inspector.refusal(topic, peer):
-            raise ResidencyError(text)
-        if query["since_ms"] is None:
-            offsets = await self._log.start_offsets(topic, numbers)
-        else:
-            offsets = await self._log.offsets_at(
-                topic, dict.fromkeys(numbers, int(query["since_ms"]))
-            )
-        return {"offsets": [offsets[number] for number in numbers]}
