@@ -45,6 +45,15 @@ _KEPT_OPTIONS: Final = (
     "on_overrun",
     "transactions",
 )
+# These change the target's topic, so they hold only for the direction that they were given for.
+_DIRECTED_OPTIONS: Final = (
+    "follow_settings",
+    "follow_acls",
+    "acls_optional",
+    "literal_acls",
+    "defaults_from",
+    "exclude_settings",
+)
 
 
 class Handover(NamedTuple):
@@ -205,6 +214,9 @@ class Reverser:
                 in_file, topic=topic, regex=False, exclude=(), at=AT_EARLIEST, paused=False
             )
         options = {name: old_options[name] for name in old_options.keys() & _KEPT_OPTIONS}
+        earlier = rule_for(self._rules.of(source), topic)
+        if earlier is not None and earlier.same_name:
+            options |= {name: getattr(earlier, name) for name in _DIRECTED_OPTIONS}
         fields = options | {"from": source, "topic": topic, "same_name": True}
         return make_rule(self.inspector.region, fields)
 
