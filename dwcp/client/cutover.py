@@ -63,9 +63,8 @@ class Cutover:
         try:
             await self._run(asyncio.get_running_loop().time() + wait_s)
         except NodeError as error:
-            with contextlib.suppress(NodeError):  # for the console; the caller reports it anyway
-                if not self._fields["begin"]:
-                    await self._enter(self.result["step"], [str(error)])
+            if not self._fields["begin"]:
+                await self._end_with(error)
             raise
 
     async def abort(self, *, is_dry_run: bool) -> None:
@@ -77,6 +76,20 @@ class Cutover:
             await self._lift()
             await self._enter(Step.ABORTED)
         self.result["ok"] = True
+
+    async def _end_with(self, error: NodeError) -> None:
+        """Note an error for the console, or repeat an abort that has overtaken our last request."""
+        is_aborted = False
+        try:
+            await self._enter(self.result["step"], [str(error)])
+        except NodeError:
+            with contextlib.suppress(NodeError):  # the caller reports the first error
+                fields = self._fields | {"step": Step.ABORTING}
+                plan = await self._target("/mirror/cutover" + _DRY, fields)
+                is_aborted = plan["step"] in (Step.ABORTING, Step.ABORTED)
+        if is_aborted:
+            await self.abort(is_dry_run=False)
+            self.result["ok"] = False
 
     async def _lift(self, query: str = "") -> None:
         self.result["lifted"] = []
@@ -135,8 +148,8 @@ class Cutover:
             await self._reach(Step.DRAIN)
             if problems := (await self._target("/mirror/promote" + _DRY, promotion))["problems"]:
                 return Step.DRAIN, problems
-            if problems := await self._move_groups(plan["unmoved"]):
-                return Step.GROUPS, problems
+        if problems := await self._move_groups(plan["unmoved"]):
+            return Step.GROUPS, problems
         await self._reach(Step.PROMOTE)
         report = await self._target("/mirror/promote", promotion)
         if not report["promoted"]:
@@ -167,8 +180,8 @@ class Cutover:
             choice = {"select": "*", "from": self._plan["from"]}
             return await self._target("/mirror/failover", choice | fields)
 
-        if not {*names} <= {*self._plan["moved"]}:  # an abort must know of them
-            self._fields["moved"] = names
+        self._fields["moved"] = names  # an abort must know of them
+        if not {*names} <= {*self._plan["moved"]}:
             await self._enter(Step.GROUPS)
         batches = [names[at : at + BATCH_GROUPS] for at in range(0, len(names), BATCH_GROUPS)]
         many = ManyGroups(ask, {"batches": batches, "here": [], "rules": []}, is_dry_run=False)
@@ -188,23 +201,26 @@ class Cutover:
         if plan["promoted"] and plan["fence"]:
             await self._fence()
         fields = {"from": plan["to"], "to": plan["from"], "topic": plan["topic"]}
-        refusals = []
+        refusals, held_up = [], []
         for first in range(0, len(plan["topics"]), REVERSED_AT_ONCE):
             await self._enter(Step.REVERSE)
             topics = plan["topics"][first : first + REVERSED_AT_ONCE]
             report = await self._source("/mirror/reverse", fields | {"only": topics})
             self.result["unreplicated"] += report["unreplicated"]
             refusals += report["problems"]
-            self._warn(report["warnings"])
+            held_up += report.get("held_up", ())  # 0.3.0 only warns
+            self._warn([text for text in report["warnings"] if text not in held_up])
         self.result["problems"] += (
             f"{row['topic']}/{row['partition']}: {row['records']:,} records from offset "
             f"{row['from_offset']} on passed the fence, and are only in {plan['from']}"
             for row in self.result["unreplicated"]
         )
         if refusals:
-            await self._enter(Step.REVERSE, [*refusals, "see `dwcp mirror reverse --force`"])
-        self.result["reversed"] = not refusals
-        return not refusals
+            held_up += [*refusals, "see `dwcp mirror reverse --force`"]
+        if held_up:
+            await self._enter(Step.REVERSE, held_up)
+        self.result["reversed"] = not held_up
+        return not held_up
 
     def _not_reversed(self) -> str:
         source, target = self._plan["from"], self._plan["to"]

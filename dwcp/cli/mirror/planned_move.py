@@ -56,6 +56,9 @@ command to continue."""
     help="Whom to deny on a topic that everyone may write to; may be repeated.",
 )
 @click.option("--no-reverse", is_flag=True, help="Do not mirror back to the old source.")
+@click.option(
+    "--accept-warnings", is_flag=True, help="Go on although status warns that a copy may differ."
+)
 @hint_options
 @region_url_option
 @click.option("--source-url", help="A node of the source region. Default: as for --url.")
@@ -108,6 +111,8 @@ def _command(options: Mapping[str, Any]) -> Cutover:
         "producers": [*options["producers"]],
         "reverse": not options["no_reverse"],
     }
+    if options["accept_warnings"]:  # nodes of 0.3.0 refuse the field
+        fields["accept_warnings"] = True
     return Cutover(
         partial(post_json, region_url(options["target"], options["url"]), access=access),
         partial(post_json, source_url, access=access) if source_url else None,
@@ -160,14 +165,14 @@ def _list(label: str, texts: Iterable[str], style: str = "") -> None:
 def _outcome(result: Json) -> str:
     if result["dry_run"] or result["step"] is None:
         return "Nothing was changed."
-    if result["step"] == Step.ABORTED:
-        return f"Aborted: restart the clients in {result['from']}."
     if result["step"] == Step.DONE:
         return f"Cut over: the clients can start in {result['to']}."
     return _unfinished(result)
 
 
 def _unfinished(result: Json) -> str:
+    if result["step"] == Step.ABORTED:
+        return f"Aborted: restart the clients in {result['from']}."
     text = f"Stopped at the step `{result['step']}`: repeat the command to continue"
     if result["step"] == Step.REVERSE:
         return f"{text}. The clients can start in {result['to']}."

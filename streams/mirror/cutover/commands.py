@@ -156,7 +156,7 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
             (replace(plan.rule, resume_at="again", resumed_ms=wall_ms()) for plan in pending),
             {plan.rule.key: plan.reversal for plan in pending if plan.reversal},
         )
-        warnings += await _await_begin(source, {plan.rule.topic for plan in pending}, status)
+    held_up = await _await_begin(source, topics, status) if order.goes_ahead(problems) else []
     unreplicated = [
         {
             "topic": plan.rule.topic,
@@ -172,7 +172,8 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
     return {
         "topics": topics,
         "problems": problems,
-        "warnings": warnings,
+        "warnings": warnings + held_up,
+        "held_up": held_up,
         "unreplicated": unreplicated,
         "reversed": not pending or order.goes_ahead(problems),
     }

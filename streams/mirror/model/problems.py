@@ -100,6 +100,11 @@ class Problem(NamedTuple):
         return f"{self.cause}: {self.text}"
 
 
+def without_refill(warning: str) -> str:
+    """Drop a warning's advice to delete the mirror topic: once promoted, that is the live one."""
+    return warning.partition("; delete ")[0]
+
+
 def remedy(problem: Problem, resume_command: str) -> str:
     """Return the advice for a problem that needs a decision."""
     if problem.cause in BAD_RECORD:

@@ -179,8 +179,13 @@ def topic_verdict(row: Json) -> Verdict:
     is_known = None not in (row["lag_records"], row["lag_s"])
     if not is_known and row["state"] in ("starting", UP):
         return Verdict.UNKNOWN
-    may_differ = any(not text.startswith(_HARMLESS) for text in row.get("warnings", ()))
-    return Verdict.AT_RISK if may_differ or row["state"] != UP else Verdict.READY
+    return Verdict.AT_RISK if risks(row) or row["state"] != UP else Verdict.READY
+
+
+def risks(row: Json) -> list[str]:
+    """Return the warnings of a status row that fail readiness, a drill and a cutover."""
+    warnings = () if _is_promoted(row) else row.get("warnings", ())
+    return [text for text in warnings if not text.startswith(_HARMLESS)]
 
 
 def _groups(views: Sequence[Json], topics: Sequence[Json]) -> Iterator[Json]:

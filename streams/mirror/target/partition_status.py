@@ -16,6 +16,7 @@ from streams.mirror.model.problems import (
     Cause,
     Problem,
     remedy,
+    without_refill,
 )
 from streams.mirror.target.partition import Partition, Phase
 from streams.mirror.topics.topic import MirroredTopic
@@ -75,7 +76,8 @@ def is_up(partition: Partition, around: Surroundings) -> bool:
 
 def _warnings(partition: Partition) -> tuple[str, ...]:
     trimmed = partition.evidence.trimmed
-    return partition.warnings + ((str(trimmed),) if trimmed else ()) + partition.topic.warnings
+    warnings = partition.warnings + ((str(trimmed),) if trimmed else ()) + partition.topic.warnings
+    return (*map(without_refill, warnings),) if partition.topic.rule.promoted else warnings
 
 
 def _verdict(partition: Partition, lag_s: float | None, around: Surroundings) -> Verdict:

@@ -7,14 +7,21 @@ from schemas.errors import LogError
 from streams.mirror.cutover.clusters import Consumer
 from streams.mirror.cutover.journal import hints_of
 from streams.mirror.cutover.rehearsal import group_obstacles, stray_text
+from streams.mirror.cutover.standby_rights import standby_groups
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, Row
-from streams.mirror.model.problems import Cause
+from streams.mirror.model.problems import Cause, without_refill
 from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import Scope, Shortfall, Use, acl_rows, compare_rights
 from streams.mirror.rights.fence import denies_everyone, plan_fence
 from streams.mirror.rights.policy import Policy
 from streams.mirror.rules.naming import target_name
+from streams.mirror.status.readiness import risks
+
+
+def risk_keys(row: Row) -> dict[str, str]:
+    """Return a topic's risks by what an operator accepts: topic and cause, as offsets move on."""
+    return {f"{row['topic']} {text.partition(':')[0]}": text for text in reversed(risks(row))}
 
 
 class MovePlan:
@@ -27,6 +34,7 @@ class MovePlan:
         self._clusters = mirror.clusters
         self._source, self._region = record["from"], record["to"]
         self._topics = {*record["topics"]}
+        self._accepted = {*record.get("accepted", ())}
         self._hints = hints_of(record)
 
     async def before_promotion(
@@ -35,9 +43,8 @@ class MovePlan:
         """Plan all steps, given the status of the source's topics and of all groups."""
         plan = self.fields
         for row in topics:
-            is_stuck = row["state"] in (STOPPED, PAUSED, DOWN) and row["cause"] != Cause.PROMOTED
-            if is_stuck and row["topic"] in self._topics:
-                plan["problems"].append(f"topic {row['topic']} is {row['state']}: {row['reason']}")
+            if row["topic"] in self._topics:
+                self._plan_topic(row)
         consumers = await self._clusters.consumers(self._source, self._topics)
         await self._plan_groups(consumers, groups)
         source, target = await self.policy(self._source), await self.policy(self._region)
@@ -57,6 +64,15 @@ class MovePlan:
             if end["last_stable_offset"] < end["high_watermark"]
         ]
 
+    def after_promotion(self, groups: Sequence[Row]) -> None:
+        """Find the groups that `dwcp mirror promote` has overtaken. The source may be lost."""
+        synced = {row["group"] for row in standby_groups(groups, self._source)}
+        self.fields["unmoved"] = [
+            name
+            for name in self.fields["groups"]
+            if name in synced and self._mirror.homes.is_from(name, self._source)
+        ]
+
     async def before_reversal(self) -> None:
         """Narrow a fence that was made when no mirror back was wanted."""
         if self._wide_fence(source := await self.policy(self._source)):
@@ -72,6 +88,18 @@ class MovePlan:
         if "*" in self._hints.ignore:
             return Policy(region, None, self._hints)
         return await self._clusters.policy(region, self._hints)
+
+    def _plan_topic(self, row: Row) -> None:
+        plan = self.fields
+        if row["state"] in (STOPPED, PAUSED, DOWN) and row["cause"] != Cause.PROMOTED:
+            plan["problems"].append(f"topic {row['topic']} is {row['state']}: {row['reason']}")
+        for key, text in risk_keys(row).items():
+            if key in self._accepted:
+                plan["notes"].append(f"accepted: {without_refill(text)}")
+            else:
+                plan["problems"].append(f"{text}; to cut over anyway, add --accept-warnings")
+            if plan["reverse"] and text.startswith(Cause.FOREIGN_RECORDS):
+                plan["notes"].append(f"{row['topic']} may then need `dwcp mirror reverse --force`")
 
     async def _plan_groups(self, consumers: Mapping[str, Consumer], rows: Sequence[Row]) -> None:
         plan, source, homes = self.fields, self._source, self._mirror.homes

@@ -20,10 +20,11 @@ from aiohttp import web
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.commands import promotable
 from streams.mirror.cutover.journal import ENDED, Step, hints_of
-from streams.mirror.groups.homes import own_line
+from streams.mirror.groups.homes import own_line, plain_name
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.timing import wall_ms
+from streams.mirror.offset_sync.selection import Choice
 from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import acl_rows
 from streams.mirror.rights.fence import plan_fence
@@ -31,7 +32,7 @@ from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rules import match_rules
 from streams.web.mirror.cutover_fields import read_options
 from streams.web.mirror.drill import Survey
-from streams.web.mirror.move_plan import MovePlan
+from streams.web.mirror.move_plan import MovePlan, risk_keys
 from streams.web.server.body import is_dry_run
 
 PROMOTING_MS: Final = 60_000  # for which the promotion of a killed command may still succeed
@@ -49,8 +50,9 @@ def add_planned_move_routes(
 
     async def on_cutover(request: web.Request) -> web.Response:
         texts = dict.fromkeys(("from", "topic", "step", "waiting"), "")
-        others = {"reverse": True, "begin": False, "producers": [], "groups": [], "moved": []}
-        fields = await read_options(request, mirror, texts | others)
+        flags = {"reverse": True, "begin": False, "accept_warnings": False}
+        lists: Json = {"producers": [], "groups": [], "moved": []}
+        fields = await read_options(request, mirror, texts | flags | lists)
         if fields["step"] not in (*Step, *[""] * is_dry_run(request)):
             raise InvalidChangeError("step", fields["step"], f"choose one of {', '.join(Step)}")
         move = PlannedMove(mirror, survey(request), fields)
@@ -120,6 +122,9 @@ class PlannedMove:
             "moved": sorted({*record["moved"], *fields["moved"]}),
             "reverse": fields["reverse"],
         }
+        if fields["accept_warnings"] and fields["begin"]:  # not those that appear while it runs
+            rows = (row for row in self._rows if row["topic"] in rules)
+            self._record["accepted"] = sorted(key for row in rows for key in risk_keys(row))
 
     async def _with_present_topics(self, record: Json) -> Json:
         mirror, text, step = self._mirror, self._fields["topic"], record.get("step")
@@ -152,8 +157,11 @@ class PlannedMove:
             groups = await self._survey.groups()
             await plan.before_promotion(self._rows, groups, is_first=self._fields["begin"])
             plan.fields["problems"] += self._overlaps()
-        elif record["reverse"]:
-            await plan.before_reversal()
+        else:
+            if record["step"] not in _AFTER_PROMOTION:
+                plan.after_promotion(await self._survey.groups())
+            if record["reverse"]:
+                await plan.before_reversal()
         plan.fields["notes"] += (f"{name} is new: cut it over by its name" for name in self._late)
         is_direct = self._source in self._mirror.clusters.logs
         return plan.fields | {"promoted": is_promoted, "is_direct": is_direct}
@@ -174,6 +182,7 @@ class PlannedMove:
             return {"warnings": await self._return_groups()}
         if step == Step.GRANT and not record["waiting"]:
             await self._grant()
+            return {"warnings": await self._fail_back_rules()}
         return {"warnings": []}
 
     async def _grant(self) -> None:
@@ -187,6 +196,29 @@ class PlannedMove:
         await changes.grant(shortfall.grants)
         if target.fence:  # the promotion only warns if it cannot lift it
             await changes.lift(await changes.fence_of(self._record["topics"]))
+
+    async def _fail_back_rules(self) -> list[str]:
+        """Take back the group patterns that a failover moved away, or new groups are not synced."""
+        mirror, homes, source = self._mirror, self._mirror.homes, self._source
+        failback = Choice(self._region, source=source, is_back=True)
+        patterns = [home for home in failback.rules([], homes) if homes.is_rule(home.group)]
+        if not patterns:
+            return []
+        groups_left = failback.rules(await self._survey.groups(), homes)
+        is_silent = source in mirror.group_sync.remote.silent
+        staying = [home for home in patterns if is_silent or groups_left.get(home)]
+        await mirror.stored_homes.save(
+            *(
+                homes.moved(home.group, self._region, source)
+                for home in patterns
+                if home not in staying
+            )
+        )
+        return [
+            f"the rule {plain_name(home.group)} stays in {source} with its other groups, so new "
+            f"groups in {self._region} are not synced: see `dwcp mirror failback --all`"
+            for home in staying
+        ]
 
     def _overlaps(self) -> Iterator[str]:
         topics = {*self._record["topics"]}

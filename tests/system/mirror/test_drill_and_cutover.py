@@ -180,6 +180,18 @@ def check_abort_on_an_open_topic(clusters):
     assert stored(a) == before
 
 
+def check_a_trimmed_copy_is_refused(clusters, run):
+    def has_warning():
+        return any("TargetTrimmed" in row["reason"] for row in run.get("/mirror")["topics"])
+
+    run.until(lambda: clusters.b.values("clicks") == [b"0", b"1"], "the copy")
+    clusters.b.trim("clicks", max(clusters.b.read("clicks")[0]))
+    run.until(has_warning, "the warning")
+    words = ("mirror", "cutover", "clicks", *THERE, "--producer=User:shop", "--dry-run")
+    assert "TargetTrimmed" in clusters.dwcp(*words, exit_code=1)["problems"][0]
+    assert clusters.dwcp(*words, "--accept-warnings")["ok"]
+
+
 def check_drill_against_a_loss(clusters, run):
     a, b = clusters.secured.values()
     with producing(b) as acknowledged:
@@ -208,6 +220,7 @@ def test_cut_over_under_producers_that_never_stop_and_then_lose_the_new_source(c
                 assert of_rows(report["missing_rights"]) == APPLICATIONS - copied
                 assert 'dwcp_mirror_drill_ok{origin="a"} 0' in run.ask("/metrics")[1]
                 check_abort_on_an_open_topic(clusters)
+                check_a_trimmed_copy_is_refused(clusters, run)
                 for step in ("fence", "drain", "groups", "promote"):
                     kill_cutover_at(f"step: {step}", run)
                 run.process.kill()

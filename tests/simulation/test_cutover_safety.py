@@ -1,0 +1,146 @@
+"""A cutover refuses a damaged copy, reports only finished steps, and loses against an abort."""
+
+import itertools
+
+import pytest
+
+from schemas.errors import NodeError
+from tests.harness.acls import APPLICATIONS, acls, enforce, stored
+from tests.harness.simulated.mirror_regions import SOURCE
+from tests.harness.simulated.planned_move import abort, cut_over, drill, linked, locked
+from tests.harness.simulated.synced_group import either_route, syncing
+from tests.harness.waiting import pause_s
+
+__all__ = ["linked", "locked"]
+DAMAGES = {
+    "TargetTrimmed": lambda west: west.truncate(*SOURCE, 1),
+    "PartitionCountDiffers": lambda west: west.grow("t", 3),
+    "ForeignRecords": lambda west: west.write("t", "X"),
+}
+
+
+@pytest.fixture(autouse=True)
+def unexpired(regions):
+    regions.east.set_settings("t", {"retention.ms": "-1"})
+
+
+async def damage(regions, cause):
+    DAMAGES[cause](regions.west)
+    regions.write("c")
+    await pause_s(40)
+
+
+@either_route
+@pytest.mark.parametrize("cause", DAMAGES)
+async def test_a_warning_that_fails_the_drill_stops_it_before_the_fence(locked, is_direct, cause):
+    async with syncing(locked, is_direct=is_direct, same_name=True):
+        await damage(locked, cause)
+
+        for report in (await drill(locked), await cut_over(locked, is_direct=is_direct)):
+            assert not report["ok"]
+            assert cause in report["problems"][0]
+        assert await stored(locked.east) == acls(*APPLICATIONS)
+
+        result = await cut_over(locked, is_direct=is_direct, accept_warnings=True, reverse=False)
+
+    assert (result["ok"], result["promoted"]) == (True, True)
+    assert any(cause in text for text in result["notes"])
+    assert not [text for text in (*result["notes"], *result["warnings"]) if "; delete" in text]
+
+
+async def test_accepting_covers_a_repeated_command_but_no_later_warning(linked):
+    await damage(linked, "PartitionCountDiffers")
+    linked.east.groups_with_members.add("billing")
+    await cut_over(linked, 3, accept_warnings=True)
+    assert (await cut_over(linked, 3))["problems"] == []
+
+    running = linked.run(cut_over(linked, 60, accept_warnings=True))
+    await pause_s(3)
+    await damage(linked, "TargetTrimmed")
+    linked.east.groups_with_members.clear()
+
+    result = await running
+    assert not result["promoted"]
+    assert "TargetTrimmed" in result["waiting"][0]
+
+
+@either_route
+@pytest.mark.parametrize("requests", range(4, 12))  # from its first step until the promotion
+async def test_an_abort_wins_before_any_request(locked, is_direct, requests):
+    ask, count = locked.ask, itertools.count(1)
+
+    async def ask_after_an_abort(node, path, body):
+        if next(count) == requests:
+            await abort(locked, is_direct=is_direct)
+        return await ask(node, path, body)
+
+    async with syncing(locked, is_direct=is_direct, same_name=True):
+        await pause_s(15)
+        locked.ask = ask_after_an_abort
+        with pytest.raises(NodeError, match="aborted"):
+            await cut_over(locked, is_direct=is_direct)
+        locked.east.group_offsets["billing"] = {SOURCE: 2}
+        await pause_s(15)
+
+    assert await stored(locked.east) == acls(*APPLICATIONS)
+    assert not locked.west.values("t", offset=locked.west.group_offsets["billing"][SOURCE])
+
+
+@either_route
+async def test_a_promotion_by_hand_does_not_skip_the_groups(locked, is_direct):
+    locked.east.groups_with_members.add("billing")
+    async with syncing(locked, is_direct=is_direct, same_name=True):
+        await cut_over(locked, 3, is_direct=is_direct)
+        await locked.ask(locked.target, "/mirror/promote", {"from": "east", "topic": "t"})
+
+        result = await cut_over(locked, 3, is_direct=is_direct)
+        assert (result["ok"], result["step"]) == (False, "groups")
+
+        locked.east.group_offsets["billing"] = {SOURCE: 2}
+        locked.east.groups_with_members.clear()
+        assert (await cut_over(locked, is_direct=is_direct))["ok"]
+    assert not locked.west.values("t", offset=locked.west.group_offsets["billing"][SOURCE])
+
+
+async def test_it_is_not_reversed_until_the_mirror_back_runs(linked):
+    await cut_over(linked, reverse=False)
+    linked.east.leaderless.add(("dwcp.mirror", 0))
+    linked.west.write("t", "c")
+    for _ in range(2):
+        result = await cut_over(linked)
+        assert (result["ok"], result["reversed"], result["step"]) == (False, False, "reverse")
+
+    linked.east.leaderless.clear()
+    assert (await cut_over(linked))["ok"]
+    await pause_s(5)
+    assert linked.east.values("t") == "a b c"
+
+
+async def test_acls_and_settings_still_follow_after_a_round_trip(locked):
+    options = {"same_name": True, "follow_acls": True, "follow_settings": True}
+    async with syncing(locked, is_direct=False, **options):
+        for back in (False, True):
+            assert (await cut_over(locked, back=back))["ok"]
+            await pause_s(15)
+        await enforce(locked.east, *{*APPLICATIONS} - {"billing READ topic t"})
+        locked.east.set_settings("t", {"segment.ms": "7200000"})
+        await pause_s(60)
+
+    assert acls("billing READ topic t").isdisjoint(await stored(locked.west))
+    assert locked.west.describe("t").settings["segment.ms"] == "7200000"
+
+
+async def test_new_groups_are_synced_again_after_a_failover_and_a_cutover_home(linked):
+    await enforce(linked.west, *APPLICATIONS)
+    forced = {"from": "east", "force": True}
+    await linked.ask(linked.target, "/mirror/promote", forced | {"topic": "t"})
+    for batch in ({"only": ["billing"]}, {}):
+        await linked.ask(linked.target, "/mirror/failover", forced | {"all": True} | batch)
+    await linked.ask(linked.source, "/mirror/reverse", {"from": "west", "topic": "t"})
+    await pause_s(15)
+
+    assert (await cut_over(linked, back=True))["ok"]
+    linked.east.group_offsets["new"] = {SOURCE: 1}
+    await pause_s(15)
+
+    assert linked.west.values("t", offset=linked.west.group_offsets["new"][SOURCE]) == "b"
