@@ -6,6 +6,8 @@ Also the library's example: what is tested comes by the link, what checks passes
 import asyncio
 import contextlib
 import random
+import socket
+import struct
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -48,6 +50,11 @@ def stored(fronted, topic):
     return StockKafka(fronted.direct_bootstrap).values(topic)
 
 
+def send_and_receive(connection, request):
+    connection.sendall(struct.pack(">i", len(request)) + request)
+    connection.recv(1)
+
+
 async def topic_in(fronted):
     """Create it past the proxy, and with more patience than the log under test has."""
     async with KafkaLog({"bootstrap_servers": fronted.direct_bootstrap}) as log:
@@ -63,13 +70,14 @@ async def test_clients_stay_behind_the_link(fronted: FrontedBroker, log: KafkaLo
 
 
 def test_a_request_that_was_not_announced_fails_the_test(fronted: FrontedBroker) -> None:
-    client = StockKafka(fronted.bootstrap)
-    client.topics()  # it learns the broker's versions before the cap
+    # A stock client may reconnect at any time, and would then keep to the cap.
+    metadata_v5 = struct.pack(">hhihi?", 3, 5, 1, -1, 0, 0)
     with (
         pytest.raises(AssertionError, match=r"not announced: .*METADATA"),
         fronted.proxy.capped(changed(EVERYTHING, METADATA=4)),
+        socket.create_connection(fronted.bootstrap.split(":"), timeout=60) as connection,
     ):
-        client.topics()
+        send_and_receive(connection, metadata_v5)
 
 
 async def test_a_swallowed_answer_leaves_one_record(fronted: FrontedBroker, log: KafkaLog) -> None:
