@@ -64,6 +64,7 @@ class Nemesis:
         self._regions = regions
         self._dice = dice
         self._is_active = True
+        self._is_of_streams = is_of_streams
         self.done: list[str] = []
         # A schedule has a character: some faults often, some never.
         self._weights = [
@@ -129,22 +130,30 @@ class Nemesis:
             self._world.after(self._dice.uniform(0, 400), self.reset_connection)
 
     def half_open(self) -> None:
-        """Let a connection swallow everything, without a word to either end."""
-        if self._world.loop.network.connections:
-            for one in self._dice.choice(self._world.loop.network.connections):
-                one.stall(HALF_OPEN_MS)
+        """Let a connection, or all data streams of a session, swallow everything in silence."""
+        pairs = self._world.loop.network.connections
+        if self._is_of_streams and self._dice.random() < 0.5:
+            pairs = [*self._data_streams(all_share=1)]
+        elif pairs:
+            pairs = [self._dice.choice(pairs)]
+        for pair in pairs:
+            for end in pair:
+                end.stall(HALF_OPEN_MS)
 
     def kill_streams(self) -> None:
         """Break one data stream of a session, or all of them, perhaps inside a frame."""
+        for pair in self._data_streams():
+            self._world.loop.network.break_connection(pair)
+
+    def _data_streams(self, all_share=0.2):
         for sender in self._sender():
             for session in sender.links._sessions:
-                found = session.keeper.streams.streams.values()
-                streams = [one.connection.fileno() for one in found]
-                if self._dice.random() < 0.8:
-                    streams = streams[:1]
-                for pair in self._world.loop.network.connections:
-                    if pair[0].fileno() in streams:
-                        self._world.loop.network.break_connection(pair)
+                streams = session.keeper.streams.streams.values()
+                descriptors = [stream.connection.fileno() for stream in streams]
+                if self._dice.random() < 1 - all_share:
+                    descriptors = descriptors[:1]
+                connections = self._world.loop.network.connections
+                yield from (pair for pair in connections if pair[0].fileno() in descriptors)
 
     def rescale(self) -> None:
         """Change how many data streams a session has."""

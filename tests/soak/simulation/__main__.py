@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import click
 from rich.progress import Progress, TextColumn, TimeRemainingColumn
 from rich.table import Table
+from rich.text import Text
 
 from dwcp.cli.output import console, emit_json, json_option
 from tests.harness.mutants.mutants import MUTANTS, Control, Verdict, control_of, hunt, record_seeds
@@ -178,7 +179,7 @@ def _spread(work: Callable[[T], R], items: list[T], jobs: int) -> Iterator[R]:
 def _table(verdicts: list[Verdict]) -> Table:
     table = Table("mutant", "killed by the check", "seed", "tries", box=None)
     for verdict in verdicts:
-        killed_by = verdict.killed_by or "[bold red]survived"
+        killed_by = verdict.killed_by or Text("survived", "bold red")
         table.add_row(verdict.mutant.name, killed_by, str(verdict.seed), str(verdict.seeds_needed))
     return table
 
