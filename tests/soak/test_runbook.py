@@ -33,7 +33,7 @@ def dwcp_access(role, source_alias):
     resources = {
         "mirrored topics": "topic `orders` `payments`",
         "mirror topics": "topic `orders` `payments`",
-        "synced groups": "group `billing`",
+        "synced groups": "group `billing` `billing-new`",
         "MirrorMaker's offset topic": f"topic `mm2-offsets.{source_alias}.internal`",
         "heartbeat and checkpoint topics": (
             f"topic `heartbeats` `{source_alias}.heartbeats` `{source_alias}.checkpoints.internal`"
@@ -198,6 +198,8 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         assert in_a.consume() == [b"home"]
         until_holds(clusters.b, [b"old", b"read", b"unread", b"away", b"home"])
         operator.repeats("Come back")
+        clusters.a.commit("billing-new", "orders", 1)
+        eventually(lambda: clusters.b.committed("billing-new", "orders"), "the new group's sync")
 
         operator.types("Return to MirrorMaker")
     in_a.produce(b"last")
