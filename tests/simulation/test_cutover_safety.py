@@ -5,9 +5,10 @@ import itertools
 import pytest
 
 from schemas.errors import NodeError
+from streams.mirror.groups.homes import Home
 from tests.harness.acls import APPLICATIONS, acls, enforce, stored
 from tests.harness.simulated.mirror_regions import SOURCE
-from tests.harness.simulated.planned_move import abort, cut_over, drill, linked, locked
+from tests.harness.simulated.planned_move import abort, add, cut_over, drill, linked, locked
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
@@ -144,3 +145,13 @@ async def test_new_groups_are_synced_again_after_a_failover_and_a_cutover_home(l
     await pause_s(15)
 
     assert linked.west.values("t", offset=linked.west.group_offsets["new"][SOURCE]) == "b"
+
+
+async def test_a_pattern_without_groups_comes_home_only_with_the_last_topic(linked):
+    await add(linked, "u")
+    await linked.source.stored_homes.save(Home("reports-*", "east", 1, before="west"))
+    await pause_s(15)
+
+    for topic, home in (("u", "east"), ("t", "west")):
+        assert (await cut_over(linked, topic=topic))["ok"]
+        assert linked.target.homes.region_of("reports-1") == home

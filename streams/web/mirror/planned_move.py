@@ -20,7 +20,8 @@ from aiohttp import web
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.commands import promotable
 from streams.mirror.cutover.journal import ENDED, Step, hints_of
-from streams.mirror.groups.homes import own_line, plain_name
+from streams.mirror.cutover.standby_rights import standby_topics
+from streams.mirror.groups.homes import matches, own_line, plain_name
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.timing import wall_ms
@@ -201,7 +202,16 @@ class PlannedMove:
         """Take back the group patterns that a failover moved away, or new groups are not synced."""
         mirror, homes, source = self._mirror, self._mirror.homes, self._source
         failback = Choice(self._region, source=source, is_back=True)
-        patterns = [home for home in failback.rules([], homes) if homes.is_rule(home.group)]
+        is_last = not any(
+            row["partitions"] and row["target"] == row["topic"]
+            for row in standby_topics(self._rows, source)
+        )
+        patterns = [
+            home
+            for home in failback.rules([], homes)
+            if homes.is_rule(home.group)
+            if is_last or any(matches(name, home.group) for name in self._record["groups"])
+        ]
         if not patterns:
             return []
         groups_left = failback.rules(await self._survey.groups(), homes)
