@@ -6,6 +6,7 @@ import random
 
 import pytest
 from aiokafka import TopicPartition
+from aiokafka.admin import AIOKafkaAdminClient
 
 from connectors.kafka import offset_writer
 from connectors.kafka.offset_writer import RecordMissedError
@@ -222,6 +223,16 @@ async def test_a_writer_names_an_offset_beyond_the_end(kafka, monkeypatch):
         await kafka.writer().write(kafka.derived(0))
 
 
+async def last_commit(kafka):
+    """confluent-kafka sometimes returns stray bytes after a commit's metadata."""
+    admin = AIOKafkaAdminClient(bootstrap_servers=kafka.stock.config["bootstrap.servers"])
+    await admin.start()
+    try:
+        return (await admin.list_consumer_group_offsets(kafka.group))[kafka.source, 0]
+    finally:
+        await admin.close()
+
+
 @pytest.mark.parametrize("is_once", [False, True], ids=["plain", "exactly_once"])
 async def test_a_recreated_topic_is_read_from_its_start(kafka, is_once):
     values = []
@@ -244,7 +255,7 @@ async def test_a_recreated_topic_is_read_from_its_start(kafka, is_once):
     assert not app.crashed
     await app.stop()
 
-    late = kafka.stock.committed(kafka.group, kafka.source)[0]
+    late = await last_commit(kafka)
     kafka.recreate(range(17, 20))
     kafka.stock.commit(kafka.group, kafka.source, late.offset, metadata=late.metadata)
     await start()
