@@ -474,13 +474,13 @@ class MemoryWriter:
         found: list[list[int]] = []
         firsts: dict[TopicPartition, int] = {}
         for one, records in zip(appends, contents, strict=True):
-            if isinstance(one.records, _Deferred):
-                records.extend(one.records.make(found))
-            if self._is_overtaken(one[:2], records):
+            try:
+                self._complete(one, records, found)
+            except LogError as error:
                 for tp, offset in firsts.items():
                     self._cluster.abort(tp, offset)
-                self._failure = WriterFencedError(f"append by {self._name}: another node took over")
-                raise self._failure
+                self._failure = error
+                raise
             offsets = [self._cluster.append(one.topic, one.partition, r) for r in records]
             if self._has_transactions and one.is_transactional:
                 marker = self._cluster.append(*one[:2], NewRecord(None, None), is_aborted=True)
@@ -518,6 +518,13 @@ class MemoryWriter:
         deferred = [Append(*tp, _Deferred(next_checkpoint)) for tp in checkpoint_tps]
         await self.append_all([*accepted, *deferred])
         return results
+
+    def _complete(self, append: Append, records: list[NewRecord], offsets: list[list[int]]) -> None:
+        """Add a checkpoint's records; raises what aborts the transaction."""
+        if isinstance(append.records, _Deferred):
+            records.extend(append.records.make(offsets))
+        if self._is_overtaken(append[:2], records):
+            raise WriterFencedError(f"append by {self._name}: another node took over")
 
     def _is_overtaken(self, tp: TopicPartition, records: Sequence[NewRecord]) -> bool:
         """Tell whether another writer has written one of the keys since our claim, or may have."""

@@ -1,27 +1,36 @@
-"""Puts the steps of a cutover in order.
-
-Until the promotion, each round asks for the plan anew and takes the first step that is not done. So
-a repeated command continues, and a producer, topic or group that appears late is not missed.
-"""
+"""Carries out the steps that `streams.mirror.cutover.plan` names, by requests to both regions."""
 
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from dwcp.client.failover import POLL_S, ManyGroups
+from dwcp.client.stranded import Json, Post, reconcile, save_stranded
 from schemas.errors import ConfigError, NodeError
-from streams.mirror.cutover.journal import Step
+from streams.mirror.cutover.plan import (
+    AFTER_PROMOTION,
+    UNDOING,
+    VISIBLE,
+    Next,
+    Plan,
+    Step,
+    first_step,
+    next_step,
+)
 from streams.mirror.cutover.promotion import acl_warning
+from streams.mirror.cutover.report import Report, unequal_tables
+from streams.mirror.model.problems import Cause
 from streams.mirror.offset_sync.selection import BATCH_GROUPS
+from streams.mirror.stranded.model import Choice, Finding, Reconciliation
 
 NOTE_S: Final = 15.0  # between notes of what a step waits for; each is audited
 REVERSED_AT_ONCE: Final = 25  # topics; each takes several round trips, and a request has 60 s
 _DRY: Final = "?dry_run=true"
-
-Json = dict[str, Any]
-Post = Callable[[str, Json], Awaitable[Json]]
 
 
 class Cutover:
@@ -30,36 +39,66 @@ class Cutover:
     Args:
         target: Posts to a node of the target region; `source` to one of the source, if any.
         fields: Those of `POST /mirror/cutover`.
+        stranded_file: Where a failback saves its stranded records.
 
     Attributes:
-        result: The first plan, and what has become of it.
+        report: The first plan, and what has become of it.
         on_step: Told each step, and what it waits for.
+        on_progress: Told a long job, how much of it is done, and how much there is.
     """
 
-    def __init__(self, target: Post, source: Post | None, fields: Json) -> None:
-        self.result: Json = {}
+    report: Report
+    _plan: Plan
+
+    def __init__(
+        self, target: Post, source: Post | None, fields: Json, stranded_file: Path | None = None
+    ) -> None:
         self.on_step: Callable[[Step, Sequence[str]], None] = lambda *_: None
+        self.on_progress: Callable[[str, int, int], None] = lambda *_: None
         self._target = target
         self._source = source
         self._fields: Json = fields | {"begin": True}
-        self._plan: Json = {}
+        self._stranded_file = stranded_file
+        self._saved: list[object] = []
         self._noted_s = -math.inf
+        # Each returns what it has to wait for.
+        self._actions: dict[Step, Callable[[], Awaitable[list[str]]]] = {
+            Step.STANDBY: self._mirror_back,
+            Step.FENCE: self._fence,
+            Step.DRAIN: self._drain,
+            Step.RECONCILE: self._reconcile,
+            Step.GROUPS: self._move_groups,
+            Step.PROMOTE: self._promote,
+            Step.GRANT: self._grant,
+            Step.REVERSE: self._reverse,
+        }
 
-    async def prepare(self) -> None:
-        """Fetch the plan, and check that the source can be fenced; changes nothing."""
+    @property
+    def result(self) -> Json:
+        """The report as JSON values."""
+        return self.report.model_dump(mode="json")
+
+    async def prepare(self, choice: Choice | None = None) -> None:
+        """Fetch the plan, and add what only the source knows; changes no cluster."""
+        self._fields |= {"stranded": choice} if choice else {}
         await self._load()
-        if self._plan["fence"]:
+        plan, report = self._plan, self.report
+        if plan.fence:
             try:
-                await self._fence(_DRY)
+                await self._change_fence(_DRY)
             except NodeError as error:
-                self.result["problems"].append(f"in {self._plan['from']}: {error}")
-        if self._plan["reverse"] and self._source is None:
-            self.result["notes"].append(self._not_reversed())
-        self.result["ok"] = not self.result["problems"]
+                report.problems.append(f"in {plan.source}: {error}")
+        if plan.divergences:
+            if plan.choice is not Choice.KEEP:
+                await self._save_stranded()
+            await self._compare()
+        if plan.reverse and self._source is None:
+            report.notes.append(self._not_reversed())
+        report.ok = not report.problems
 
     async def run(self, wait_s: float) -> None:
-        """Go as far as possible; `result` says whether that was the end."""
-        self.result["ok"] = False
+        """Go as far as possible; `report` says whether that was the end."""
+        self.report.ok = False
         try:
             await self._run(asyncio.get_running_loop().time() + wait_s)
         except NodeError as error:
@@ -75,115 +114,88 @@ class Cutover:
             await self._enter(Step.ABORTING)
             await self._lift()
             await self._enter(Step.ABORTED)
-        self.result["ok"] = True
-
-    async def _end_with(self, error: NodeError) -> None:
-        """Note an error for the console, or repeat an abort that has overtaken our last request."""
-        is_aborted = False
-        try:
-            await self._enter(self.result["step"], [str(error)])
-        except NodeError:
-            with contextlib.suppress(NodeError):  # the caller reports the first error
-                fields = self._fields | {"step": Step.ABORTING}
-                plan = await self._target("/mirror/cutover" + _DRY, fields)
-                is_aborted = plan["step"] in (Step.ABORTING, Step.ABORTED)
-        if is_aborted:
-            await self.abort(is_dry_run=False)
-            self.result["ok"] = False
-
-    async def _lift(self, query: str = "") -> None:
-        self.result["lifted"] = []
-        try:
-            self.result["lifted"] = await self._fence(query, lift=True)
-        except NodeError as error:
-            if "*" not in self._plan["ignore"]:
-                raise
-            self._warn([f"if there is a fence, it stays: {error}"])
-
-    async def _load(self, **fields: Any) -> None:
-        self._plan = await self._target("/mirror/cutover" + _DRY, self._fields | fields)
-        names = ("from", "to", "topic", "topics", "groups", "step", "promoted")
-        lists = ("fence", "grants", "problems", "notes")
-        self.result = {name: self._plan[name] for name in (*names, *lists)}
-        self.result |= {"reversed": False, "waiting": [], "warnings": [], "unreplicated": []}
-        if self._source is None and not self._plan["is_direct"]:
-            remedy = f"name a node of {self._plan['from']}: only it can change that region"
-            raise ConfigError("--source-url", None, remedy)
+        self.report.ok = True
 
     async def _run(self, deadline_s: float) -> None:
-        clock, began_at = asyncio.get_running_loop().time, self._plan["step"]
-        if began_at not in (Step.GRANT, Step.REVERSE, Step.DONE):
-            await self._enter(Step.PROMOTE if self._plan["promoted"] else Step.FENCE)
-            while obstacle := await self._until_promoted():
-                is_over = clock() >= deadline_s
-                is_new = obstacle[0] != self.result["step"] or not self.result["waiting"]
-                if is_over or is_new or clock() - self._noted_s >= NOTE_S:
-                    await self._enter(*obstacle)
-                if is_over:
-                    return
-                await asyncio.sleep(POLL_S)
-        if began_at not in (Step.REVERSE, Step.DONE):
-            await self._enter(Step.GRANT)
-        if self._plan["reverse"] and not await self._reverse():
-            return
-        self._fields["reverse"] = self.result["reversed"]
+        clock, report = asyncio.get_running_loop().time, self.report
+        if self._plan.step not in AFTER_PROMOTION:
+            await self._enter(first_step(self._plan))
+        while (stop := await self._round()).waiting:
+            is_over = clock() >= deadline_s or stop.step is Step.REVERSE  # which has waited itself
+            is_new = stop.step != report.step or not report.waiting
+            if is_over or is_new or clock() - self._noted_s >= NOTE_S:
+                await self._enter(*stop)
+            if is_over:
+                return
+            await asyncio.sleep(POLL_S)
+        self._fields["reverse"] = report.reversed
         await self._enter(Step.DONE)
-        self.result["ok"] = not self.result["problems"]
+        report.ok = not report.problems
 
-    async def _until_promoted(self) -> tuple[Step, list[str]] | None:
-        """Return the first step that has to wait, and for what."""
-        plan = await self._refresh()
-        if plan["problems"]:
-            return self.result["step"], plan["problems"]
-        if plan["fence"]:
-            await self._fence()
-            plan = await self._refresh()  # a transaction may have begun until now
-        for step in (Step.TRANSACTIONS, Step.CONSUMERS):
-            if plan[step]:
-                return step, plan[step]
-        promotion = {name: plan[name] for name in ("from", "to", "topic")} | {
-            "only": plan["topics"]
-        }
-        if not plan["promoted"]:
-            await self._reach(Step.DRAIN)
-            if problems := (await self._target("/mirror/promote" + _DRY, promotion))["problems"]:
-                return Step.DRAIN, problems
-        if problems := await self._move_groups(plan["unmoved"]):
-            return Step.GROUPS, problems
-        await self._reach(Step.PROMOTE)
-        report = await self._target("/mirror/promote", promotion)
-        if not report["promoted"]:
-            return Step.DRAIN, report["problems"]
-        self.result["promoted"] = True
-        self.result["problems"] += (f"after the promotion: {text}" for text in report["problems"])
-        self._warn([*report["warnings"], *report["notes"]])
-        return None
+    async def _round(self) -> Next:
+        """Carry out steps until one has to wait, or all are done."""
+        await self._refresh()
+        finished: set[Step] = set()
+        while True:
+            step, waiting = next_step(self._plan, finished)
+            if step is not Step.DONE and not waiting:
+                waiting = await self._actions[step]()
+            if step is Step.DONE or waiting:
+                # A refused promotion is not in flight, so it must not hold up an abort.
+                return Next(Step.DRAIN if step is Step.PROMOTE else step, waiting)
+            finished.add(step)
+            if step in VISIBLE:
+                await self._refresh()
 
-    async def _refresh(self) -> Json:
-        plan = self._plan = await self._target("/mirror/cutover" + _DRY, self._fields)
-        is_wider = any(plan[name] != self.result[name] for name in ("topics", "groups"))
-        self.result |= {"topics": plan["topics"], "groups": plan["groups"]}
-        if is_wider:  # an abort must know of them before they are changed
-            await self._enter(Step.FENCE)
-            return await self._refresh()  # that step returns the groups that had moved
-        return plan
+    async def _mirror_back(self) -> list[str]:
+        plan, problems = self._plan, list[str]()
+        for topics in _portions(plan.unreversed, REVERSED_AT_ONCE):
+            force = all(plan.accepts(name, Cause.RECORDS_SKIPPED) for name in topics)
+            answer = await self._target("/mirror/reverse", self._order(topics) | {"force": force})
+            problems += [] if answer["reversed"] else answer["problems"]
+        for name in plan.overrun:
+            await self._target(
+                "/mirror/resume", {"from": plan.source, "topic": name, "at": "earliest"}
+            )
+        return problems
 
-    async def _fence(self, query: str = "", *, lift: bool = False) -> list[Json]:
-        plan = self._plan
-        post = self._target if plan["is_direct"] or self._source is None else self._source
-        fields = {name: plan[name] for name in ("producers", "ignore", "open", "closed")}
-        fields |= {"region": plan["from"], "topics": plan["fenced" if lift else "topics"]}
-        return [*(await post("/mirror/fence" + query, fields | {"lift": lift}))["acls"]]
+    async def _fence(self) -> list[str]:
+        await self._reach(Step.FENCE)
+        await self._change_fence(self._unless_aborted())
+        return []
 
-    async def _move_groups(self, names: list[str]) -> list[str]:
+    async def _drain(self) -> list[str]:
+        await self._reach(Step.DRAIN)
+        answer = await self._target("/mirror/promote" + _DRY, self._order(self._plan.topics))
+        return [*answer["problems"]]
+
+    async def _reconcile(self) -> list[str]:
+        plan, stranded = self._plan, self.report.stranded
+        assert plan.choice is not None, "without one, the plan has a problem"
+        await self._reach(Step.RECONCILE)
+        await self._save_stranded()
+        differing = [divergence for divergence in plan.divergences if divergence.may_differ]
+        request = Reconciliation(home=plan.target, choices=[plan.choice], partitions=differing)
+        findings = await self._ask_survivor("appending", self._unless_aborted(), request)
+        appended = sum(finding.appended for finding in findings)
+        if stranded is not None:
+            stranded.appended = appended
+        if appended and (waiting := await self._drain()):
+            return waiting
+        unequal = unequal_tables(plan.choice, findings)
+        self._warn([*unequal.values()])
+        await self._enter(Step.RECONCILE, reconciled=True, unequal=[*unequal])
+        return []
+
+    async def _move_groups(self) -> list[str]:
         async def ask(fields: Json, _is_dry_run: object) -> Json:
-            choice = {"select": "*", "from": self._plan["from"]}
-            return await self._target("/mirror/failover", choice | fields)
+            choice = {"select": "*", "from": self._plan.source}
+            return await self._target("/mirror/failover" + self._unless_aborted(), choice | fields)
 
-        self._fields["moved"] = names  # an abort must know of them
-        if not {*names} <= {*self._plan["moved"]}:
+        names = self._fields["moved"] = self._plan.unmoved  # an abort must know of them
+        if not {*names} <= {*self._plan.moved}:
             await self._enter(Step.GROUPS)
-        batches = [names[at : at + BATCH_GROUPS] for at in range(0, len(names), BATCH_GROUPS)]
+        batches = [*_portions(names, BATCH_GROUPS)]
         many = ManyGroups(ask, {"batches": batches, "here": [], "rules": []}, is_dry_run=False)
         await many.run(deadline_s=-math.inf)
         for name, report in many.reports.items():
@@ -192,61 +204,166 @@ class Cutover:
             self._warn(report["warnings"] if report["moved"] else ())
         return [text for r in many.reports.values() if not r["moved"] for text in r["problems"]]
 
-    async def _reverse(self) -> bool:
-        """Return False if the cutover has to stay at this step."""
-        plan = self._plan
+    async def _promote(self) -> list[str]:
+        await self._reach(Step.PROMOTE)
+        path = "/mirror/promote" + self._unless_aborted()
+        answer = await self._target(path, self._order(self._plan.topics))
+        if not answer["promoted"]:
+            return [*answer["problems"]]
+        self.report.promoted = True
+        self.report.problems += (f"after the promotion: {text}" for text in answer["problems"])
+        self._warn([*answer["warnings"], *answer["notes"]])
+        return []
+
+    async def _grant(self) -> list[str]:
+        await self._enter(Step.GRANT)
+        return []
+
+    async def _reverse(self) -> list[str]:
+        plan, report = self._plan, self.report
         if self._source is None:
             self._warn([self._not_reversed()])
-            return True
-        if plan["promoted"] and plan["fence"]:
-            await self._fence()
-        fields = {"from": plan["to"], "to": plan["from"], "topic": plan["topic"]}
+            return []
         refusals, held_up = [], []
-        for first in range(0, len(plan["topics"]), REVERSED_AT_ONCE):
+        for topics in _portions(plan.topics, REVERSED_AT_ONCE):
             await self._enter(Step.REVERSE)
-            topics = plan["topics"][first : first + REVERSED_AT_ONCE]
-            report = await self._source("/mirror/reverse", fields | {"only": topics})
-            self.result["unreplicated"] += report["unreplicated"]
-            refusals += report["problems"]
-            held_up += report.get("held_up", ())  # 0.3.0 only warns
-            self._warn([text for text in report["warnings"] if text not in held_up])
-        self.result["problems"] += (
+            order = self._order(topics) | {"from": plan.target, "to": plan.source}
+            answer = await self._source("/mirror/reverse", order)
+            report.unreplicated += answer["unreplicated"]
+            refusals += answer["problems"]
+            held_up += answer.get("held_up", ())  # 0.3.0 only warns
+            self._warn([text for text in answer["warnings"] if text not in held_up])
+        report.problems += (
             f"{row['topic']}/{row['partition']}: {row['records']:,} records from offset "
-            f"{row['from_offset']} on passed the fence, and are only in {plan['from']}"
-            for row in self.result["unreplicated"]
+            f"{row['from_offset']} on passed the fence, and are only in {plan.source}"
+            for row in report.unreplicated
         )
         if refusals:
             held_up += [*refusals, "see `dwcp mirror reverse --force`"]
-        if held_up:
-            await self._enter(Step.REVERSE, held_up)
-        self.result["reversed"] = not held_up
-        return not held_up
+        report.reversed = not held_up
+        return held_up
+
+    async def _save_stranded(self) -> None:
+        """A producer in the old region may have stranded more since the first plan."""
+        plan, stranded = self._plan, self.report.stranded
+        ranges: list[object] = [(d.tp, d.identity) for d in plan.divergences if d.records]
+        if (
+            ranges
+            and stranded
+            and self._stranded_file
+            and (ranges != self._saved or not stranded.file)
+        ):
+            on_progress = partial(self.on_progress, "saving stranded records")
+            path = await save_stranded(self._target, plan, self._stranded_file, on_progress)
+            stranded.file, self._saved = str(path), ranges
+
+    async def _compare(self) -> None:
+        plan, report = self._plan, self.report
+        request = Reconciliation(
+            home=plan.target,
+            choices=[plan.choice] if plan.choice else [Choice.REPLAY, Choice.SKIP],
+            partitions=plan.divergences,
+            moving=plan.groups,
+        )
+        try:
+            report.add_findings(plan, await self._ask_survivor("comparing", _DRY, request))
+        except NodeError as error:
+            is_needed = plan.choice is not Choice.KEEP and any(
+                d.may_differ for d in plan.divergences
+            )
+            text = f"{plan.source} could not compare the topics and groups: {error}"
+            (report.problems if is_needed else report.notes).append(text)
+
+    async def _ask_survivor(self, job: str, query: str, request: Reconciliation) -> list[Finding]:
+        if not request.partitions:
+            return []
+        if self._source is None:
+            way = f"from {self._plan.target} to {self._plan.source}"
+            raise NodeError(f"start the flow {way}, or name its node with --source-url")
+        return await reconcile(self._source, query, request, partial(self.on_progress, job))
+
+    async def _end_with(self, error: NodeError) -> None:
+        """Note an error for the console. After an abort, undo what an older node allowed."""
+        is_aborted = False
+        try:
+            await self._enter(self.report.step or Step.FENCE, [str(error)])
+        except NodeError:
+            with contextlib.suppress(NodeError):  # the caller reports the first error
+                is_aborted = (await self._fetch(step=Step.ABORTING)).step in UNDOING
+        if is_aborted:
+            await self.abort(is_dry_run=False)
+            self.report.ok = False
+
+    async def _lift(self, query: str = "") -> None:
+        try:
+            self.report.lifted = await self._change_fence(query, lift=True)
+        except NodeError as error:
+            self.report.lifted = []
+            if "*" not in self._plan.ignore:
+                raise
+            self._warn([f"if there is a fence, it stays: {error}"])
+
+    async def _change_fence(self, query: str, *, lift: bool = False) -> list[Json]:
+        plan = self._plan
+        post = self._target if plan.is_direct or self._source is None else self._source
+        fields = plan.model_dump(include={"producers", "ignore", "open", "closed"})
+        fields |= {"region": plan.source, "topics": plan.fenced if lift else plan.topics}
+        return [*(await post("/mirror/fence" + query, fields | {"lift": lift}))["acls"]]
+
+    async def _fetch(self, **fields: Any) -> Plan:
+        answer = await self._target("/mirror/cutover" + _DRY, self._fields | fields)
+        return Plan.model_validate(answer)
+
+    async def _load(self, **fields: Any) -> None:
+        self._plan = await self._fetch(**fields)
+        self.report = Report.of(self._plan)
+        if self._source is None and not self._plan.is_direct:
+            remedy = f"name a node of {self._plan.source}: only it can change that region"
+            raise ConfigError("--source-url", None, remedy)
+
+    async def _refresh(self) -> None:
+        plan = self._plan = await self._fetch()
+        if (plan.topics, plan.groups) != (self.report.topics, self.report.groups):
+            self.report.topics, self.report.groups = plan.topics, plan.groups
+            await self._enter(first_step(plan))  # an abort must know of them before they change
+            await self._refresh()  # that step returns the groups that had moved
+
+    def _order(self, topics: list[str]) -> Json:
+        plan = self._plan
+        return {"from": plan.source, "to": plan.target, "topic": plan.topic, "only": topics}
+
+    def _unless_aborted(self) -> str:
+        """Name the cutover in a query string, which nodes of 0.3.0 ignore."""
+        plan = self._plan
+        return "?" + urlencode({"cutover": f"{plan.source}/{plan.target}/{plan.topic}"})
 
     def _not_reversed(self) -> str:
-        source, target = self._plan["from"], self._plan["to"]
+        source, target = self._plan.source, self._plan.target
         return (
             f"no flow from {target} to {source} was found, so {source} is no standby: start that "
             "flow after the promotion, and repeat this command (--source-url names its node)"
         )
 
     def _warn(self, texts: Sequence[str]) -> None:
-        settled = {*self.result["warnings"], acl_warning(self._plan["to"])}  # the grant sees to it
-        self.result["warnings"] += (text for text in texts if text not in settled)
+        settled = {*self.report.warnings, acl_warning(self._plan.target)}  # the grant sees to it
+        self.report.warnings += (text for text in texts if text not in settled)
 
     async def _reach(self, step: Step) -> None:
         """Enter a step, unless an earlier round has got that far."""
-        if [*Step].index(step) > [*Step].index(self.result["step"]):
+        if step.follows(self.report.step):
             await self._enter(step)
 
-    async def _enter(self, step: Step, waiting: Sequence[str] = ()) -> None:
+    async def _enter(self, step: Step, waiting: Sequence[str] = (), **fields: Any) -> None:
         more = f" (and {len(waiting) - 1:,} more)" if len(waiting) > 1 else ""
-        note = {
-            "step": step,
-            "waiting": "".join(waiting[:1]) + more,
-            "groups": self._plan["groups"],
-        }
-        self.result |= {"step": step, "waiting": [*waiting]}
-        self.on_step(step, waiting)
-        self._warn((await self._target("/mirror/cutover", self._fields | note))["warnings"])
+        note = {"step": step, "waiting": "".join(waiting[:1]) + more, "groups": self._plan.groups}
+        if waiting or self._fields["begin"] or step is not self.report.step:
+            self.on_step(step, waiting)
+        self.report.step, self.report.waiting = step, [*waiting]
+        answer = await self._target("/mirror/cutover", self._fields | note | fields)
+        self._warn(answer["warnings"])
         self._fields["begin"] = False
         self._noted_s = asyncio.get_running_loop().time()
+
+
+def _portions(names: list[str], size: int) -> Iterator[list[str]]:
+    return (names[first : first + size] for first in range(0, len(names), size))

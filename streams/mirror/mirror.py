@@ -7,10 +7,11 @@ from functools import partial
 from typing import Final
 
 from connectors.log import Log
-from schemas.errors import DwcpError, first_error
+from schemas.errors import DwcpError, LogUnavailableError, first_error
 from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
 from streams.mirror.cutover.clusters import Clusters
+from streams.mirror.cutover.failback import Failback
 from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.cutover.settling import Settler
@@ -47,7 +48,9 @@ from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.source.session import Link, MirrorSource, SourceSettings
 from streams.mirror.status.mirror_status import MirrorStatus
 from streams.mirror.status.rows import Copies
+from streams.mirror.stranded.reconciler import Reconciler
 from streams.mirror.target.context import TaskContext
+from streams.mirror.target.reversal_warnings import clear_reconciled
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.target.trim_check import TrimCheck
 from streams.mirror.target.upstream import Upstream
@@ -101,7 +104,7 @@ class Mirror:
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         copies = Copies(self._tasks)
-        self.inspector = Inspector(region, log_, Queries(), self._refusal)
+        self.inspector = Inspector(region, log_, Queries(), self._refusal, self._record_refusal)
         translator = Translator(
             self._workload,
             stores.look_up,
@@ -109,6 +112,7 @@ class Mirror:
             copies,
             self._origin_of,
             target_of=copies.target_of,
+            reversals=self.rules.reversals,
         )
         self.stored_homes = StoredHomes(log_, view, self.homes)
         self.group_sync = GroupSync(
@@ -120,7 +124,11 @@ class Mirror:
         self.reverser = Reverser(log_, self.rules, translator)
         self.settler = Settler(log_, region, stores, self.rule_store)
         self.clusters = Clusters(log_, self.inspector, settings.node)
-        self.journal = Journal(view)
+        self.journal = Journal(view, self.inspector)
+        self.failback = Failback(log_, self.reverser, self.rule_store)
+        self.reconciler = Reconciler(
+            log_, self.inspector, self.rules, self._translate_schemas, settings.node
+        )
         self.standby_rights = StandbyRights(self.clusters, self.rules, self.journal)
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
         self.verification_plan = partial(verification_plan, log_, stores, self.rules, copies)
@@ -276,6 +284,20 @@ class Mirror:
         origin, _ = self._origin_of(topic)
         return inspection_refusal(topic, origin, peer, self.federation(), self.settings.residency)
 
+    def _record_refusal(self, topic: str, peer: str) -> str:
+        """A peer's mirror topic here also holds stranded records, which are under our rules."""
+        if self._origin_of(topic)[0] not in (self.settings.region, peer):
+            return self.rules.refusal(topic, self.settings.peers)
+        return self.settings.residency.refusal(topic, peer)
+
+    async def _translate_schemas(
+        self, rule: Rule, topic: str, batches: Sequence[bytes]
+    ) -> list[bytes]:
+        for upstream in self._task(rule.source).router.upstreams:
+            if upstream.is_alive:
+                return await upstream.schemas.translated(rule, topic, batches)
+        raise LogUnavailableError(f"{rule.source} does not answer, so its schemas are unknown")
+
     def _task(self, source: str) -> MirrorTask:
         if source not in self._tasks:
             settings = self.settings
@@ -306,3 +328,4 @@ class Mirror:
             self._task(rule.source)
         for task in self._tasks.values():
             task.on_rules()
+            clear_reconciled(task.partitions.values(), self.rules.reversals)

@@ -3,25 +3,26 @@
 import asyncio
 import contextlib
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 import click
+from rich.progress import Progress
 
 from dwcp.cli.client import access_options, named_url, region_url, region_url_option
-from dwcp.cli.literal import styled, visible
+from dwcp.cli.mirror.cutover_report import outcome, show_list, show_plan, show_step
 from dwcp.cli.mirror.drill import direction_fields, hint_options
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.cutover import Cutover
 from dwcp.client.http import get_json, post_json
 from schemas.errors import ConfigError, NodeError
-from streams.mirror.cutover.journal import Step
+from streams.mirror.cutover.plan import CHOOSE
 from streams.mirror.rights.comparison import acl_text
+from streams.mirror.stranded.model import Choice
 
-SHOWN: Final = 20  # lines of one kind
-
-Json = dict[str, Any]
+_CHOICES: Final = click.Choice([Choice.REPLAY.value, Choice.SKIP.value])
 
 
 @click.command(
@@ -30,6 +31,7 @@ Examples:
   dwcp mirror cutover orders --from eu-west --to us-east --dry-run
   dwcp mirror cutover 'orders*' --from eu-west --to us-east --yes
   dwcp mirror cutover 'orders*' --from eu-west --to us-east --abort
+  dwcp mirror cutover '*' --from us-east --to eu-west --stranded replay
 
 Exit code 1: it cannot begin, still waits, or found records that passed the fence. Repeat the
 command to continue."""
@@ -59,6 +61,16 @@ command to continue."""
 @click.option(
     "--accept-warnings", is_flag=True, help="Go on although status warns that a copy may differ."
 )
+@click.option(
+    "--stranded",
+    type=_CHOICES,
+    help="In a failback: append the stranded records in the --from region, or pass over them.",
+)
+@click.option(
+    "--stranded-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Where to save them, as JSON lines. Default: stranded.jsonl, except in a dry run.",
+)
 @hint_options
 @region_url_option
 @click.option("--source-url", help="A node of the source region. Default: as for --url.")
@@ -69,30 +81,34 @@ def cutover(**options: Any) -> None:
 
     Denies the producers their writes at the source, waits for open transactions, for the consumers
     to stop and for lag 0, moves the groups, promotes, grants the source's rights, and reverses.
+
+    After a forced promotion, the same command is the failback. It first mirrors back, and replays
+    or skips the stranded records: those that never left the lost region.
     """
     command, is_dry_run = _command(options), options["dry_run"]
-    command.on_step = _show_step
+    command.on_step = show_step
+    command.on_progress = click.get_current_context().with_resource(_progress_bar())
     if options["abort"]:
         asyncio.run(command.abort(is_dry_run=is_dry_run))
-        _list("would remove" if is_dry_run else "removed", map(acl_text, command.result["lifted"]))
+        show_list("would remove" if is_dry_run else "removed", map(acl_text, command.report.lifted))
     else:
-        asyncio.run(command.prepare())
-        _show_plan(command.result, is_reversing=not options["no_reverse"])
-        if command.result["ok"] and not is_dry_run:
-            if sys.stdin.isatty() and not options["yes"]:
+        may_ask = sys.stdin.isatty() and not (options["yes"] or is_dry_run)
+        _prepare(command, options, may_ask=may_ask)
+        if command.report.ok and not is_dry_run:
+            if may_ask:
                 click.confirm("Go ahead?", abort=True, err=True)
             try:
                 asyncio.run(command.run(options["wait_s"]))
             except (NodeError, KeyboardInterrupt):
-                progress_console.print(_unfinished(command.result))
+                progress_console.print(outcome(command.report))
                 raise
-    result = command.result | {"dry_run": is_dry_run}
-    _list("warning:", result["warnings"], "yellow")
-    _list("problem:", result["problems"], "red")
-    console.print(_outcome(result))
+    report = command.report
+    show_list("warning:", report.warnings, "yellow")
+    show_list("problem:", report.problems, "red")
+    console.print("Nothing was changed." if is_dry_run or report.step is None else outcome(report))
     if options["as_json"]:
-        emit_json(result)
-    if not result["ok"]:
+        emit_json(command.result | {"dry_run": is_dry_run})
+    if not report.ok:
         raise SystemExit(FAILED)
 
 
@@ -117,65 +133,30 @@ def _command(options: Mapping[str, Any]) -> Cutover:
         partial(post_json, region_url(options["target"], options["url"]), access=access),
         partial(post_json, source_url, access=access) if source_url else None,
         fields,
+        options["stranded_file"] or (None if options["dry_run"] else Path("stranded.jsonl")),
     )
 
 
-def _show_plan(plan: Json, *, is_reversing: bool) -> None:
-    source, target = plan["from"], plan["to"]
-    console.print(f"Cutover from {source} to {target}", style="bold")
-    if plan["step"]:
-        console.print(f"An earlier command has reached the step `{plan['step']}`.")
-    steps: list[tuple[Step, str, Iterable[str]]] = [
-        (
-            Step.FENCE,
-            f"ACLs to add in {source}: {len(plan['fence']):,}",
-            map(acl_text, plan["fence"]),
-        ),
-        (Step.TRANSACTIONS, "wait until none is open", ()),
-        (Step.CONSUMERS, "wait until you have stopped them", ()),
-        (Step.DRAIN, "wait until the lag is 0 and the source does not grow", ()),
-        (Step.GROUPS, f"to move: {len(plan['groups']):,}", plan["groups"]),
-        (Step.PROMOTE, "from here on, --abort is refused", plan["topics"]),
-        (
-            Step.GRANT,
-            f"ACLs to add in {target}: {len(plan['grants']):,}",
-            map(acl_text, plan["grants"]),
-        ),
-        (Step.REVERSE, f"mirror from {target} to {source}" if is_reversing else "left out", ()),
-    ]
-    for number, (step, text, details) in enumerate(steps, 1):
-        console.print(f"{number}. {step:<13}{text}")
-        _list(" " * 17, details)
-    _list("note:", plan["notes"], "yellow")
+def _prepare(command: Cutover, options: Mapping[str, Any], *, may_ask: bool) -> None:
+    """Show the plan. If only the choice about stranded records is missing, ask for it."""
+    asyncio.run(command.prepare(options["stranded"] and Choice(options["stranded"])))
+    show_plan(command.report, is_reversing=not options["no_reverse"])
+    if may_ask and command.report.problems == [CHOOSE]:
+        answer = click.prompt("Replay or skip the stranded records?", type=_CHOICES, err=True)
+        asyncio.run(command.prepare(Choice(answer)))
 
 
-def _show_step(step: Step, waiting: Sequence[str]) -> None:
-    for text in waiting[:SHOWN] or [""]:
-        progress_console.print(visible(f"{step}: {text}" if text else f"step: {step}"))
+@contextlib.contextmanager
+def _progress_bar() -> Iterator[Callable[[str, int, int], None]]:
+    """Show it only during a job, so that it covers no question."""
+    bar = Progress(console=progress_console, transient=True)
+    task = bar.add_task("")
 
+    def show(job: str, done: int, total: int) -> None:
+        bar.update(task, description=job, completed=done, total=total)
+        (bar.live.start if done < total and progress_console.is_terminal else bar.live.stop)()
 
-def _list(label: str, texts: Iterable[str], style: str = "") -> None:
-    lines = [*texts]
-    if len(lines) > SHOWN:
-        lines[SHOWN:] = [f"and {len(lines) - SHOWN:,} more: --json lists all"]
-    for line in lines:
-        console.print(styled(label, style), visible(line))
-
-
-def _outcome(result: Json) -> str:
-    if result["dry_run"] or result["step"] is None:
-        return "Nothing was changed."
-    if result["step"] == Step.DONE:
-        return f"Cut over: the clients can start in {result['to']}."
-    return _unfinished(result)
-
-
-def _unfinished(result: Json) -> str:
-    if result["step"] == Step.ABORTED:
-        return f"Aborted: restart the clients in {result['from']}."
-    text = f"Stopped at the step `{result['step']}`: repeat the command to continue"
-    if result["step"] == Step.REVERSE:
-        return f"{text}. The clients can start in {result['to']}."
-    return (
-        f"{text}." if result["promoted"] else f"{text}, or add --abort. Any fence stays till then."
-    )
+    try:
+        yield show
+    finally:
+        bar.live.stop()

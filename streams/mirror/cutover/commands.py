@@ -1,18 +1,20 @@
 """Carries out `dwcp mirror promote` and `dwcp mirror reverse`."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from connectors.log import TopicPartition
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.cutover.commit_markers import promotion_notes
 from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
-from streams.mirror.cutover.reversal import Reverser
+from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.copy_status import CATCHING_UP, UP, Row
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.model.timing import now_s
+from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import match_rules, selection
@@ -35,6 +37,7 @@ class Order(NamedTuple):
     force: bool = False
     dry_run: bool = False
     only: Collection[str] = ()  # narrows `topic` to these names
+    confirm: Callable[[], Awaitable[None]] | None = None  # raises if its cutover was aborted
 
     def goes_ahead(self, problems: Sequence[str]) -> bool:
         """Tell whether anything is to be changed."""
@@ -102,6 +105,8 @@ async def promote(
     pending = [name for name in topics if not rules[name].promoted]
     # A repeated command settles again: the first may have failed at that.
     if order.goes_ahead(result["problems"] if pending else ()):
+        if order.confirm is not None:
+            await order.confirm()
         await store.save(
             replace(store.rules.covering(source, name), paused=True, promoted=True)
             for name in pending
@@ -131,29 +136,14 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
     store.require_current_nodes("topic", order.topic)
     await store.catch_up()
     topics = await reverser.promoted_topics(source, order.topic, order.only)
-    # Under an earlier rule, a takeover may have found the place of only some partitions.
-    unplaced = {
-        row["topic"]
-        for row in await status()
-        if row["from"] == source
-        for entry in row["partitions"].values()
-        if entry.get("cause") in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
-    }
     positions = await reverser.positions(source)
-    # After a restore, the rule and its positions are those of the topic that was lost.
-    for row in await reverser.inspector.partitions(source, topics):
-        position = positions.get((row["topic"], row["partition"]))
-        if position is not None and position.topic_id != row["topic_id"]:
-            unplaced.add(row["topic"])
-    plans = {name: reverser.stored(source, name) for name in topics if name not in unplaced}
-    done = {name: plan for name, plan in plans.items() if plan}
+    done = await stored_reversals(reverser, source, topics, await status(), positions)
     pending = [await reverser.plan(source, name, positions) for name in topics if name not in done]
     problems = [text for plan in pending for text in plan.problems]
     warnings = [f"{name} is mirrored from {source} already" for name in done]
     if pending and order.goes_ahead(problems):
-        # A rule that was added earlier has stopped, because the topic holds records.
         await store.save(
-            (replace(plan.rule, resume_at="again", resumed_ms=wall_ms()) for plan in pending),
+            (plan.rule for plan in pending),
             {plan.rule.key: plan.reversal for plan in pending if plan.reversal},
         )
     held_up = await _await_begin(source, topics, status) if order.goes_ahead(problems) else []
@@ -177,6 +167,31 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
         "unreplicated": unreplicated,
         "reversed": not pending or order.goes_ahead(problems),
     }
+
+
+async def stored_reversals(
+    reverser: Reverser,
+    source: str,
+    topics: Sequence[str],
+    rows: Sequence[Row],
+    positions: Mapping[TopicPartition, Position],
+) -> dict[str, ReversalPlan]:
+    """Return the plans of those promoted topics that are mirrored back already; raises LogError."""
+    # Under an earlier rule, a takeover may have found the place of only some partitions.
+    unplaced = {
+        row["topic"]
+        for row in rows
+        if row["from"] == source
+        for entry in row["partitions"].values()
+        if entry.get("cause") in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
+    }
+    # After a restore, the rule and its positions are those of the topic that was lost.
+    for row in await reverser.inspector.partitions(source, topics):
+        position = positions.get((row["topic"], row["partition"]))
+        if position is not None and position.topic_id != row["topic_id"]:
+            unplaced.add(row["topic"])
+    plans = {name: reverser.stored(source, name) for name in topics if name not in unplaced}
+    return {name: plan for name, plan in plans.items() if plan}
 
 
 async def _await_begin(source: str, topics: Collection[str], status: Status) -> list[str]:

@@ -1,39 +1,31 @@
 """What `dwcp.settings` keeps of each source's last drill, and of each cutover."""
 
+import contextlib
 import json
-from enum import StrEnum
+from collections.abc import Iterator
 from typing import Final
 
 from schemas.errors import InvalidChangeError
+from streams.mirror.cutover.plan import ENDED, UNDOING, Record, Step
+from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.protocol.queries import Json
+from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rights.policy import Hints
 from streams.settings_topic import SettingsView
 
 DRILLS: Final = "mirror-drill/"
 CUTOVERS: Final = "mirror-cutover/"
+ABORTS: Final = "mirror-abort/"  # apart, because another node may store a step just after one
 RECORD_BYTES_MAX: Final = 500_000
 SHOWN: Final = 5  # problems of a drill, and cutovers that have ended
 ENDED_SHOWN_MS: Final = 86_400_000
 
 
-class Step(StrEnum):
-    """Where a cutover is, in order."""
+class AbortedError(InvalidChangeError):
+    """A request belongs to a cutover that another command has aborted."""
 
-    FENCE = "fence"
-    TRANSACTIONS = "transactions"
-    CONSUMERS = "consumers"
-    DRAIN = "drain"
-    GROUPS = "groups"
-    PROMOTE = "promote"
-    GRANT = "grant"
-    REVERSE = "reverse"
-    DONE = "done"
-    ABORTING = "aborting"
-    ABORTED = "aborted"
-
-
-ENDED: Final = (Step.DONE, Step.ABORTED)
+    def __init__(self, topic: str) -> None:
+        super().__init__("topic", topic, "another command has aborted it")
 
 
 def hints_of(fields: Json) -> Hints:
@@ -44,10 +36,13 @@ def hints_of(fields: Json) -> Hints:
 class Journal:
     """Of one region. Its coroutines raise LogError."""
 
-    def __init__(self, view: SettingsView) -> None:
+    def __init__(self, view: SettingsView, inspector: Inspector) -> None:
         self._view = view
         self._drills = view.table(DRILLS)
         self._cutovers = view.table(CUTOVERS)
+        self._aborts = view.table(ABORTS)
+        self._inspector = inspector
+        inspector.queries.handlers["cutover"] = self._answer_cutover
 
     def drills(self) -> list[Json]:
         """Return the last drill of each source, with its age."""
@@ -66,28 +61,58 @@ class Journal:
         }
         await self._view.save({DRILLS + report["from"]: totals | hints._asdict()})
 
-    def cutovers(self, source: str) -> dict[str, Json]:
+    def cutovers(self, source: str) -> dict[str, Record]:
         """Return the last cutover for each topic argument."""
-        records = filter(None, self._cutovers.values())
-        return {record["topic"]: record for record in records if record["from"] == source}
+        return {record.topic: record for record in self._records() if record.source == source}
 
     def recent_cutovers(self) -> list[Json]:
         """Return those that are unfinished or have just ended, with counts instead of names."""
-        records = sorted(filter(None, self._cutovers.values()), key=lambda r: -r["at_ms"])
+        records = sorted(self._records(), key=lambda record: -record.at_ms)
         since_ms = wall_ms() - ENDED_SHOWN_MS
-        ended = [r for r in records if r["step"] in ENDED and r["at_ms"] > since_ms]
+        ended = [r for r in records if r.step in ENDED and r.at_ms > since_ms]
         return [
-            _aged(record) | {"topics": len(record["topics"]), "groups": len(record["groups"])}
-            for record in (*(r for r in records if r["step"] not in ENDED), *ended[:SHOWN])
+            _aged(record.to_json()) | {"topics": len(record.topics), "groups": len(record.groups)}
+            for record in (*(r for r in records if r.step not in ENDED), *ended[:SHOWN])
         ]
 
-    async def save_cutover(self, record: Json) -> None:
-        """Store a cutover's progress; raises InvalidChangeError if it is too large."""
-        if len(json.dumps(record)) > RECORD_BYTES_MAX:
+    async def save_cutover(self, record: Record) -> None:
+        """Store a cutover's progress; raises InvalidChangeError if it is too large, or aborted."""
+        key, fields = f"{record.source}/{record.topic}", record.to_json() | {"at_ms": wall_ms()}
+        if len(json.dumps(fields)) > RECORD_BYTES_MAX:
             remedy = "it selects too many topics and groups: cut over in parts"
-            raise InvalidChangeError("topic", record["topic"], remedy)
-        key = f"{CUTOVERS}{record['from']}/{record['topic']}"
-        await self._view.save({key: record | {"at_ms": wall_ms()}})
+            raise InvalidChangeError("topic", record.topic, remedy)
+        abort = {ABORTS + key: record.began_ms} if record.step in UNDOING else {}
+        await self._view.save(abort | {CUTOVERS + key: fields})
+        if not abort and self._is_aborted(record.source, record.topic):
+            raise AbortedError(record.topic)
+
+    async def confirm(self, source: str, target: str, topic: str) -> None:
+        """Raise AbortedError unless a cutover still runs, as far as its target can be asked."""
+        query, reply = {"topic": topic}, {}
+        if target == self._inspector.region:
+            reply = await self._answer_cutover(source, query)
+        else:
+            with contextlib.suppress(QueryError):  # the command then undoes its request itself
+                reply = await self._inspector.queries.ask(target, "cutover", query)
+        if reply.get("is_aborted"):
+            raise AbortedError(topic)
+
+    async def _answer_cutover(self, peer: str, query: Json) -> Json:
+        await self._view.catch_up()
+        return {"is_aborted": self._is_aborted(peer, query["topic"])}
+
+    def _is_aborted(self, source: str, topic: str) -> bool:
+        record = self.cutovers(source).get(topic)
+        return record is not None and record.step in UNDOING
+
+    def _records(self) -> Iterator[Record]:
+        for key, fields in self._cutovers.items():
+            if fields:
+                record = Record.model_validate(fields)
+                is_aborted = record.began_ms and self._aborts.get(key) == record.began_ms
+                if is_aborted and record.step not in UNDOING:
+                    record.step = Step.ABORTING
+                yield record
 
 
 def _aged(record: Json) -> Json:

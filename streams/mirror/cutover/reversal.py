@@ -18,16 +18,20 @@ from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError, ResidencyError
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.model.origin import Origin
+from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Before, Reversal, ReversedPartition
+from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.reader import SlotReader
-from streams.mirror.positions.records import Position, due_reversal
+from streams.mirror.positions.records import Position, due_reversal, is_position_key
 from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.queries import Json
 from streams.mirror.protocol.units import NO_EPOCH
 from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.naming import RESERVED
 from streams.mirror.rules.rule import AT_EARLIEST, Rule
-from streams.mirror.rules.rules import Rules, rule_for, selection
+from streams.mirror.rules.rules import Rules, match_rules, rule_for, selection
 from streams.mirror.translation.translator import (
+    Copy,
     NothingMirroredError,
     NotTranslatableError,
     Translator,
@@ -63,7 +67,8 @@ class Handover(NamedTuple):
         promoted_end: Offset after the last mirrored record, in the promoted topic.
         home_end: The same at home, in the topic `home_id`, with the epoch of its last batch.
         foreign: First offset before `promoted_end` that another producer may have written.
-        is_taken_over: MirrorMaker wrote the last records, so they may be repeats of earlier ones.
+        ends_differ: The last records are MirrorMaker's, which may be duplicates of earlier ones, or
+            stranded ones that a failback has skipped.
     """
 
     promoted_end: int
@@ -71,7 +76,7 @@ class Handover(NamedTuple):
     leader_epoch: int = -1
     home_id: str = ""
     foreign: int | None = None
-    is_taken_over: bool = False
+    ends_differ: bool = False
 
     @property
     def identity(self) -> tuple[int, int]:
@@ -102,6 +107,7 @@ class Reverser:
         self.inspector.queries.handlers |= {
             "promoted": self._answer_promoted,
             "handover": self._answer_handover,
+            "reversal": self._answer_reversal,
         }
 
     async def same_named(self, source: str, text: str) -> list[str]:
@@ -113,7 +119,20 @@ class Reverser:
 
     async def positions(self, source: str) -> dict[TopicPartition, Position]:
         """Return what this region has stored about the topics of another."""
-        return SlotContents(source, await SlotReader(self._log).read()).positions
+        return SlotContents(source, await SlotReader(self._log, is_position_key).read()).positions
+
+    async def mirrored_ms(self, source: str, topics: Collection[str]) -> dict[str, int]:
+        """Return when each topic was last mirrored from a region.
+
+        If both regions have promoted a topic, the one with the later time has done so last. A
+        reversal begins after the other region's time, so the order does not depend on clocks.
+        """
+        rules = match_rules(self._rules.of(source), topics)
+        times_ms = {name: rules[name].resumed_ms if name in rules else 0 for name in topics}
+        for (name, _), position in (await self.positions(source) if topics else {}).items():
+            if name in times_ms:
+                times_ms[name] = max(times_ms[name], position.caught_up_ms)
+        return times_ms
 
     async def doubts(self, source: str, at_source: Sequence[Json]) -> dict[TopicPartition, str]:
         """Check stored positions against both logs, given the source's `Inspector.partitions`."""
@@ -164,7 +183,10 @@ class Reverser:
             InvalidChangeError: The two topics do not share the past that the positions claim.
         """
         reply = await self.inspector.queries.ask(source, "handover", {"topic": topic})
+        # A rule that was added earlier has stopped, because the topic holds records.
+        resumed_ms = max(wall_ms(), reply.get("mirrored_ms", 0) + 1)  # see `mirrored_ms`
         rule = self._rule(source, topic, reply["options"])
+        rule = replace(rule, resume_at="again", resumed_ms=resumed_ms)
         descriptions = await self._log.inspect_topics([topic])
         if not descriptions or not any((await self._log.end_offsets(topic)).values()):
             return ReversalPlan(rule, None, [])
@@ -192,7 +214,11 @@ class Reverser:
                     return planned._replace(handover=handover.identity, superseded=None)
                 planned = await self._plan_partition(source, home, number, handover)
             superseded = None if position is None else position.standing
-            return planned._replace(handover=handover.identity, superseded=superseded)
+            return planned._replace(
+                handover=handover.identity,
+                superseded=superseded,
+                tables_in_doubt=number in reply.get("tables_in_doubt", ()),
+            )
 
         partitions = await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
         problems = [
@@ -268,7 +294,8 @@ class Reverser:
         skipped = handover.foreign
         if skipped is not None and skipped >= theirs:  # mirroring begins before those records
             skipped = None
-        return ReversedPartition(theirs, rest.start if count else ours, end, count, skipped)
+        planned = ReversedPartition(theirs, rest.start if count else ours, end, count, skipped)
+        return planned._replace(ends_differ=handover.ends_differ, is_added=not handover.home_id)
 
     async def _shared_end(
         self, source: str, home: TopicDescription, number: int, handover: Handover, end: int
@@ -284,7 +311,7 @@ class Reverser:
             if (diverged_at := await self._diverged_at(tp, position)) is not None:
                 ours = min(ours, diverged_at)
         is_intact = ours == handover.home_end
-        may_differ = is_compacted(home) or handover.is_taken_over
+        may_differ = is_compacted(home) or handover.ends_differ
         for reach in REACHES:
             there = await inspector.window(source, LogRange(*tp, theirs - reach, theirs))
             here = await inspector.window(inspector.region, LogRange(*tp, ours - reach, ours))
@@ -304,8 +331,24 @@ class Reverser:
         raise _unrelated(tp[0], text)
 
     async def _answer_promoted(self, peer: str, query: Json) -> Json:
-        topics = await self.same_named(peer, str(query["pattern"]))
-        return {"topics": topics, "mirrored": [*filter(self._rules.source_of, topics)]}
+        text, rules = str(query["pattern"]), self._rules.of(peer)
+        topics = await self.same_named(peer, text)
+        reply: Json = {"topics": topics, "mirrored": [*filter(self._rules.source_of, topics)]}
+        if query.get("for_failback"):
+            selects, existing = selection(rules, text).matches, await self._log.list_topics()
+            promoted = {rule.topic for rule in rules if rule.promoted and selects(rule.topic)}
+            reply["promoted_ms"] = await self.mirrored_ms(peer, promoted.intersection(topics))
+            reply["deleted"] = sorted(promoted.difference(existing))
+            reply["others"] = [
+                name
+                for name in match_rules(rules, sorted({*filter(selects, existing)} - {*topics}))
+                if not (name.startswith(RESERVED) or self.inspector.refusal(name, peer))
+            ]
+        return reply
+
+    async def _answer_reversal(self, peer: str, query: Json) -> Json:
+        reversal = self._rules.reversals.get(f"{peer}/{query['topic']}")
+        return {"reversal": reversal and reversal.to_json()}
 
     async def _answer_handover(self, peer: str, query: Json) -> Json:
         name = str(query["topic"])
@@ -314,11 +357,37 @@ class Reverser:
         topic = described(await self._log.inspect_topics([name]), name)
         rule = rule_for(self._rules.of(peer), name) or Rule(peer, name)
         origins = [Origin(peer, name, number) for number in range(topic.info.partition_count)]
+        copies = {origin: await self._copy(origin, topic) for origin in origins}
+        mirrored = [copy for copy in copies.values() if copy is not None]
         return {
+            "mirrored_ms": max([rule.resumed_ms, *(c.position.caught_up_ms for c in mirrored)]),
+            "tables_in_doubt": [
+                copy.origin.partition for copy in mirrored if await self._is_in_doubt(copy, topic)
+            ],
             "topic_id": topic.info.topic_id,
             "options": {option: getattr(rule, option) for option in _KEPT_OPTIONS},
-            "partitions": [await self._handover(origin, topic) for origin in origins],
+            "partitions": [
+                await self._handover(origin, topic, copies[origin]) for origin in origins
+            ],
         }
+
+    async def _copy(self, origin: Origin, topic: TopicDescription) -> Copy | None:
+        try:
+            return await self._translator.copy(origin, topic)
+        except NothingMirroredError:
+            return None
+
+    async def _is_in_doubt(self, copy: Copy, topic: TopicDescription) -> bool:
+        """Tell whether a key may have been deleted here without the other region learning of it."""
+        if copy.reversal is not None and copy.reversal.tables_in_doubt:
+            return True
+        age_ms = wall_ms() - copy.position.caught_up_ms
+        if not may_have_lost_tombstones(topic.effective_settings, age_ms):
+            return False
+        bounds = await self.inspector.bounds(self.inspector.region, *copy.origin[1:])
+        begin = copy.position.seam.target if copy.position.seam else 0
+        has_marker = copy.end is not None and not copy.position.is_at_least_once
+        return bounds.high_watermark > max(copy.end or 0, begin, copy.reconciled_end) + has_marker
 
     def _unbegun(
         self, origin: Origin, topic: TopicDescription, position: Position | None
@@ -328,21 +397,25 @@ class Reverser:
             return None
         ids = (reversal.topic_id, topic.info.topic_id)
         planned = due_reversal(reversal, ids, origin.partition, position)
-        return planned and Handover(planned.target, planned.source, NO_EPOCH, reversal.topic_id)
+        return planned and Handover(
+            planned.target, planned.source, NO_EPOCH, reversal.topic_id, None, planned.ends_differ
+        )
 
-    async def _handover(self, origin: Origin, topic: TopicDescription) -> Handover:
+    async def _handover(
+        self, origin: Origin, topic: TopicDescription, copy: Copy | None
+    ) -> Handover:
         start = (await self.inspector.bounds(self.inspector.region, *origin[1:])).start_offset
-        try:
-            copy = await self._translator.copy(origin, topic)
-        except NothingMirroredError:
-            copy = None
         if planned := self._unbegun(origin, topic, copy and copy.position):
             return planned
         if copy is None:  # a partition that was added after the promotion
             return Handover(start)
         position, end = copy.position, copy.end
+        ends_differ = False
         if end is None and position.caught_up_ms:  # no record was ever written with it
             end = position.seam.target if position.seam else copy.map.to_target(position.offset)
+            if reversal := copy.reversal:
+                ends_differ = reversal.ends_differ or copy.reconciled_end > end
+                end = max(end, copy.reconciled_end)
         if end is None:
             raise NotTranslatableError(f"the end of what was mirrored to {copy.name} is not stored")
         home_end = EpochOffset(position.offset, position.leader_epoch)
@@ -359,7 +432,7 @@ class Reverser:
             end = start  # retention has removed our commit marker, which is no loss
         seam = position.seam
         is_taken_over = seam is not None and (seam.before, seam.target) == (Before.MIRRORMAKER, end)
-        return Handover(end, *home_end, position.topic_id, foreign, is_taken_over)
+        return Handover(end, *home_end, position.topic_id, foreign, is_taken_over or ends_differ)
 
 
 def _unrelated(topic: str, cause: str) -> InvalidChangeError:

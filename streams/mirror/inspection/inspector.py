@@ -1,15 +1,17 @@
 """Looks at the topics of any region: ours in Kafka, the others' through their nodes.
 
-Only metadata and hashes cross the link, and none of a topic that may not go to the asking region.
+Nothing crosses the link of a topic that may not go to the asking region. Only `page` carries
+records; the rest is metadata and hashes.
 """
 
 import asyncio
+import base64
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
-from connectors.batches.record_batch import read_header, read_records
-from connectors.log import Log, PartitionOffsets, TopicDescription, TopicPartition
+from connectors.batches.record_batch import pieces, read_header, read_records
+from connectors.log import Log, LogRecord, PartitionOffsets, TopicDescription, TopicPartition
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
 from streams.mirror.inspection.alignment import Digest, Window
 from streams.mirror.inspection.checksums import checksum, digest
@@ -18,6 +20,7 @@ from streams.mirror.protocol.queries import Json, Queries
 
 RECORDS_MAX: Final = 100_000  # of one window
 BYTES_PER_RECORD: Final = 2_000  # a window of larger records holds fewer
+PAGE_BYTES: Final = 512 << 10  # arrives within a query's time at 64 kB/s
 FETCH_S: Final = 10.0
 CHECKSUM_S: Final = 55.0  # the CLI waits 60 s
 
@@ -32,6 +35,19 @@ class LogRange(NamedTuple):
     partition: int
     start: int
     end: int | None = None
+
+
+class Page(NamedTuple):
+    """The first committed batches of a range. The last one may reach beyond `next_offset`."""
+
+    batches: list[bytes]
+    next_offset: int
+    is_last: bool
+
+    def records(self) -> Iterator[list[LogRecord]]:
+        """Yield the records of each batch."""
+        for batch in self.batches:
+            yield [record for record in read_records(batch) if record.offset < self.next_offset]
 
 
 def or_raise(result: _T | LogError) -> _T:
@@ -54,17 +70,25 @@ class Inspector:
 
     Args:
         refusal: Given one of our topics and a region, says why that region may not see it.
+        record_refusal: Likewise, says why it may not have the records, although it may see it.
     """
 
     def __init__(
-        self, region: str, log_: Log, queries: Queries, refusal: Callable[[str, str], str]
+        self,
+        region: str,
+        log_: Log,
+        queries: Queries,
+        refusal: Callable[[str, str], str],
+        record_refusal: Callable[[str, str], str] = lambda *_: "",
     ) -> None:
         self.region = region
         self.queries = queries
         self.refusal = refusal
+        self.record_refusal = record_refusal
         self._log = log_
         queries.handlers |= {
             "window": self._answer_window,
+            "page": self._answer_page,
             "bounds": self._answer_bounds,
             "offsets_at": self._answer_offsets_at,
             "checksum": self._answer_checksum,
@@ -90,6 +114,24 @@ class Inspector:
                 room_bytes -= len(batch)
                 await asyncio.sleep(0)  # hashing must not hold up heartbeats
         return Window(digests)
+
+    async def page(self, region: str, range_: LogRange) -> Page:
+        """Return about `PAGE_BYTES` of the records that still exist in a range."""
+        if region != self.region:
+            reply = await self.queries.ask(region, "page", {"range": range_})
+            decoded = [*map(base64.b64decode, reply["batches"])]
+            return Page(decoded, reply["next_offset"], reply["is_last"])
+        range_ = await self.existing(range_)
+        end, room_bytes, taken = range_.end or 0, PAGE_BYTES, list[bytes]()
+        async with contextlib.aclosing(self.batches(range_)) as batches:
+            async for batch in batches:
+                for piece in pieces(batch, 2 * PAGE_BYTES):
+                    if room_bytes <= 0:
+                        offset = min(end, read_header(piece).base_offset)
+                        return Page(taken, offset, is_last=offset == end)
+                    taken.append(piece)
+                    room_bytes -= len(piece)
+        return Page(taken, max(range_.start, end), is_last=True)
 
     async def bounds(self, region: str, topic: str, partition: int) -> PartitionOffsets:
         """Return where a partition starts and ends."""
@@ -217,6 +259,13 @@ class Inspector:
     async def _answer_window(self, peer: str, query: Json) -> Json:
         limit = min(query["limit"], RECORDS_MAX)
         return (await self.window(self.region, self._permitted(peer, query), limit))._asdict()
+
+    async def _answer_page(self, peer: str, query: Json) -> Json:
+        range_ = self._permitted(peer, query)
+        if refusal := self.record_refusal(range_.topic, peer):
+            raise ResidencyError(refusal)
+        page = await self.page(self.region, range_)
+        return page._asdict() | {"batches": [base64.b64encode(b).decode() for b in page.batches]}
 
     async def _answer_checksum(self, peer: str, query: Json) -> Json:
         range_ = self._permitted(peer, query)

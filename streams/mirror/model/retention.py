@@ -76,5 +76,10 @@ def limit(settings: Settings, name: str) -> float:
     return math.inf if value < 0 else value
 
 
+def may_have_lost_tombstones(settings: Settings, age_ms: int) -> bool:
+    """Tell whether Kafka may have removed a tombstone that was written so long ago."""
+    return "compact" in policies(settings) and age_ms > limit(settings, "delete.retention.ms")
+
+
 def _value(settings: Settings, name: str) -> str:
     return settings.get(name, _DEFAULTS[name])

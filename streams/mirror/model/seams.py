@@ -9,6 +9,8 @@ from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+TABLES_IN_DOUBT: Final = "some keys may differ since a promotion"  # begins a warning's text
+
 
 class Before(StrEnum):
     """What became of the source's records before a seam."""
@@ -55,6 +57,10 @@ class ReversedPartition(NamedTuple):
         handover: Our offset and leader epoch that the promoted region had reached. It identifies
             the promotion; None if release 0.2.0 planned the reversal.
         superseded: The position that was stored here when it was planned.
+        ends_differ: The last records before the seam are known to differ between the two logs.
+        tables_in_doubt: The topic is compacted, and tombstones may have expired unmirrored.
+        is_added: The topic got this partition after it was last mirrored.
+        is_reconciled: A failback has replayed or skipped the unreplicated records.
     """
 
     source: int
@@ -64,11 +70,20 @@ class ReversedPartition(NamedTuple):
     first_skipped: int | None = None
     handover: tuple[int, int] | None = None
     superseded: Standing | None = None
+    ends_differ: bool = False
+    tables_in_doubt: bool = False
+    is_added: bool = False
+    is_reconciled: bool = False
 
     @property
     def seam(self) -> Seam:
         """What is stored with the position."""
         return Seam(Before.REVERSED, self.source, self.target, self.unreplicated)
+
+    @property
+    def may_differ(self) -> bool:
+        """Whether a failback has yet to compare the two logs."""
+        return not self.is_reconciled and (self.unreplicated > 0 or self.tables_in_doubt)
 
     def supersedes(self, position: Standing) -> bool:
         """Tell whether a position of the same two topics is from before this reversal."""
@@ -104,11 +119,10 @@ class Reversal(NamedTuple):
         """Read `to_json` of any release; raises TypeError or ValueError."""
         reversal = cls(**{name: fields[name] for name in cls._fields if name in fields})
         partitions = [ReversedPartition(*row) for row in reversal.partitions]
-        for number, (handover, superseded, *_) in enumerate(
+        for number, (handover, superseded, *flags) in enumerate(
             fields.get("identities", ())[: len(partitions)]
         ):
-            partitions[number] = partitions[number]._replace(
-                handover=handover and (*handover,),
-                superseded=superseded and Standing.from_json(superseded),
-            )
+            identity = (handover and (*handover,), superseded and Standing.from_json(superseded))
+            row = (*partitions[number][:_RELEASED_FIELDS], *identity, *flags)
+            partitions[number] = ReversedPartition(*row[: len(ReversedPartition._fields)])
         return reversal._replace(partitions=partitions)

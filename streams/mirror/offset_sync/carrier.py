@@ -41,6 +41,7 @@ class Carried:
         error: Why the position cannot be carried.
         warning: Why a move is not known to be exact.
         is_deferred: `wanted` is committed only by a failover.
+        may_rewind: The commit here is from before the region was lost, so `wanted` replaces it.
     """
 
     origin: Origin
@@ -57,6 +58,7 @@ class Carried:
     error: str = ""
     warning: str = ""
     is_deferred: bool = False
+    may_rewind: bool = False
 
     @property
     def tp(self) -> TopicPartition:
@@ -167,6 +169,8 @@ class GroupCarrier:
                     await self._pass_markers(carried, may_read=is_idle or not group.has_members)
             except LogError as error:
                 carried.error = str(error)
+            if carried.may_rewind and home.committed is None:
+                partitions.pop()  # it has read nothing there since, so its old commit holds
         if may_commit():
             await self._commit(kafka, name, partitions)
         if not group.has_members:  # otherwise the translation is coarse, and may lie further back
@@ -199,9 +203,11 @@ class GroupCarrier:
             carried.lag = 0
             carried.wanted = carried.translated = max(start, home.offset)
             return
-        offset, _ = await self._translator.locate(
+        offset, is_exact = await self._translator.locate(
             copy, home.offset, in_copy=False, is_final=is_final
         )
+        is_old = carried.commit is not None and 0 < carried.commit.offset <= copy.reconciled_end
+        carried.may_rewind = is_old and (is_exact or not home.offset)
         if home.offset >= copy.position.offset:  # the map may have lost its end in a restart
             offset = max(offset, copy.end or 0)
         carried.translated = max(start, offset)
@@ -267,7 +273,8 @@ class GroupCarrier:
             topic_ids = carried.copy and carried.copy.position.ids
             now = _Synced(carried.wanted, carried.home.committed, topic_ids)
             commit = carried.commit
-            if commit is None or _may_replace(commit.offset, synced.get(carried.tp), now):
+            before = synced.get(carried.tp)
+            if commit is None or carried.may_rewind or _may_replace(commit.offset, before, now):
                 reached[carried.tp] = now
                 # An older home reports no metadata, which is no reason to erase it.
                 is_known = carried.home.name or commit is None or commit.offset != now.offset

@@ -82,6 +82,14 @@ def due_reversal(
     return planned if planned.supersedes(position.standing) else None
 
 
+def begun_reversal(
+    reversal: Reversal | None, number: int, position: Position | None
+) -> ReversedPartition | None:
+    """Return the reversal that a partition's position continues, if any."""
+    planned = reversal and position and reversal.partition(position.ids, number)
+    return planned if planned and position and planned.seam == position.seam else None
+
+
 def claim_key(source: str) -> bytes:
     """Return the key by which the writers of a source region's copies fence each other."""
     return _encode([source])

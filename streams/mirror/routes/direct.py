@@ -101,7 +101,12 @@ class DirectSource:
         self._queries = Queries()
         inspector = Inspector(source, source_log, self._queries, self._refusal)
         translator = Translator(
-            Workload(source_log), self._read_slot, inspector, {}, self._origin_of
+            Workload(source_log),
+            self._read_slot,
+            inspector,
+            {},
+            self._origin_of,
+            reversals=self._source_rules.reversals,
         )
         self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
         self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
@@ -212,7 +217,9 @@ class DirectSource:
 
     async def _answer_promoted(self, peer: str, query: Json) -> Json:
         """A reversal begins with this query, and needs the source's rules and count of slots."""
-        if not self._source_peers:  # the right may have been granted since the last try
+        # Every cutover asks whether it is a failback, and most sources have no `dwcp.mirror`.
+        is_worth_waiting = self._is_denied or not query.get("for_failback")
+        if is_worth_waiting and not self._source_peers:  # the right may have been granted since
             self._retry.set()
             await asyncio.sleep(RETRY_S)
         if self._is_denied:

@@ -78,6 +78,10 @@ class RuleStore:
             await self._write(rule.source, rule.topic, stored, reversals.get(rule.key))
         await self._read_back()
 
+    async def save_reversals(self, reversals: Mapping[str, Reversal]) -> None:
+        """Replace reversals, given by the keys of their rules."""
+        await self._view.save({REVERSED + key: new.to_json() for key, new in reversals.items()})
+
     async def remove(self, source: str, topic: str) -> None:
         """Remove a rule; raises InvalidChangeError if the topic is mirrored without one."""
         if topic in self.rules.always and not self.rules.find(source, topic):

@@ -295,7 +295,8 @@ class TargetChecks:
         if (position := partition.valid_position) is None:
             return 0
         store = self._stores.of(partition.topic.rule.source)
-        return store.offset_map(partition.tp).to_target(position.offset)
+        mapped = store.offset_map(partition.tp).to_target(position.offset)
+        return max(mapped, self._finder.stranded_end(partition))  # a replay is no echo
 
     async def _read_beyond(self, partition: Partition, offsets: range) -> None:
         """Note the records beyond the stored position for `stop_repeats`, or fail the partition."""

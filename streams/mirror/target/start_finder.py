@@ -25,12 +25,13 @@ from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, ReversedPartition, Seam
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.decision import Decision
-from streams.mirror.positions.records import Position, due_reversal
+from streams.mirror.positions.records import Position, begun_reversal, due_reversal
 from streams.mirror.rules.fields import start_time_ms
 from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST
 from streams.mirror.target.context import Outcome, TaskContext
 from streams.mirror.target.evidence import foreign_records
 from streams.mirror.target.partition import Partition
+from streams.mirror.target.reversal_warnings import clear_reconciled, warn_of_reversal
 
 log = structlog.get_logger(__name__)
 
@@ -67,6 +68,7 @@ class StartFinder:
 
     def defers(self, partition: Partition, bounds: PartitionOffsets) -> bool:
         """Begin a search if a due partition needs one, given the bounds of its mirror partition."""
+        clear_reconciled([partition], self._context.rules.reversals)
         likely_offset = self._likely_offsets.pop(partition, None)
         if partition.decision and partition.decision.offset == likely_offset:
             # The operator has accepted it. Offsets before a seam are translated by content.
@@ -97,6 +99,13 @@ class StartFinder:
     def is_superseded(self, partition: Partition) -> bool:
         """Tell whether a reversal is about to replace a partition's position."""
         return self._due_reversal(partition) is not None
+
+    def stranded_end(self, partition: Partition) -> int:
+        """Return where a partition's log ended at its reversal; 0 if it was not reversed."""
+        topic = partition.topic
+        reversal = self._context.rules.reversals.get(f"{topic.rule.source}/{topic.name}")
+        begun = begun_reversal(reversal, partition.number, partition.valid_position)
+        return begun.target_end if begun else 0
 
     async def run(self) -> None:
         """Search until cancelled."""
@@ -153,27 +162,14 @@ class StartFinder:
         return due_reversal(reversal, ids, partition.number, partition.valid_position)
 
     async def _after_reversal(self, partition: Partition, planned: ReversedPartition) -> Outcome:
-        name, source = "{}/{}".format(*partition.target), partition.topic.rule.source
+        name = "{}/{}".format(*partition.target)
         if await self._has_records(partition, planned.target_end):
             text = (
                 f"{name} was written to after `dwcp mirror reverse`: stop its producers here, "
                 "remove the rule and reverse it again"
             )
             return Problem(Cause.UNKNOWN_POSITION, text)
-        if planned.unreplicated:
-            text = (
-                f"{name} holds {planned.unreplicated:,} records that never reached {source}, at "
-                f"offsets {planned.target} to {planned.target_end - 1}; "
-                "`dwcp mirror resume` clears this warning"
-            )
-            partition.clear_warnings(Cause.UNREPLICATED_RECORDS)
-            partition.warn(Problem(Cause.UNREPLICATED_RECORDS, text))
-        if planned.first_skipped is not None:
-            text = (
-                f"{name} lacks what producers wrote in {source} before its promotion, between "
-                f"offsets {planned.first_skipped} and {planned.source} there"
-            )
-            partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
+        warn_of_reversal(partition, planned)
         return planned.seam
 
     async def _without_id(

@@ -89,7 +89,7 @@ class Upstream:
         self._send = send
         self._task = task
         self.groups = self.group_receiver(groups, node, lambda message: self.ask(**message))
-        self._schemas = schemas
+        self.schemas = schemas
         self._readers = {traffic: UnitReader(node.capabilities) for traffic in PRIORITIES.values()}
         self._untranslated: asyncio.Queue[tuple[Partition, Range]] = asyncio.Queue()
         self._turns: WeakKeyDictionary[Partition, asyncio.Lock] = WeakKeyDictionary()
@@ -143,7 +143,7 @@ class Upstream:
                 self._task.on_problem(partition, problem)
                 if problem.cause == Cause.RETENTION_OVERRUN and partition.phase is Phase.IDLE:
                     _log_passed(partition, problem)
-        self._schemas.hear(answer["schemas"])
+        self.schemas.hear(answer["schemas"])
         self.groups.on_answer(answer)
 
     def on_unit(self, traffic: Traffic, unit: bytes) -> None:
@@ -192,7 +192,7 @@ class Upstream:
             request_id = part.request_id
             while partition.request_id == request_id:
                 try:
-                    batches = await self._schemas.translated(
+                    batches = await self.schemas.translated(
                         partition.topic.rule, part.topic, part.batches
                     )
                 except SchemaRegistryError as error:

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Awaitable, Callable, Hashable, Mapping
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import BatchHeader, read_header, read_records
@@ -14,9 +15,9 @@ from streams.mirror.inspection.inspector import Inspector, LogRange, or_raise
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.seams import Before, Seam
+from streams.mirror.model.seams import Before, Reversal, ReversedPartition, Seam
 from streams.mirror.positions.offset_map import Hole, OffsetMap
-from streams.mirror.positions.records import Position
+from streams.mirror.positions.records import Position, begun_reversal
 from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.queries import QueryError
 from streams.mirror.sharing.workload import Workload
@@ -41,6 +42,7 @@ class Copy(NamedTuple):
 
     Attributes:
         status: None unless this node mirrors it.
+        reversal: The one that has placed its seam, if any.
     """
 
     origin: Origin
@@ -48,6 +50,12 @@ class Copy(NamedTuple):
     position: Position
     map: OffsetMap
     status: CopyStatus | None = None
+    reversal: ReversedPartition | None = None
+
+    @property
+    def reconciled_end(self) -> int:
+        """After a failback's choice, readers pass the stranded records up to here; else 0."""
+        return self.reversal.target_end if self.reversal and self.reversal.is_reconciled else 0
 
     @property
     def end(self) -> int | None:
@@ -98,9 +106,10 @@ class Translator:
         statuses: Of this node's mirrored partitions, by source region and partition.
         origin_of: Returns the region that a topic of ours is of, and its name there.
         target_of: Returns the mirror topic of a partition; empty unless this node mirrors it.
+        reversals: See `Rules`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         workload: Workload,
         look_up: Callable[[Origin, int | None], Awaitable[SlotContents]],
@@ -109,6 +118,7 @@ class Translator:
         origin_of: Callable[[str], tuple[str, str]],
         *,
         target_of: Callable[[Origin], str] = lambda _: "",
+        reversals: Mapping[str, Reversal] = MappingProxyType({}),
     ) -> None:
         self.workload = workload
         self.inspector = inspector
@@ -116,6 +126,7 @@ class Translator:
         self.target_of = target_of
         self._look_up = look_up
         self._statuses = statuses
+        self._reversals = reversals
         self._answers: dict[Hashable, int | None] = {}
 
     def status(self, origin: Origin) -> CopyStatus | None:
@@ -146,7 +157,9 @@ class Translator:
             or (status.cause == Cause.TOPIC_RECREATED and position.topic_id == NO_TOPIC_ID)
         ):
             raise NotTranslatableError(status.reason)
-        return Copy(origin, name, position, offset_map, status)
+        reversal = self._reversals.get(f"{origin.region}/{origin.topic}")
+        begun = begun_reversal(reversal, origin.partition, position)
+        return Copy(origin, name, position, offset_map, status, begun)
 
     async def locate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> Located:
         """Return where a reader continues on the other side; with `in_copy`, at the source.
@@ -156,17 +169,19 @@ class Translator:
         coarse = _translated(copy.map, offset, in_copy=in_copy)
         hole = copy.map.hole_at(offset, copy.position.offset, in_copy=in_copy)
         if (seam := copy.position.seam) is not None:
-            this, other = (seam.target, seam.source) if in_copy else (seam.source, seam.target)
-            if offset < this and seam.before != Before.LEFT_OUT:
+            if (
+                offset < (seam.target if in_copy else seam.source)
+                and seam.before != Before.LEFT_OUT
+            ):
                 if not is_final:
                     return Located(0, is_exact=False)
                 aligned = await self._before_seam(copy, seam, offset, in_copy=in_copy)
                 return Located(aligned, is_exact=bool(aligned))
+            begin = max(seam.target, copy.reconciled_end)
+            this, other = (begin, seam.source) if in_copy else (seam.source, begin)
             coarse = max(coarse, other)
             if hole is not None and hole.source < seam.source:
-                hole = (
-                    hole._replace(source=seam.source, target=seam.target) if offset > this else None
-                )
+                hole = hole._replace(source=seam.source, target=begin) if offset > this else None
         if not is_final or hole is None or hole.source_end - hole.source > HOLE_MAX:
             return Located(coarse, is_exact=hole is None)
 
@@ -240,6 +255,7 @@ class Translator:
 
         A group at the source has never seen such a record, so its offset must not pass it.
         """
+        start = max(start, copy.reconciled_end)
         holes = copy.map.unexplained(copy.position.offset)
         if copy.name == copy.origin.topic and (head := await self._own_head(copy, start)):
             holes.insert(0, head)
@@ -285,7 +301,7 @@ class Translator:
             return None
         source_end, _, target_end, _ = copy.map.spans[0]
         if (seam := copy.position.seam) is not None:
-            return Hole(seam.source, source_end, seam.target, target_end)
+            return Hole(seam.source, source_end, max(seam.target, copy.reconciled_end), target_end)
         last = Hole(source_end - OVERLAP, source_end, target_end - OVERLAP, target_end)
 
         async def after_shared() -> int | None:

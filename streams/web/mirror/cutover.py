@@ -25,6 +25,7 @@ from streams.mirror.cutover.commands import Order, promote, reverse
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import Row
 from streams.mirror.protocol.queries import Json
+from streams.web.mirror.cutover_fields import confirm_cutover
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import Forwarder
 
@@ -45,6 +46,7 @@ def add_cutover_routes(
 
     async def on_promote(request: web.Request) -> web.Response:
         order = await _read_order(request, region)
+        order = order._replace(confirm=partial(confirm_cutover, request, mirror))
         settle = partial(settle_region, mirror, forwarder, order.source)
         rows = partial(status, request)
         report = await promote(mirror.rule_store, mirror.reverser, order, rows, settle)

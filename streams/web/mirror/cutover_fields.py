@@ -1,10 +1,13 @@
 """Reads and checks the body of a request for a drill or a cutover."""
 
-from typing import Final
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
 
 from aiohttp import web
+from pydantic import BaseModel, ValidationError
 
 from schemas.errors import InvalidChangeError
+from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.policy import Hints
@@ -12,7 +15,9 @@ from streams.web.server.body import read_fields
 
 PRINCIPALS_MAX: Final = 200
 PRINCIPAL_CHARACTERS_MAX: Final = 1_000
-_KINDS: Final = {str: "text", bool: "true or false", list: "a list of texts"}
+_KINDS: Final = {str: "text", bool: "true or false", int: "a number", list: "a list of texts"}
+
+_Model = TypeVar("_Model", bound=BaseModel)
 
 
 async def read_options(request: web.Request, mirror: Mirror, defaults: Json) -> Json:
@@ -41,6 +46,34 @@ async def read_options(request: web.Request, mirror: Mirror, defaults: Json) -> 
     _check_principals("ignore", [name for name in fields["ignore"] if name != "*"])
     _check_principals("producers", fields.get("producers", []))
     return fields
+
+
+def parsed(model: type[_Model], fields: Json) -> _Model:
+    """Return a body as a model; raises InvalidChangeError."""
+    try:
+        return model.model_validate(fields)
+    except ValidationError as error:
+        first = error.errors()[0]
+        name = ".".join(map(str, first["loc"]))
+        raise InvalidChangeError(name, first["input"], first["msg"]) from None
+
+
+async def confirm_cutover(
+    request: web.Request, mirror: Mirror, undo: Callable[[], Awaitable[object]] | None = None
+) -> None:
+    """Raise AbortedError, after `undo`, if `?cutover=FROM/TO/TOPIC` names an aborted one.
+
+    Call it before a change, and with `undo` after it: an abort may have overtaken the request.
+    """
+    if name := request.query.get("cutover"):
+        source, _, rest = name.partition("/")
+        target, _, topic = rest.partition("/")
+        try:
+            await mirror.journal.confirm(source, target, topic)
+        except AbortedError:
+            if undo is not None:
+                await undo()
+            raise
 
 
 def _check_principals(field: str, principals: list[str]) -> None:

@@ -25,11 +25,13 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from streams.mirror.cutover.coordinator import return_groups
 from streams.mirror.groups.homes import Home, Homes, matches, plain_name
 from streams.mirror.mirror import Mirror
 from streams.mirror.offset_sync.reports import joined_groups, sync_state, unmatched_rules
 from streams.mirror.offset_sync.selection import UNCHECKED_GROUPS, Choice
 from streams.mirror.rules.patterns import Pattern
+from streams.web.mirror.cutover_fields import confirm_cutover
 from streams.web.mirror.failover import Failover, Order
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import FORWARDED, Forwarder
@@ -170,7 +172,12 @@ class GroupRoutes:
         if len(names) > UNCHECKED_GROUPS or not all(isinstance(n, str) and n for n in names):
             raise InvalidChangeError("only", names, f"give up to {UNCHECKED_GROUPS} group names")
         if "only" in body:
-            return web.json_response(await failover.move_batch(choice, [*dict.fromkeys(names)]))
+            await confirm_cutover(request, self._mirror)
+            answer = await failover.move_batch(choice, [*dict.fromkeys(names)])
+            moved = [report["name"] for report in answer["reports"] if report["moved"]]
+            undo = partial(return_groups, self._mirror, choice.source, moved)
+            await confirm_cutover(request, self._mirror, undo)
+            return web.json_response(answer)
         return web.json_response(await failover.select(choice))
 
     def _choice(self, body: dict[str, Any], *, is_back: bool) -> Choice:

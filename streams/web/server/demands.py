@@ -25,6 +25,7 @@ DRY_RUN_ROUTES: Final = (
     "/mirror/reverse",
     "/mirror/cutover",
     "/mirror/fence",
+    "/mirror/reconcile",
     "/deadletters/{number}/replay",
 )
 _READS: Final = ("GET /state", "GET /state/{entity}", "GET /watch", "GET /answers/{path}")

@@ -24,7 +24,7 @@ def command(regions, *, is_direct=False, back=False, dies=lambda _path: False, *
             answer = await regions.ask(node, path, body)
         except DwcpError as error:
             raise NodeError(str(error)) from error
-        if dies(path):
+        if dies(path.partition("?cutover")[0]):
             raise KilledError
         return answer
 

@@ -2,7 +2,8 @@
 import { count, html, plural, prose, span } from "./kit.js";
 import { known, State } from "./mirror.js";
 
-const STEPS = ["fence", "transactions", "consumers", "drain", "groups", "promote", "grant", "reverse"];
+const STEPS = ["standby", "fence", "transactions", "consumers", "drain", "reconcile", "groups", "promote", "grant", "reverse"];
+const FAILBACK_STEPS = ["standby", "reconcile"];
 const SILENT_S = 90; // a running command reports more often
 
 const Way = ({ row }) => html`<b>${row.from}</b> <span class="arrow">→</span> ${row.to}`;
@@ -52,11 +53,12 @@ function progress({ step, waiting, reverse, from, age_s: ageS }) {
 }
 
 function Cutover({ cutover }) {
-  const steps = cutover.reverse ? STEPS : STEPS.slice(0, -1);
+  const isFailback = cutover.failback?.length > 0;
+  const steps = (cutover.reverse ? STEPS : STEPS.slice(0, -1)).filter((step) => isFailback || !FAILBACK_STEPS.includes(step));
   const reached = cutover.step === "done" ? steps.length : steps.indexOf(cutover.step);
   const hasEnded = ["done", "aborted"].includes(cutover.step);
   return html`<section class="cutover">
-    <h2>Cutover of ${cutover.topic}, ${cutover.from} → ${cutover.to}</h2>
+    <h2>${isFailback ? "Failback" : "Cutover"} of ${cutover.topic}, ${cutover.from} → ${cutover.to}</h2>
     ${reached >= 0 &&
     html`<ol>
       ${steps.map(

@@ -1,0 +1,114 @@
+"""Prints the plan and the outcome of `dwcp mirror cutover`."""
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from rich.table import Table
+
+from dwcp.cli.literal import styled, visible
+from dwcp.cli.output import console, progress_console
+from streams.mirror.cutover.plan import Step
+from streams.mirror.cutover.report import Report, Stranded, key_list, unequal_tables
+from streams.mirror.rights.comparison import acl_text
+from streams.mirror.stranded.model import Choice
+
+SHOWN: Final = 20  # lines of one kind
+_RECONCILING: Final = {
+    None: "replay the stranded records, or skip them",
+    Choice.REPLAY: "replay the stranded records",
+    Choice.SKIP: "skip the stranded records",
+    Choice.KEEP: "left out: the difference was accepted",
+}
+
+
+def show_plan(plan: Report, *, is_reversing: bool) -> None:
+    """Print the steps, and what a failback has found."""
+    source, target, stranded = plan.source, plan.target, plan.stranded
+    kind = "Failback" if plan.failback else "Cutover"
+    console.print(f"{kind} from {source} to {target}", style="bold")
+    if plan.step:
+        console.print(f"An earlier command has reached the step `{plan.step}`.")
+    reconciling = (
+        _RECONCILING[stranded.choice] if stranded and stranded.records else "nothing to append"
+    )
+    steps: dict[Step, tuple[str, Iterable[str]]] = {
+        Step.STANDBY: (f"mirror from {source} to {target}, while the clients keep running", ()),
+        Step.FENCE: (f"ACLs to add in {source}: {len(plan.fence):,}", map(acl_text, plan.fence)),
+        Step.TRANSACTIONS: ("wait until none is open", ()),
+        Step.CONSUMERS: ("wait until you have stopped them", ()),
+        Step.DRAIN: ("wait until the lag is 0 and the source does not grow", ()),
+        Step.RECONCILE: (reconciling, ()),
+        Step.GROUPS: (f"to move: {len(plan.groups):,}", plan.groups),
+        Step.PROMOTE: ("from here on, --abort is refused", plan.topics),
+        Step.GRANT: (f"ACLs to add in {target}: {len(plan.grants):,}", map(acl_text, plan.grants)),
+        Step.REVERSE: (f"mirror from {target} to {source}" if is_reversing else "left out", ()),
+    }
+    if not plan.failback:
+        del steps[Step.STANDBY], steps[Step.RECONCILE]
+    width = len(str(len(steps)))
+    for number, (step, (text, details)) in enumerate(steps.items(), 1):
+        console.print(f"{number:>{width}}. {step:<13}{text}")
+        show_list(" " * (16 + width), details)
+    if stranded is not None:
+        _show_stranded(plan, stranded)
+    show_list("note:", plan.notes, "yellow")
+
+
+def show_step(step: Step, waiting: Sequence[str]) -> None:
+    """Print progress."""
+    for text in waiting[:SHOWN] or [""]:
+        progress_console.print(visible(f"{step}: {text}" if text else f"step: {step}"))
+
+
+def show_list(label: str, texts: Iterable[str], style: str = "") -> None:
+    """Print the first lines of a list."""
+    lines = [*texts]
+    if len(lines) > SHOWN:
+        lines[SHOWN:] = [f"and {len(lines) - SHOWN:,} more: --json lists all"]
+    for line in lines:
+        console.print(styled(label, style), visible(line))
+
+
+def outcome(report: Report) -> str:
+    """Say where a command that has begun has ended, and what to do now."""
+    if report.step is Step.DONE:
+        return f"Cut over: the clients can start in {report.target}."
+    if report.step is Step.ABORTED:
+        return f"Aborted: restart the clients in {report.source}."
+    text = f"Stopped at the step `{report.step}`: repeat the command to continue"
+    if report.step is Step.REVERSE:
+        return f"{text}. The clients can start in {report.target}."
+    return f"{text}." if report.promoted else f"{text}, or add --abort. Any fence stays till then."
+
+
+def _show_stranded(plan: Report, stranded: Stranded) -> None:
+    saved = f", saved in {stranded.file}" if stranded.file else ""
+    console.print(
+        visible(f"Stranded records in {plan.target}: {stranded.records:,}{saved}"), style="bold"
+    )
+    show_list(
+        " ",
+        (
+            f"{p.topic}/{p.partition}: {p.records:,} "
+            f"at offsets {p.from_offset} to {p.to_offset - 1}"
+            + f"; the tables differ in {key_list(p.differing_keys)}"
+            * bool(p.differing_keys.count)
+            for p in stranded.partitions
+            if p.records
+        ),
+    )
+    for choice, totals in stranded.choices.items():
+        if stranded.records and choice is not Choice.KEEP:
+            text = f"--stranded {choice}: records to append in {plan.source}: {totals.appends:,}"
+            console.print(text, style="bold")
+        table = Table(" group", box=None)
+        for heading in ("would repeat", "would skip"):
+            table.add_column(heading, justify="right")
+        groups = sorted(totals.groups.items(), key=lambda g: -g[1].would_repeat - g[1].would_skip)
+        for name, effect in groups[:SHOWN]:
+            table.add_row(f" {visible(name)}", f"{effect.would_repeat:,}", f"{effect.would_skip:,}")
+        if groups:
+            console.print(table)
+        if len(groups) > SHOWN:
+            console.print(f"  and {len(groups) - SHOWN:,} more: --json lists all")
+        show_list(" ", unequal_tables(choice, stranded.partitions).values())

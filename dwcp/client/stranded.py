@@ -1,0 +1,80 @@
+"""Saves a failback's stranded records to a file, and has the survivor compare or append."""
+
+import filecmp
+import itertools
+import json
+import os
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from pathlib import Path
+from typing import Any, Final
+
+from schemas.errors import ConfigError
+from streams.mirror.cutover.plan import Plan
+from streams.mirror.stranded.model import Finding, Reconciliation
+
+PARTITIONS_AT_ONCE: Final = 50
+
+Json = dict[str, Any]
+Post = Callable[[str, Json], Awaitable[Json]]
+OnProgress = Callable[[int, int], None]
+"""Told how much is done, and how much there is."""
+
+
+async def reconcile(
+    survivor: Post, query: str, request: Reconciliation, on_progress: OnProgress
+) -> list[Finding]:
+    """Ask until each partition has its finding; raises NodeError."""
+    findings: list[Finding] = []
+    while rest := request.partitions[len(findings) :][:PARTITIONS_AT_ONCE]:
+        on_progress(len(findings), len(request.partitions))
+        body = request.model_copy(update={"partitions": rest}).model_dump(mode="json")
+        answer = await survivor("/mirror/reconcile" + query, body)
+        findings += map(Finding.model_validate, answer["findings"])
+    on_progress(len(findings), len(findings))
+    return findings
+
+
+async def save_stranded(home: Post, plan: Plan, path: Path, on_progress: OnProgress) -> Path:
+    """Write them as JSON lines that only the user may read, and return the file.
+
+    Raises:
+        ConfigError: The file cannot be written.
+        NodeError: The records cannot be read.
+    """
+    saved, total = 0, sum(divergence.records for divergence in plan.divergences)
+    try:
+        with tempfile.TemporaryDirectory(prefix=".stranded-", dir=path.parent) as folder:
+            with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:
+                async for records in _pages(home, plan):
+                    file.writelines(json.dumps(record) + "\n" for record in records)
+                    on_progress(saved := saved + len(records), total)
+                file.flush()
+                os.fsync(file.fileno())
+            on_progress(total, total)
+            return _move_beside(Path(file.name), path)
+    except OSError as error:
+        remedy = f"name a file that can be written ({error.strerror})"
+        raise ConfigError("--stranded-file", str(path), remedy) from error
+
+
+async def _pages(home: Post, plan: Plan) -> AsyncIterator[list[Json]]:
+    for divergence in plan.divergences:
+        fields = {"from": plan.source, "topic": divergence.topic, "partition": divergence.partition}
+        offset = divergence.from_offset if divergence.records else None
+        while offset is not None:
+            page = await home("/mirror/stranded", fields | {"offset": offset})
+            yield page["records"]
+            offset = page["next_offset"]
+
+
+def _move_beside(written: Path, path: Path) -> Path:
+    """Replace no file with other content: it may hold records that have expired since."""
+    numbered = (path.with_stem(f"{path.stem}-{number}") for number in itertools.count(2))
+    return written.replace(
+        next(
+            name
+            for name in itertools.chain([path], numbered)
+            if not name.exists() or filecmp.cmp(written, name, shallow=False)
+        )
+    )

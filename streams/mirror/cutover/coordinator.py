@@ -1,0 +1,252 @@
+"""The target's part of a cutover: finds its record, plans, and stores each step."""
+
+from collections.abc import Collection
+from typing import Final
+
+from schemas.errors import InvalidChangeError, LogUnavailableError
+from streams.mirror.cutover.commands import promotable
+from streams.mirror.cutover.context import Node, Rows
+from streams.mirror.cutover.failback import Returning
+from streams.mirror.cutover.journal import AbortedError
+from streams.mirror.cutover.plan import (
+    AFTER_PROMOTION,
+    UNDOING,
+    Plan,
+    Record,
+    Request,
+    Step,
+    abort_refusal,
+    accepted_key,
+    overlaps,
+)
+from streams.mirror.cutover.planner import Planner
+from streams.mirror.cutover.standby_rights import standby_topics
+from streams.mirror.groups.homes import matches, own_line, plain_name
+from streams.mirror.model.copy_status import Row
+from streams.mirror.model.problems import Cause
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.offset_sync import selection
+from streams.mirror.rules.rules import match_rules
+from streams.mirror.status.readiness import risks
+from streams.mirror.stranded.model import Choice
+
+WAITING_MAX: Final = 1_000  # characters
+_REMEMBERED: Final = ("ignore", "open", "closed", "producers", "stranded")
+# The plan of a failback knows of these before status does.
+_FORESEEN: Final = (Cause.RECORDS_SKIPPED, Cause.RETENTION_OVERRUN)
+
+
+async def return_groups(node: Node, source: str, names: Collection[str]) -> list[str]:
+    """Let moved groups be at home at the source again, which still has their offsets.
+
+    Returns warnings, and raises LogError.
+    """
+    homes, region = node.homes, node.inspector.region
+    moved = [name for name in names if homes.region_of(name) == region]
+    async with node.log.consumer_groups() as kafka:
+        active = await kafka.active()
+    idle = (own_line(name) for name in moved if not active.get(name))
+    await node.stored_homes.save(*(homes.moved(line, source, region) for line in idle))
+    text = f"has consumers in {region} and stays there: see `dwcp mirror failback`"
+    return [f"group {name} {text}" for name in moved if active.get(name)]
+
+
+class Coordinator:
+    """For one request. `plan` and `enter` raise InvalidChangeError or LogError."""
+
+    def __init__(self, node: Node, topics: Rows, groups: Rows, request: Request) -> None:
+        self._node = node
+        self._topics, self._groups = topics, groups
+        self._request = request
+        self._source, self._region = request.source, node.inspector.region
+        self._rows: list[Row] = []
+        self._returning = Returning()
+        self._promoted: list[str] = []
+        self._late: list[str] = []  # topics that appeared after the promotion
+
+    async def plan(self) -> Plan:
+        """Return what is left to do; changes nothing."""
+        record = await self._load()
+        planner = Planner(self._node, record)
+        plan = planner.plan
+        plan.promoted = self._promoted == record.topics
+        if self._request.step in UNDOING:
+            self._check_abort(record)
+        elif not plan.promoted:
+            await planner.before_promotion(
+                self._rows, await self._groups(), self._returning, is_first=self._request.begin
+            )
+            plan.problems += overlaps(record, self._node.journal.cutovers(self._source).values())
+        else:
+            if record.step not in AFTER_PROMOTION:
+                planner.after_promotion(await self._groups())
+            if record.reverse:
+                await planner.before_reversal()
+        plan.notes += (f"{name} is new: cut it over by its name" for name in self._late)
+        return plan
+
+    async def enter(self, step: Step) -> list[str]:
+        """Store a step, and carry it out if it is this region's; returns warnings."""
+        record, node, request = await self._load(), self._node, self._request
+        if step in UNDOING:
+            self._check_abort(record)
+        elif step in AFTER_PROMOTION and self._promoted != record.topics:
+            raise InvalidChangeError("step", step.value, "the topics are not promoted yet")
+        elif step is not Step.STANDBY and (names := record.unreversed):
+            remedy = f"{min(names)} is not mirrored back yet: use a newer `dwcp`, or reverse it"
+            raise InvalidChangeError("step", step.value, remedy)
+        record.step, record.waiting = step, request.waiting[:WAITING_MAX]
+        if step is Step.ABORTED:  # another abort must not undo a later failover
+            record.moved = []
+        await node.journal.save_cutover(record)
+        # Consumers may have come back to the source since their groups moved.
+        if step in (Step.FENCE, Step.CONSUMERS, Step.ABORTING) and not self._promoted:
+            return await return_groups(node, self._source, record.moved)
+        if step is Step.RECONCILE and request.reconciled:
+            await node.failback.finish(self._source, record.failback, request.unequal)
+        if step is Step.GRANT and not record.waiting:
+            await self._grant(record)
+            return await self._fail_back_rules(record)
+        return []
+
+    async def _load(self) -> Record:
+        """Find the cutover that the request continues, or else describe a new one."""
+        node, request, source = self._node, self._request, self._source
+        await node.stored_homes.read()  # and all other settings
+        self._rows = [row for row in await self._topics() if row["from"] == source]
+        record = node.journal.cutovers(source).get(request.topic)
+        if request.step in UNDOING:
+            if record is None:
+                remedy = f"no cutover from {source} was begun with this argument"
+                raise InvalidChangeError("topic", request.topic, remedy)
+        elif record and record.step in UNDOING and not request.begin:
+            raise AbortedError(request.topic)
+        elif record is None or record.step not in AFTER_PROMOTION or request.begin:
+            record = await self._with_present_topics(record)
+            record.unreversed = sorted({*record.topics} & {*self._returning.unreversed})
+        # A topic that waits for its reversal may still be promoted from an earlier round trip.
+        rules, unreversed = match_rules(node.rules.of(source), record.topics), {*record.unreversed}
+        self._promoted = [n for n, rule in rules.items() if rule.promoted and n not in unreversed]
+        given = {name: value for name in _REMEMBERED if (value := getattr(request, name))}
+        record = record.model_copy(update=given | {"reverse": request.reverse})
+        record.groups = sorted({*record.groups, *request.groups})
+        record.moved = sorted({*record.moved, *request.moved})
+        if request.begin and request.step not in UNDOING:
+            await self._begin(record)
+        record.failback = sorted({*record.failback, *unreversed} & {*record.topics})
+        return record
+
+    async def _begin(self, record: Record) -> None:
+        """Decide what holds for a whole command: later warnings are not accepted."""
+        standbys = {*record.topics} - {*self._promoted, *record.unreversed}
+        reversals = await self._node.failback.reversals(self._source, standbys)
+        differing = {n for n in reversals if any(p.may_differ for p in reversals[n].partitions)}
+        is_by_hand = not (record.failback or record.unreversed)
+        record.failback = sorted({*record.failback, *record.unreversed, *differing})
+        rows = [row for row in self._rows if row["topic"] in record.topics]
+        warnings = {accepted_key(row["topic"], text) for row in rows for text in risks(row)}
+        stranded = {accepted_key(name, Cause.UNREPLICATED_RECORDS) for name in record.failback}
+        if self._request.accept_warnings:
+            foreseen = {
+                accepted_key(name, cause) for name in record.failback for cause in _FORESEEN
+            }
+            record.accepted = sorted({*record.accepted, *warnings, *stranded, *foreseen})
+        has_stranded = any(p.unreplicated for n in differing for p in reversals[n].partitions)
+        # `reverse`, and then `resume` or --accept-warnings, leave the records where they are.
+        if is_by_hand and has_stranded and warnings & stranded <= {*record.accepted}:
+            record.stranded = record.stranded or Choice.KEEP
+
+    async def _with_present_topics(self, record: Record | None) -> Record:
+        request, text = self._request, self._request.topic
+        if request.begin or record is None or record.step is Step.STANDBY:
+            self._returning = await self._node.failback.returning(self._source, text, self._rows)
+            if self._returning.error and record is not None and record.step is Step.STANDBY:
+                raise LogUnavailableError(self._returning.error)
+        present, pending = await self._present_topics()
+        if record is not None and record.step in AFTER_PROMOTION:
+            # Its topics may have come back since, and a pattern may match new ones.
+            is_over = record.step is Step.DONE and (record.reverse or not request.reverse)
+            if pending.isdisjoint(record.topics) and not (pending and is_over):
+                self._late = sorted(pending)
+                return record
+        elif record is not None and record.step is not Step.ABORTED:
+            record.fenced = sorted({*record.fenced, *pending})
+            record.topics = [name for name in record.fenced if name in present]
+            record.began_ms += record.step is Step.ABORTING  # the abort was not finished
+            return record
+        if not pending:
+            remedy = f"it was promoted in {self._region} already: use `dwcp mirror reverse`"
+            raise InvalidChangeError("topic", text, remedy)
+        return Record(
+            source=self._source,
+            target=self._region,
+            topic=text,
+            topics=sorted(pending),
+            fenced=sorted(pending),
+            began_ms=max(wall_ms(), record.began_ms + 1 if record else 0),
+        )
+
+    async def _present_topics(self) -> tuple[set[str], set[str]]:
+        """Return the argument's topics, and those of them that have yet to be promoted here."""
+        node, text, returning = self._node, self._request.topic, self._returning
+        node.rule_store.require_current_nodes("topic", text)
+        try:
+            rules = await promotable(node.rule_store, node.reverser, self._source, text, self._rows)
+        except InvalidChangeError as error:
+            if returning.error:
+                remedy = f"it is not mirrored here, and no failback can begin: {returning.error}"
+                raise InvalidChangeError("topic", text, remedy) from error
+            if not returning.unreversed:
+                raise
+            rules = {}
+        pending = {name for name, rule in rules.items() if not rule.promoted}
+        return {*rules, *returning.unreversed}, {*pending, *returning.unreversed}
+
+    async def _grant(self, record: Record) -> None:
+        planner = Planner(self._node, record)
+        if not (target := await planner.policy(self._region)).is_enforced:
+            return
+        shortfall = await planner.shortfall(target)
+        if shortfall.obstacles:
+            raise InvalidChangeError("step", Step.GRANT.value, shortfall.obstacles[0])
+        changes = self._node.clusters.changes(self._region)
+        await changes.grant(shortfall.grants)
+        if target.fence:  # the promotion only warns if it cannot lift it
+            await changes.lift(await changes.fence_of(record.topics))
+
+    async def _fail_back_rules(self, record: Record) -> list[str]:
+        """Take back the group patterns that a failover moved away, or new groups are not synced."""
+        node, homes, source = self._node, self._node.homes, self._source
+        failback = selection.Choice(self._region, source=source, is_back=True)
+        is_last = not any(
+            row["partitions"] and row["target"] == row["topic"]
+            for row in standby_topics(self._rows, source)
+        )
+        patterns = [
+            home
+            for home in failback.rules([], homes)
+            if homes.is_rule(home.group)
+            if is_last or any(matches(name, home.group) for name in record.groups)
+        ]
+        if not patterns:
+            return []
+        groups_left = failback.rules(await self._groups(), homes)
+        is_silent = source in node.group_sync.remote.silent
+        staying = [home for home in patterns if is_silent or groups_left.get(home)]
+        await node.stored_homes.save(
+            *(
+                homes.moved(home.group, self._region, source)
+                for home in patterns
+                if home not in staying
+            )
+        )
+        return [
+            f"the rule {plain_name(home.group)} stays in {source} with its other groups, so new "
+            f"groups in {self._region} are not synced: see `dwcp mirror failback --all`"
+            for home in staying
+        ]
+
+    def _check_abort(self, record: Record) -> None:
+        others = self._node.journal.cutovers(self._source).values()
+        if remedy := abort_refusal(record, others, wall_ms(), has_promoted=bool(self._promoted)):
+            raise InvalidChangeError("topic", record.topic, remedy)

@@ -1,0 +1,259 @@
+"""The part of a cutover's plan that only a region has which comes back after its loss.
+
+The survivor has promoted the topics by force. See `stranded` for the records that it lacks.
+"""
+
+import asyncio
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from connectors.log import Log
+from schemas.errors import InvalidChangeError
+from streams.mirror.cutover.commands import QUIET_S, stored_reversals
+from streams.mirror.cutover.plan import Plan
+from streams.mirror.cutover.reversal import ReversalPlan, Reverser
+from streams.mirror.groups.commits import committed_offsets
+from streams.mirror.inspection.inspector import LogRange, Page
+from streams.mirror.model.copy_status import Row
+from streams.mirror.model.problems import Cause
+from streams.mirror.model.retention import policies
+from streams.mirror.model.seams import Reversal
+from streams.mirror.positions.records import begun_reversal, due_reversal
+from streams.mirror.protocol.queries import Json, QueryError
+from streams.mirror.rules.rule import SAFEGUARDS
+from streams.mirror.rules.store import RuleStore
+from streams.mirror.stranded.model import Divergence
+
+TOPICS_AT_ONCE: Final = 8
+
+
+class Returning(NamedTuple):
+    """What the survivor has done with the topics of a command's argument.
+
+    Attributes:
+        unreversed: It has promoted them, and they are not mirrored back yet.
+        deleted: It has promoted them, and does not have them.
+        others: It has them, and they did not come from here.
+        error: Why none of that is known.
+    """
+
+    unreversed: Sequence[str] = ()
+    deleted: Sequence[str] = ()
+    others: Sequence[str] = ()
+    error: str = ""
+
+
+class Failback:
+    """In the region that was lost. Its coroutines raise LogError."""
+
+    def __init__(self, log_: Log, reverser: Reverser, store: RuleStore) -> None:
+        self._log = log_
+        self._reverser = reverser
+        self._inspector = reverser.inspector
+        self._store = store
+        self._planned: dict[str, Reversal] = {}  # by the last plan, for `page`
+
+    async def returning(self, source: str, text: str, rows: Sequence[Row]) -> Returning:
+        """Ask the source, given the status of its topics here."""
+        query = {"pattern": text, "for_failback": True}
+        try:
+            reply = await self._inspector.queries.ask(source, "promoted", query)
+        except QueryError as error:
+            return Returning(error=str(error))
+        if "promoted_ms" not in reply:
+            return Returning(error=f"{source} runs a release before 0.4.0")
+        promoted_ms, rule_of = reply["promoted_ms"], self._store.rules.rule_of
+        also_here = [n for n in promoted_ms if (rule := rule_of(source, n)) and rule.promoted]
+        ours_ms = await self._reverser.mirrored_ms(source, also_here)
+        if topics := sorted(n for n in promoted_ms if promoted_ms[n] > ours_ms.get(n, -1)):
+            positions = await self._reverser.positions(source)
+            done = await stored_reversals(self._reverser, source, topics, rows, positions)
+            topics = [name for name in topics if name not in done]
+        return Returning(topics, reply["deleted"], reply["others"])
+
+    async def reversals(self, source: str, topics: Collection[str]) -> dict[str, Reversal]:
+        """Return the stored reversals that still describe these topics."""
+        stored = self._store.rules.reversals
+        reversals = {name: stored[key] for name in topics if (key := f"{source}/{name}") in stored}
+        if not reversals:
+            return {}
+        positions = await self._reverser.positions(source)
+        return {
+            name: reversal
+            for name, topic_id, *_ in await self._log.describe_topics(sorted(reversals))
+            if (reversal := reversals[name]).target_id == topic_id
+            if begun_reversal(reversal, 0, position := positions.get((name, 0)))
+            or due_reversal(reversal, reversal[:2], 0, position)
+        }
+
+    async def extend(
+        self, plan: Plan, returning: Returning, *, is_first: bool
+    ) -> dict[str, Reversal]:
+        """Add what differs between the clusters to a plan; returns each topic's reversal."""
+        source, region = plan.source, plan.target
+        reversals = await self.reversals(source, {*plan.failback} - {*plan.unreversed})
+        positions = await self._reverser.positions(source) if plan.unreversed else {}
+        turns = asyncio.Semaphore(TOPICS_AT_ONCE)
+
+        async def add_topic(name: str) -> None:
+            async with turns:
+                try:
+                    if name in plan.unreversed:
+                        planned = await self._reverser.plan(source, name, positions)
+                        reversals.update(self._with_reversal(plan, planned))
+                except InvalidChangeError as error:
+                    plan.problems.append(str(error))
+                if name in reversals:
+                    await self._compare_topic(plan, name, reversals[name], is_first=is_first)
+
+        await asyncio.gather(*map(add_topic, plan.failback))
+        plan.divergences.sort(key=lambda divergence: divergence.tp)
+        self._planned = {f"{source}/{name}": reversal for name, reversal in reversals.items()}
+        if is_first:
+            plan.problems += await self._still_written(plan)
+            await self._add_commits(plan)
+            local = {*await self._log.list_topics()}
+            plan.notes += (
+                f"{name} is only in {region}, and has no standby: delete it, or mirror it again "
+                f"after `dwcp mirror remove {name} --from {region} --to {source}`"
+                for name in returning.deleted
+                if name in local
+            )
+            plan.notes += (
+                f"{name} is only in {source}: to take it along, mirror it with --same-name first"
+                for name in returning.others
+                if name not in local and name not in plan.topics
+            )
+        return reversals
+
+    async def page(self, source: str, range_: LogRange) -> Page:
+        """Return the stranded records from an offset on; raises InvalidChangeError without any."""
+        topic, number, start, _ = range_
+        if (reversal := self._planned.get(f"{source}/{topic}")) is None:
+            remedy = "ask this node for the plan of its failback first"
+            raise InvalidChangeError("topic", topic, remedy)
+        if not 0 <= number < len(reversal.partitions):
+            raise InvalidChangeError("partition", number, "name one that the plan lists")
+        partition = reversal.partitions[number]
+        stranded = LogRange(topic, number, max(start, partition.target), partition.target_end)
+        return await self._inspector.page(self._inspector.region, stranded)
+
+    async def finish(self, source: str, topics: Collection[str], unequal: Collection[str]) -> None:
+        """Store that the appends have arrived, so that groups pass over the stranded records."""
+        changed = {}
+        for name, reversal in (await self.reversals(source, topics)).items():
+            partitions = [
+                partition._replace(is_reconciled=True, tables_in_doubt=f"{name}/{n}" in unequal)
+                for n, partition in enumerate(reversal.partitions)
+            ]
+            if not all(partition.is_reconciled for partition in reversal.partitions):
+                changed[f"{source}/{name}"] = reversal._replace(partitions=partitions)
+        await self._store.save_reversals(changed)
+
+    @staticmethod
+    def _with_reversal(plan: Plan, planned: ReversalPlan) -> dict[str, Reversal]:
+        name = planned.rule.topic
+        for text in planned.problems:
+            plan.add_risk(name, Cause.RECORDS_SKIPPED, text)
+        if planned.reversal is None:
+            plan.notes.append(f"{name} is empty or missing in {plan.target}, and is copied whole")
+            return {}
+        return {name: planned.reversal}
+
+    async def _compare_topic(
+        self, plan: Plan, name: str, reversal: Reversal, *, is_first: bool
+    ) -> None:
+        divergences = [
+            Divergence(
+                topic=name,
+                partition=number,
+                survivor_id=reversal.topic_id,
+                promoted_at=partition.source,
+                from_offset=partition.target,
+                to_offset=partition.target_end,
+                records=partition.unreplicated,
+                tables_in_doubt=partition.tables_in_doubt,
+            )
+            for number, partition in enumerate(reversal.partitions)
+            if not partition.is_reconciled
+        ]
+        if not (is_first or any(divergence.may_differ for divergence in divergences)):
+            plan.divergences += divergences
+            return
+        home = await self._inspector.describe(plan.target, name)
+        survivor = await self._inspector.describe(plan.source, name)
+        count = survivor["partition_count"]
+        promoted_at = dict.fromkeys(range(count), 0) | {
+            d.partition: d.promoted_at for d in divergences
+        }
+        has_grown = count > len(reversal.partitions) or any(p.is_added for p in reversal.partitions)
+        for divergence in divergences[:count]:
+            divergence.is_compacted = any(
+                "compact" in policies(t["settings"]) for t in (home, survivor)
+            )
+            if has_grown and divergence.is_compacted and divergence.may_differ:
+                others = promoted_at.keys() - {divergence.partition}
+                divergence.other_partitions = {n: promoted_at[n] for n in others if n < count}
+            plan.divergences.append(divergence)
+        if count < home["partition_count"]:
+            plan.problems.append(
+                f"{name} has {home['partition_count']} partitions in {plan.target}, and {count} "
+                f"in {plan.source}: add the others there"
+            )
+        plan.notes += _topic_differences(plan, name, home, survivor)
+        if name in plan.unreversed:
+            _add_expired(plan, reversal, home, survivor)
+
+    async def _still_written(self, plan: Plan) -> list[str]:
+        """Nothing fences this region's producers, which may have started again with its brokers."""
+        ends = {d.tp: d.to_offset for d in plan.divergences if d.topic in plan.unreversed}
+        if not ends:
+            return []
+        await asyncio.sleep(QUIET_S)
+        written = {
+            row["topic"]
+            for row in await self._inspector.partitions(plan.target, plan.unreversed)
+            if (tp := (row["topic"], row["partition"])) in ends and row["high_watermark"] > ends[tp]
+            if not self._store.rules.source_of(
+                row["topic"]
+            )  # else the mirror writes some partitions
+        }
+        return [
+            f"producers write to {name} in {plan.target}: stop them" for name in sorted(written)
+        ]
+
+    async def _add_commits(self, plan: Plan) -> None:
+        divergences = {divergence.tp: divergence for divergence in plan.divergences}
+        for group, offsets in (await committed_offsets(self._log)).items():
+            for tp in offsets.keys() & divergences.keys():
+                divergences[tp].commits[group] = offsets[tp]
+
+
+def _topic_differences(plan: Plan, name: str, home: Json, survivor: Json) -> Iterator[str]:
+    if home["partition_count"] < (count := survivor["partition_count"]):
+        yield f"{name} has {count} partitions in {plan.source}, and gets as many in {plan.target}"
+    ours: Mapping[str, str] = home["settings"]
+    theirs: Mapping[str, str] = survivor["settings"]
+    for setting in sorted(ours.keys() & theirs.keys() - SAFEGUARDS.keys()):
+        if ours[setting] != theirs[setting]:
+            values = f"{ours[setting]} in {plan.target}, and {theirs[setting]} in {plan.source}"
+            yield f"{name} has {setting}={values}"
+
+
+def _add_expired(plan: Plan, reversal: Reversal, home: Json, survivor: Json) -> None:
+    """Name the records that retention has removed while only one region had them."""
+    for row in survivor["partitions"]:
+        planned = reversal.partition(reversal[:2], row["partition"])
+        if planned is not None and row["start_offset"] > planned.source:
+            text = (
+                f"{row['topic']}/{row['partition']}: offsets {planned.source} to "
+                f"{row['start_offset'] - 1} have expired in {plan.source}, and cannot come back"
+            )
+            plan.add_risk(row["topic"], Cause.RETENTION_OVERRUN, text)
+    for row in home["partitions"]:
+        planned = reversal.partition(reversal[:2], row["partition"])
+        if planned and planned.handover and row["start_offset"] > planned.handover[0]:
+            plan.notes.append(
+                f"{row['topic']}/{row['partition']}: the stranded offsets {planned.handover[0]} to "
+                f"{row['start_offset'] - 1} have expired in {plan.target}"
+            )

@@ -1,0 +1,228 @@
+"""A cutover's stored record, its plan, and the step that comes next. Pure.
+
+The plan is made anew from both clusters in each round. So a repeated command continues, and a
+producer, topic or group that appears late is not missed.
+"""
+
+from collections.abc import Collection, Iterable, Iterator
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from pydantic import BaseModel, Field
+
+from streams.mirror.model.problems import without_refill
+from streams.mirror.rights.policy import Hints
+from streams.mirror.stranded.model import Choice, Divergence
+
+PROMOTING_MS: Final = 60_000  # for which the promotion of a killed command may still succeed
+ANYWAY: Final = "to cut over anyway, add --accept-warnings"
+CHOOSE: Final = "records are stranded: add --stranded replay, or --stranded skip"
+
+AclRow = dict[str, Any]
+"""See `acl_rows`."""
+
+
+class Step(StrEnum):
+    """Where a cutover is, in order. Only a failback has `standby` and `reconcile`."""
+
+    STANDBY = "standby"
+    FENCE = "fence"
+    TRANSACTIONS = "transactions"
+    CONSUMERS = "consumers"
+    DRAIN = "drain"
+    RECONCILE = "reconcile"
+    GROUPS = "groups"
+    PROMOTE = "promote"
+    GRANT = "grant"
+    REVERSE = "reverse"
+    DONE = "done"
+    ABORTING = "aborting"
+    ABORTED = "aborted"
+
+    def follows(self, other: "Step | None") -> bool:
+        """Tell whether it comes later."""
+        return other is None or [*Step].index(self) > [*Step].index(other)
+
+
+ENDED: Final = (Step.DONE, Step.ABORTED)
+AFTER_PROMOTION: Final = (Step.GRANT, Step.REVERSE, Step.DONE)
+UNDOING: Final = (Step.ABORTING, Step.ABORTED)
+VISIBLE: Final = (Step.STANDBY, Step.FENCE, Step.RECONCILE)  # a new plan confirms these
+
+
+class Options(BaseModel, validate_by_name=True, serialize_by_alias=True):
+    """What the operator has asked for. A repeated command need give only the first two."""
+
+    source: str = Field(alias="from")
+    topic: str
+    reverse: bool = True
+    stranded: Choice | None = None
+    producers: list[str] = []
+    ignore: list[str] = []
+    open: list[str] = []
+    closed: list[str] = []
+
+    @property
+    def hints(self) -> Hints:
+        """Those about ACLs."""
+        return Hints((*self.ignore,), (*self.open,), (*self.closed,))
+
+    def to_json(self) -> dict[str, Any]:
+        """Return it as JSON values."""
+        return self.model_dump(mode="json")
+
+
+class Request(Options):
+    """The body of `POST /mirror/cutover`.
+
+    Attributes:
+        begin: It is a command's first, so it may follow an abort or a finished cutover.
+        reconciled: The appends of a failback have arrived. Keys still differ in `unequal`.
+    """
+
+    step: Step | None = None
+    waiting: str = ""
+    begin: bool = False
+    accept_warnings: bool = False
+    groups: list[str] = []
+    moved: list[str] = []
+    reconciled: bool = False
+    unequal: list[str] = []
+
+
+class Record(Options):
+    """What `dwcp.settings` keeps of a cutover.
+
+    Attributes:
+        fenced: `topics`, and those of them that were deleted since. An abort lifts their fence.
+        moved: The `groups` that an abort returns.
+        failback: The `topics` that come back after the loss of this region.
+        unreversed: Those of them that are not mirrored back yet.
+        accepted: Warnings, by topic and cause.
+        began_ms: Tells it from other cutovers with the same arguments.
+    """
+
+    target: str = Field(alias="to")
+    step: Step | None = None
+    waiting: str = ""
+    topics: list[str] = []
+    fenced: list[str] = []
+    groups: list[str] = []
+    moved: list[str] = []
+    failback: list[str] = []
+    unreversed: list[str] = []
+    accepted: list[str] = []
+    began_ms: int = 0
+    at_ms: int = 0
+
+    def accepts(self, topic: str, cause: str) -> bool:
+        """Tell whether the operator has accepted a warning."""
+        return accepted_key(topic, cause) in self.accepted
+
+
+class Plan(Record):
+    """What is left to do, as both clusters are now.
+
+    Attributes:
+        problems: What forbids going on.
+        overrun: Topics whose mirror back has stopped at expired records, as the operator accepts.
+        lagging: What `standby` waits for; likewise `transactions` and `consumers`.
+        divergences: The partitions of a failback that are not reconciled yet.
+        held_back: Groups whose synced offsets have yet to pass the stranded records.
+        is_direct: The target's node can change the source cluster itself.
+    """
+
+    problems: list[str] = []
+    notes: list[str] = []
+    overrun: list[str] = []
+    lagging: list[str] = []
+    fence: list[AclRow] = []
+    transactions: list[str] = []
+    consumers: list[str] = []
+    divergences: list[Divergence] = []
+    held_back: list[str] = []
+    unmoved: list[str] = []
+    promoted: bool = False
+    grants: list[AclRow] = []
+    is_direct: bool = False
+
+    def add_risk(self, topic: str, cause: str, text: str) -> None:
+        """Add a problem that the operator may accept."""
+        if self.accepts(topic, cause):
+            self.notes.append(f"accepted: {without_refill(text)}")
+        else:
+            self.problems.append(f"{text}; {ANYWAY}")
+
+    @property
+    def choice(self) -> Choice | None:
+        """What becomes of the stranded records; None if the operator has yet to say."""
+        has_stranded = any(divergence.records for divergence in self.divergences)
+        return self.stranded or (None if has_stranded else Choice.SKIP)
+
+
+class Next(NamedTuple):
+    """A step to carry out or, if there is something in `waiting`, to stay at."""
+
+    step: Step
+    waiting: list[str]
+
+
+def accepted_key(topic: str, warning: str) -> str:
+    """Name a warning without its text, whose offsets move on."""
+    return f"{topic} {warning.partition(':')[0]}"
+
+
+def first_step(plan: Plan) -> Step:
+    """Return where a command begins. Before the promotion, it checks all steps again."""
+    if plan.step is not None and plan.step in AFTER_PROMOTION:
+        return plan.step
+    if plan.promoted:
+        return Step.PROMOTE
+    return Step.STANDBY if plan.unreversed or plan.overrun or plan.lagging else Step.FENCE
+
+
+def next_step(plan: Plan, finished: Collection[Step]) -> Next:
+    """Return the first step that neither the plan shows as done, nor this round has `finished`."""
+    if plan.problems:
+        return Next(plan.step or first_step(plan), plan.problems)
+    is_early = plan.step not in AFTER_PROMOTION
+    # Each step with whether it is to be carried out, and what it waits for.
+    steps: dict[Step, tuple[object, list[str]]] = {
+        Step.STANDBY: (plan.unreversed or plan.overrun, plan.lagging),
+        Step.FENCE: (plan.fence, []),
+        Step.TRANSACTIONS: (False, plan.transactions),
+        Step.CONSUMERS: (False, plan.consumers),
+        Step.DRAIN: (not plan.promoted, []),
+        Step.RECONCILE: (plan.divergences and plan.choice is not Choice.KEEP, plan.held_back),
+        Step.GROUPS: (plan.unmoved, []),
+        Step.PROMOTE: (is_early, []),
+        Step.GRANT: (is_early or plan.step is Step.GRANT, []),
+        Step.REVERSE: (plan.reverse, []),
+    }
+    for step, (is_due, waiting) in steps.items():
+        if is_due and step not in finished:
+            return Next(step, [])
+        if waiting:
+            return Next(step, waiting)
+        if is_due and step in VISIBLE:
+            return Next(step, ["the clusters do not show this step as done yet"])
+    return Next(Step.DONE, [])
+
+
+def overlaps(record: Record, others: Iterable[Record]) -> Iterator[str]:
+    """Describe the running cutovers that have some of the same topics."""
+    for other in others:
+        is_running = other.step not in (*ENDED, *AFTER_PROMOTION)
+        if is_running and other.topic != record.topic and {*record.topics} & {*other.topics}:
+            yield f"the cutover of {other.topic} has some of these topics: finish it, or --abort it"
+
+
+def abort_refusal(
+    record: Record, others: Iterable[Record], now_ms: int, *, has_promoted: bool
+) -> str:
+    """Say why a cutover cannot be aborted; empty if it can."""
+    if has_promoted or record.step in AFTER_PROMOTION:
+        return f"it was promoted in {record.target}: finish the cutover, then cut over back"
+    if record.step is Step.PROMOTE and now_ms - record.at_ms < PROMOTING_MS:
+        return "its promotion may be in flight: try again in a minute"
+    return next(overlaps(record, others), "") if record.step is Step.ABORTED else ""

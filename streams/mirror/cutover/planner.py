@@ -1,0 +1,220 @@
+"""What is left to do for a cutover, as both clusters are now."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from connectors.acls import Acl
+from schemas.errors import LogError
+from streams.mirror.cutover.clusters import Consumer
+from streams.mirror.cutover.context import Node
+from streams.mirror.cutover.failback import Returning
+from streams.mirror.cutover.plan import CHOOSE, Plan, Record, Step
+from streams.mirror.cutover.rehearsal import group_obstacles, stray_text
+from streams.mirror.cutover.standby_rights import standby_groups
+from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, UP, Row
+from streams.mirror.model.problems import Cause
+from streams.mirror.model.seams import TABLES_IN_DOUBT, Reversal
+from streams.mirror.offset_sync.reports import sync_state
+from streams.mirror.rights.comparison import Scope, Shortfall, Use, acl_rows, compare_rights
+from streams.mirror.rights.fence import denies_everyone, plan_fence
+from streams.mirror.rights.policy import Policy
+from streams.mirror.rules.naming import target_name
+from streams.mirror.status.readiness import risks
+from streams.mirror.stranded.model import Choice
+
+_RECONCILED: Final = (
+    Cause.UNREPLICATED_RECORDS,
+    f"{Cause.DELETES_MAY_BE_MISSING}: {TABLES_IN_DOUBT}",
+)
+
+
+class Planner:
+    """Fills in `plan`, which begins as the cutover's record. Coroutines raise LogError."""
+
+    def __init__(self, node: Node, record: Record) -> None:
+        self.plan = Plan.model_validate(record.to_json())
+        self.plan.is_direct = record.source in node.clusters.logs
+        self._node = node
+        self._clusters = node.clusters
+        self._source, self._region = record.source, record.target
+        self._topics = {*record.topics}
+        self._hints = record.hints
+
+    async def before_promotion(
+        self, topics: Sequence[Row], groups: Sequence[Row], returning: Returning, *, is_first: bool
+    ) -> None:
+        """Plan all steps, given the status of the source's topics and of all groups."""
+        plan = self.plan
+        mirrored = self._topics - {*plan.unreversed}
+        topics = [row for row in topics if row["topic"] in mirrored]
+        if plan.failback:
+            reversals = await self._node.failback.extend(plan, returning, is_first=is_first)
+            groups = [self._after_failback(row, reversals) for row in groups]
+            self._plan_failback(topics, groups)
+        for row in topics:
+            self._plan_topic(row)
+        consumers = await self._clusters.consumers(self._source, self._topics)
+        await self._plan_groups(consumers, groups)
+        source, target = await self.policy(self._source), await self.policy(self._region)
+        self._plan_fence(source)
+        shortfall = self._shortfall(source, target, consumers)
+        plan.grants = acl_rows(shortfall.grants)
+        plan.notes += shortfall.doubts
+        plan.problems += shortfall.obstacles
+        if is_first and (shortfall.grants or target.fence):
+            try:
+                await self._clusters.changes(self._region).check()
+            except LogError as error:
+                plan.problems.append(f"in {self._region}: {error}")
+        plan.transactions = [
+            f"{end['topic']}/{end['partition']} has an open transaction"
+            for end in await self._node.inspector.partitions(self._source, plan.topics)
+            if end["last_stable_offset"] < end["high_watermark"]
+        ]
+
+    def after_promotion(self, groups: Sequence[Row]) -> None:
+        """Find the groups that `dwcp mirror promote` has overtaken. The source may be lost."""
+        synced = {row["group"] for row in standby_groups(groups, self._source)}
+        self.plan.unmoved = [
+            name
+            for name in self.plan.groups
+            if name in synced and self._node.homes.is_from(name, self._source)
+        ]
+
+    async def before_reversal(self) -> None:
+        """Narrow a fence that was made when no mirror back was wanted."""
+        if self._wide_fence(source := await self.policy(self._source)):
+            self._plan_fence(source)
+
+    async def shortfall(self, target: Policy) -> Shortfall:
+        """Return what the applications lack here."""
+        consumers = await self._clusters.consumers(self._source, self._topics)
+        return self._shortfall(await self.policy(self._source), target, consumers)
+
+    async def policy(self, region: str) -> Policy:
+        """Return a cluster's ACLs; none if the operator wants them left alone."""
+        if "*" in self._hints.ignore:
+            return Policy(region, None, self._hints)
+        return await self._clusters.policy(region, self._hints)
+
+    def _plan_failback(self, topics: Sequence[Row], groups: Sequence[Row]) -> None:
+        plan = self.plan
+        if plan.choice is None:
+            plan.problems.append(CHOOSE)
+        if plan.step in (None, Step.STANDBY):  # the clients need not wait for the backlog
+            states = {row["topic"]: row["state"] for row in topics}
+            plan.lagging = [
+                f"{name} is {states.get(name, 'not mirrored back yet')}"
+                for name in plan.failback
+                if states.get(name) != UP
+            ]
+        stranded = {divergence.topic for divergence in plan.divergences if divergence.records}
+        if plan.choice is Choice.KEEP and plan.reverse:
+            plan.notes += map(_needs_force, sorted(stranded))
+        plan.notes += (
+            f"group {row['group']} is a Kafka Streams application, which has processed its input "
+            "again: replaying its stranded state and output may count records twice"
+            for row in (groups if plan.choice in (None, Choice.REPLAY) else ())
+            if any(topic["topic"] in stranded for topic in row.get("internal_topics") or ())
+        )
+
+    def _after_failback(self, row: Row, reversals: Mapping[str, Reversal]) -> Row:
+        """Return a group's row without what the failback's own steps resolve."""
+        plan, entries = self.plan, []
+        if row["home"] != self._source:
+            return row
+        for entry in row["partitions"]:
+            reversal, wanted = reversals.get(entry["topic"]), entry["target_offset"]
+            planned = reversal and reversal.partition(reversal[:2], entry["partition"])
+            is_resolved = entry["topic"] in plan.unreversed
+            if planned and wanted is not None and plan.choice is not Choice.KEEP:
+                is_old = (entry["committed"] or 0) <= planned.target_end
+                is_resolved |= is_old and not (entry["error"] or planned.is_reconciled)
+                is_past_shared = (
+                    entry["home_offset"] is not None and entry["offset"] >= planned.source
+                )
+                if planned.is_reconciled and is_past_shared and wanted < planned.target_end:
+                    plan.held_back.append(
+                        f"group {row['group']} has not passed the stranded records of "
+                        f"{entry['topic']}: all nodes of {self._region} need release 0.4.0"
+                    )
+            if not is_resolved:
+                entries.append(entry)
+        internal = [
+            t for t in row.get("internal_topics") or () if t["topic"] not in plan.unreversed
+        ]
+        row = row | {"partitions": entries, "internal_topics": internal}
+        return row | sync_state(row, self._region)
+
+    def _plan_topic(self, row: Row) -> None:
+        plan, name = self.plan, row["topic"]
+        if row["cause"] == Cause.RETENTION_OVERRUN and plan.accepts(name, row["cause"]):
+            plan.overrun.append(name)
+        elif row["state"] in (STOPPED, PAUSED, DOWN) and row["cause"] != Cause.PROMOTED:
+            plan.problems.append(f"topic {name} is {row['state']}: {row['reason']}")
+        texts = risks(row)
+        if name in plan.failback and plan.choice is not Choice.KEEP:
+            texts = [text for text in texts if not text.startswith(_RECONCILED)]
+        for cause, text in {text.partition(":")[0]: text for text in reversed(texts)}.items():
+            plan.add_risk(name, cause, text)
+            if plan.reverse and cause == Cause.FOREIGN_RECORDS:
+                plan.notes.append(_needs_force(name))
+
+    async def _plan_groups(self, consumers: Mapping[str, Consumer], rows: Sequence[Row]) -> None:
+        plan, source, homes = self.plan, self._source, self._node.homes
+        here = await self._clusters.consumers(self._region, self._topics)
+        for name, consumer in consumers.items():
+            if homes.of(name) is None:
+                plan.notes.append(f"no rule syncs the group {name}, so it does not move")
+                continue
+            if homes.is_from(name, source):
+                plan.unmoved.append(name)
+            elif name not in plan.moved and (consumer.has_members or name not in here):
+                plan.problems.append(stray_text(name, source, homes.region_of(name)))
+            if consumer.has_members:
+                plan.consumers.append(f"group {name} has consumers in {source}: stop them")
+        plan.groups = sorted({*plan.groups, *plan.unmoved})
+        for row in (row for row in rows if row["home"] == source):
+            if (name := row["group"]) in consumers:
+                plan.problems += group_obstacles(row, self._region)
+                used = (*row["partitions"], *(row.get("internal_topics") or ()))
+                if others := ", ".join(sorted({entry["topic"] for entry in used} - self._topics)):
+                    plan.notes.append(f"group {name} also uses {others}, not cut over here")
+            elif row["error"] and not row["partitions"]:
+                text = f"group {name} may read these topics, but does not move: {row['reason']}"
+                plan.notes.append(text)
+
+    def _plan_fence(self, source: Policy) -> None:
+        plan = self.plan
+        fence = plan_fence(source, plan.topics, plan.producers, self._hints)
+        is_narrowing = bool(self._wide_fence(source) - {*fence.acls})
+        plan.fence = acl_rows(a for a in fence.acls if is_narrowing or a not in source.stored)
+        plan.notes += fence.notes
+        plan.problems += fence.obstacles
+        appends = plan.choice is not Choice.KEEP and any(d.records for d in plan.divergences)
+        if (plan.reverse or appends) and any(map(denies_everyone, fence.acls)):
+            text = (
+                f"everyone may write in {self._source}, and denying that also stops the "
+                "mirror back: name each producer with --producer"
+            )
+            plan.problems.append(text if appends else f"{text}, or add --no-reverse")
+
+    def _wide_fence(self, source: Policy) -> set[Acl]:
+        return {acl for acl in source.fence if acl.name in self._topics and denies_everyone(acl)}
+
+    def _shortfall(
+        self, source: Policy, target: Policy, consumers: Mapping[str, Consumer]
+    ) -> Shortfall:
+        groups = frozenset(filter(self._node.homes.of, consumers))
+        topics = {(name, name, Use.ANY) for name in self._topics}
+        prefix = self._clusters.prefix_in(self._source)
+        for name in {name for group in groups for name in consumers[group].topics}:
+            if prefix and name.startswith(prefix):
+                topics.add((name, name.removeprefix(prefix), Use.READ))
+            elif rule := self._node.rules.rule_of(self._source, name):
+                topics.add((name, target_name(rule, name), Use.READ))
+        return compare_rights(source, target, Scope(frozenset(topics), groups), self._hints)
+
+
+def _needs_force(topic: str) -> str:
+    return f"{topic} may then need `dwcp mirror reverse --force`"

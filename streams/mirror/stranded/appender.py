@@ -1,0 +1,179 @@
+"""Appends a failback's records in the survivor, each exactly once.
+
+Each transaction also stores a `Progress` in `dwcp.mirror`. Its key names no source region, so
+readers of positions skip it. All nodes use one transactional id, so a second command fences the
+first, and reads the progress only after the first's last transaction is decided.
+"""
+
+import asyncio
+import contextlib
+import json
+from bisect import bisect_left
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from typing import Final
+
+from connectors.batches.record_batch import read_header, rebuilt
+from connectors.kernel.layout import CODEC_MASK
+from connectors.log import (
+    Append,
+    AtomicWriter,
+    Log,
+    LogRecord,
+    NewRecord,
+    TopicPartition,
+    Written,
+)
+from schemas.errors import LogError, LogUnavailableError
+from streams import topics
+from streams.mirror.inspection.inspector import Inspector, LogRange, Page
+from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.positions.reader import SlotReader
+from streams.mirror.rules.rule import Rule
+from streams.mirror.stranded.comparison import Comparison
+from streams.mirror.stranded.model import Choice, Progress
+from streams.security.kafka_access import group_of
+
+MARKER_POLL_S: Final = 0.05
+MARKER_POLLS: Final = 200
+_SLOT: Final = (topics.MIRROR, 0)
+
+Translate = Callable[[Rule, str, Sequence[bytes]], Awaitable[list[bytes]]]
+"""See `SchemaTranslator.translated`."""
+
+
+async def read_progress(
+    log_: Log, home: str, end: int | None = None
+) -> dict[TopicPartition, Progress]:
+    """Return the progress of each partition's last failback to a region; raises LogError."""
+    prefix = _key(home).removesuffix(b"]")
+    records = await SlotReader(log_, lambda key: key.startswith(prefix)).read(_SLOT[1], end)
+    return {
+        (*json.loads(record.key or b"")[1:],): Progress.model_validate_json(record.value or b"")
+        for record in records
+    }
+
+
+async def check_transactions(log_: Log, region: str) -> None:
+    """Raise LogError unless we may write in transactions; it fences no running failback."""
+    await (await log_.open_writer(f"{group_of(region)}-failback")).close()
+
+
+@contextlib.asynccontextmanager
+async def failback_writer(
+    log_: Log, region: str, home: str
+) -> AsyncIterator[tuple[AtomicWriter, dict[TopicPartition, Progress]]]:
+    """Yield the only writer, and the progress of its predecessors; raises LogError."""
+    name = f"{group_of(region)}-failback-{home}"
+    writer = await log_.open_writer(name)
+    try:
+        yield writer, await read_progress(log_, home, await writer.claim(*_SLOT, _key(home)))
+    except LogError:
+        with contextlib.suppress(LogError):  # aborts now what would block readers until it expires
+            await (await log_.open_writer(name)).close()
+        raise
+    finally:
+        await writer.close()
+
+
+class Appender:
+    """For one partition, whose comparison has reached the end."""
+
+    def __init__(
+        self,
+        inspector: Inspector,
+        writer: AtomicWriter,
+        translate: Translate,
+        comparison: Comparison,
+        progress: Progress,
+    ) -> None:
+        self.progress = progress
+        self._inspector = inspector
+        self._writer = writer
+        self._translate = translate
+        self._comparison = comparison
+        self._divergence = comparison.divergence
+
+    async def run(self, deadline_s: float) -> bool:
+        """Append what is left; False if time has run out. Raises LogError."""
+        async with contextlib.aclosing(self._transactions()) as transactions:
+            async for region, batches, next_offset in transactions:
+                if not await self._commit(region, batches, next_offset) or now_s() >= deadline_s:
+                    return False
+        return True
+
+    async def _transactions(self) -> AsyncGenerator[tuple[str, list[bytes], int], None]:
+        """Yield batches to append, with the region that they are from and its next offset."""
+        divergence, difference = self._divergence, self._comparison.difference
+        rule, survivor, choice = self._comparison.rule, self._inspector.region, self.progress.choice
+        offset = self.progress.next_offsets.get(rule.source, divergence.from_offset)
+        while offset < divergence.to_offset and survivor not in self.progress.next_offsets:
+            rest = LogRange(*divergence.tp, offset, divergence.to_offset)
+            page = await self._inspector.page(rule.source, rest)
+            offset = divergence.to_offset if page.is_last else page.next_offset
+            if batches := _selected(page, lambda r: difference.for_stranded(choice, r, wall_ms())):
+                if rule.schema_ids:
+                    batches = await self._translate(rule, divergence.topic, batches)
+                yield rule.source, batches, offset
+        restored = difference.restored_offsets() if choice is Choice.SKIP else []
+        offset = self.progress.next_offsets.get(survivor, 0)
+        while (index := bisect_left(restored, offset)) < len(restored):
+            rest = LogRange(*divergence.tp, restored[index], restored[-1] + 1)
+            page = await self._inspector.page(survivor, rest)
+            offset = restored[-1] + 1 if page.is_last else page.next_offset
+            if batches := _selected(page, lambda r: r if difference.is_restored(r) else None):
+                yield survivor, batches, offset
+
+    async def _commit(self, region: str, batches: list[bytes], next_offset: int) -> bool:
+        """Return whether the transaction had time for all batches."""
+        divergence, reached = self._divergence, self.progress
+        own_end = max((end for _, end in self.progress.spans), default=0)
+        compared_to = max(self._comparison.end, own_end)
+
+        def checkpoint(results: list[Written]) -> list[list[NewRecord]]:
+            nonlocal reached
+            (written,) = results
+            if written.end is not None and written.offsets:
+                span = range(written.offsets[0], written.end.offset)
+                count = sum(read_header(batch).record_count for batch in written.batches)
+                # Super users pass the fence. Aborting keeps an older value from following theirs.
+                if divergence.is_compacted and span.stop != compared_to + count:
+                    raise _still_written(divergence.tp)
+                resume_offset = written.resume_offset or next_offset
+                reached = self.progress.after(region, resume_offset, span, count)
+            key = _key(self._comparison.rule.source, *divergence.tp)
+            return [[NewRecord(key, reached.model_dump_json().encode())]]
+
+        append = Append(*divergence.tp, batches=batches, topic_id=divergence.survivor_id)
+        (written,) = await self._writer.append_some([append], [_SLOT], checkpoint)
+        self.progress = reached
+        if written.refused is not None:
+            raise written.refused
+        await self._await_marker()
+        return not written.rest
+
+    async def _await_marker(self) -> None:
+        """Kafka confirms a commit before it writes the marker, which `Progress` counts on."""
+        for _ in range(MARKER_POLLS):
+            bounds = await self._inspector.bounds(self._inspector.region, *self._divergence.tp)
+            if bounds.last_stable_offset == bounds.high_watermark:
+                return
+            await asyncio.sleep(MARKER_POLL_S)
+        raise _still_written(self._divergence.tp)
+
+
+def _selected(page: Page, select: Callable[[LogRecord], LogRecord | None]) -> list[bytes]:
+    """Rebuild a page's batches. The records keep their offsets, which tell where to resume."""
+    return [
+        rebuilt(selected, selected[-1].offset + 1, read_header(batch).attributes & CODEC_MASK)
+        for batch, records in zip(page.batches, page.records(), strict=True)
+        if (selected := [*filter(None, map(select, records))])
+    ]
+
+
+def _still_written(tp: TopicPartition) -> LogError:
+    text = "a producer has passed the fence of {}/{}: stop it, and repeat the command"
+    return LogUnavailableError(text.format(*tp))
+
+
+def _key(home: str, *partition: str | int) -> bytes:
+    return json.dumps([f"failback/{home}", *partition]).encode()

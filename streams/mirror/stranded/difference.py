@@ -1,0 +1,217 @@
+"""Decides what to append for a partition's stranded records, and what groups then read. Pure.
+
+In a compacted topic, each stranded key has one of these fates:
+
+==========================================  =================  ==========================
+in the survivor                             replay appends     skip appends
+==========================================  =================  ==========================
+written since the promotion                 nothing            nothing
+last written before it                      stranded records   the survivor's last record
+absent                                      stranded records   a tombstone
+absent, and records may have expired        nothing: unknown   a tombstone
+written since, but to another partition     nothing: unknown   nothing: unknown
+==========================================  =================  ==========================
+
+A record from before the promotion proves that none came later, because Kafka removes a key's older
+records first. No timestamps are compared: producers may set any.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from connectors.log import LogRecord
+from schemas.errors import InvalidChangeError
+from streams.mirror.stranded.model import Choice, Divergence, GroupEffect, Keys
+
+MEMORY_BYTES_MAX: Final = 128 << 20
+KEYS_LISTED: Final = 10_000  # of one partition
+_KEY_BYTES: Final = 250  # of memory, besides the key itself
+_OFFSET_BYTES: Final = 100
+
+
+@dataclass(slots=True)
+class _Key:
+    stranded: list[int] = field(default_factory=list)
+    has_home_value: bool = False
+    survivor_offset: int | None = None  # of its last record there
+    has_survivor_value: bool = False
+    is_rewritten: bool = False
+    is_moved: bool = False
+
+
+class Reader(NamedTuple):
+    """A consumer group in one partition.
+
+    Attributes:
+        home_offset: Its commit at home; 0 without one.
+        survivor_offset: Its commit in the survivor, if that goes home with it.
+        rewound: Shared records that it has read at home, but not in the survivor.
+        outage_read: Records that it has read in the survivor, and that lie ahead of it at home.
+    """
+
+    home_offset: int
+    survivor_offset: int | None
+    rewound: int = 0
+    outage_read: int = 0
+
+
+class Difference:
+    """Give it the stranded records first, then the home's others, then the survivor's.
+
+    Args:
+        key_of: Returns what identifies a key in both regions.
+        expired_ms: Older records are past retention, so either log may have dropped them.
+
+    Attributes:
+        may_lack_writes: The survivor may have lost records that it got since the promotion.
+        is_partial: Keys that are not stranded did not fit into memory.
+    """
+
+    def __init__(
+        self, divergence: Divergence, key_of: Callable[[bytes], bytes], expired_ms: float
+    ) -> None:
+        self.may_lack_writes = self.is_partial = False
+        self.size_bytes = 0
+        self._divergence = divergence
+        self._key_of = key_of
+        self._expired_ms = expired_ms
+        self._keys: dict[bytes, _Key] = {}
+        self._unkeyed: list[range] = []  # stranded offsets to which compaction does not apply
+
+    def add_stranded(self, records: Iterable[LogRecord]) -> None:
+        """Raise InvalidChangeError if they do not fit into memory."""
+        for record in records:
+            if key := self._key(record, may_add=True):
+                key.stranded.append(record.offset)
+                key.has_home_value = record.value is not None
+            elif self._unkeyed and self._unkeyed[-1].stop == record.offset:
+                self._unkeyed[-1] = range(self._unkeyed[-1].start, record.offset + 1)
+                continue
+            else:
+                self._unkeyed.append(range(record.offset, record.offset + 1))
+            self.size_bytes += _OFFSET_BYTES
+        if self.size_bytes > MEMORY_BYTES_MAX:
+            remedy = (
+                "too many keys are stranded to compare them: save what you need of the topic in "
+                "its old region and delete it there, and the failback copies it whole"
+            )
+            raise InvalidChangeError("topic", self._divergence.topic, remedy)
+
+    def add_home(self, records: Iterable[LogRecord]) -> None:
+        """Take the home's records from before and after the stranded ones."""
+        for record in records:
+            key = self._key(record, may_add=self._may_add(record))
+            if key and not (key.stranded and record.offset < key.stranded[-1]):
+                key.has_home_value = record.value is not None
+
+    def add_survivor(self, records: Iterable[LogRecord]) -> None:
+        """Take the survivor's records, without those that this failback has appended."""
+        for record in records:
+            is_new = record.offset >= self._divergence.promoted_at
+            if key := self._key(record, may_add=not is_new and self._may_add(record)):
+                key.survivor_offset, key.is_rewritten = record.offset, is_new
+                key.has_survivor_value = record.value is not None
+
+    def add_other_partition(self, records: Iterable[LogRecord]) -> None:
+        """Take what another partition of the survivor has got since the promotion."""
+        for key in filter(None, map(self._key, records)):
+            key.is_moved = True
+
+    def for_stranded(self, choice: Choice, record: LogRecord, now_ms: int) -> LogRecord | None:
+        """Return what to append for a stranded record."""
+        key = self._key(record)
+        if choice is Choice.REPLAY:
+            return record if key is None or self._is_replayed(key) else None
+        if key and _is_undone(key) and not key.has_survivor_value:
+            tombstone = LogRecord(record.offset, now_ms, record.key, None, ())
+            return tombstone if record.offset == key.stranded[-1] else None
+        return None
+
+    def is_restored(self, record: LogRecord) -> bool:
+        """Tell whether skipping appends this record of the survivor again."""
+        key = self._key(record)
+        is_last = key is not None and key.survivor_offset == record.offset and _is_undone(key)
+        return is_last and record.value is not None
+
+    def restored_offsets(self) -> list[int]:
+        """Return the offsets of those records, ascending."""
+        keys = (key for key in self._keys.values() if _is_undone(key) and key.has_survivor_value)
+        return sorted(key.survivor_offset or 0 for key in keys)
+
+    def append_count(self, choice: Choice) -> int:
+        """Return how many records a choice appends."""
+        if choice is Choice.REPLAY:
+            return self._count(self._divergence.to_offset, self._is_replayed)
+        return sum(map(_is_undone, self._keys.values())) if choice is Choice.SKIP else 0
+
+    def differing_keys(self) -> Keys:
+        """Return the keys whose last record at home is a stranded one."""
+        return self._listed(lambda key: bool(key.stranded) and _differs(key))
+
+    def unknown_keys(self, choice: Choice) -> Keys:
+        """Return the keys that still differ after a choice."""
+
+        def is_unknown(key: _Key) -> bool:
+            if not key.stranded:
+                return _differs(key) and key.has_home_value != key.has_survivor_value
+            is_settled = self._is_replayed(key) if choice is Choice.REPLAY else not key.is_moved
+            return _differs(key) and not is_settled
+
+        return self._listed(is_unknown)
+
+    def effect(self, choice: Choice, reader: Reader) -> GroupEffect:
+        """Return what a group repeats and skips, once it continues at home."""
+        end, offset = self._divergence.to_offset, reader.survivor_offset
+        read = self._count(reader.home_offset)
+        unread = self._count(end) - read
+        replayed = self.append_count(choice) if choice is Choice.REPLAY else 0
+        restored = len(self.restored_offsets()) if choice is Choice.SKIP else 0
+        if offset is not None and offset < self._divergence.promoted_at:
+            # One offset cannot say "read these shared records, then pass the stranded ones".
+            return GroupEffect(would_repeat=reader.rewound + read + replayed + restored)
+        if offset is None or (choice is Choice.KEEP and unread):
+            outage = reader.outage_read
+            return GroupEffect(would_repeat=outage + replayed + restored, outage=outage)
+        duplicates = replayed and self._count(reader.home_offset, self._is_replayed)
+        skipped = unread - (replayed - duplicates)
+        return GroupEffect(would_repeat=duplicates + restored, would_skip=skipped)
+
+    def _is_replayed(self, key: _Key) -> bool:
+        may_be_deleted = key.survivor_offset is None and self.may_lack_writes
+        return not (key.is_rewritten or key.is_moved or may_be_deleted)
+
+    def _count(self, before: int, selects: Callable[[_Key], bool] = bool) -> int:
+        """Count the stranded records before an offset."""
+        unkeyed = sum(len(range(run.start, min(run.stop, before))) for run in self._unkeyed)
+        keys = filter(selects, self._keys.values())
+        return unkeyed + sum(bisect_left(key.stranded, before) for key in keys)
+
+    def _listed(self, selects: Callable[[_Key], bool]) -> Keys:
+        names = sorted(name for name, key in self._keys.items() if selects(key))
+        texts = [name.decode(errors="backslashreplace") for name in names[:KEYS_LISTED]]
+        return Keys(count=len(names), first=texts)
+
+    def _may_add(self, record: LogRecord) -> bool:
+        if not self._divergence.tables_in_doubt or record.record_time_ms < self._expired_ms:
+            return False
+        self.is_partial |= self.size_bytes > MEMORY_BYTES_MAX
+        return not self.is_partial
+
+    def _key(self, record: LogRecord, *, may_add: bool = False) -> _Key | None:
+        if record.key is None or not self._divergence.is_compacted:
+            return None
+        name = self._key_of(record.key)
+        if may_add and name not in self._keys:
+            self._keys[name] = _Key()
+            self.size_bytes += _KEY_BYTES + len(name)
+        return self._keys.get(name)
+
+
+def _differs(key: _Key) -> bool:
+    return not key.is_rewritten and (key.has_home_value or key.has_survivor_value)
+
+
+def _is_undone(key: _Key) -> bool:
+    return bool(key.stranded) and _differs(key) and not key.is_moved

@@ -1,0 +1,175 @@
+"""What the two regions of a failback tell each other about a partition. Pure."""
+
+import base64
+from enum import StrEnum
+from typing import Any
+
+from pydantic import BaseModel, NonNegativeInt
+
+from connectors.log import LogRecord, TopicPartition
+
+
+class Choice(StrEnum):
+    """What becomes of stranded records."""
+
+    REPLAY = "replay"
+    SKIP = "skip"
+    KEEP = "keep"  # the operator has accepted the difference: nothing is appended or passed over
+
+
+class Divergence(BaseModel):
+    """Where the two logs of a partition part, as its home has found.
+
+    Attributes:
+        promoted_at: The survivor's offset after the last shared record.
+        from_offset: The home's. The stranded `records` follow, up to `to_offset`.
+        tables_in_doubt: Keys that are not stranded may differ too.
+        other_partitions: Their `promoted_at`, if the topic has grown, which moves keys.
+        commits: Of each group, at home.
+    """
+
+    topic: str
+    partition: NonNegativeInt
+    survivor_id: str
+    promoted_at: NonNegativeInt
+    from_offset: NonNegativeInt
+    to_offset: NonNegativeInt
+    records: NonNegativeInt
+    is_compacted: bool = False
+    tables_in_doubt: bool = False
+    other_partitions: dict[int, int] = {}
+    commits: dict[str, int] = {}
+
+    @property
+    def tp(self) -> TopicPartition:
+        """The partition, in either region."""
+        return self.topic, self.partition
+
+    @property
+    def identity(self) -> tuple[str, int, int, int]:
+        """What tells it from the partition's earlier and later failbacks."""
+        return self.survivor_id, self.promoted_at, self.from_offset, self.to_offset
+
+    @property
+    def may_differ(self) -> bool:
+        """Whether records have to be compared."""
+        return bool(self.records) or self.tables_in_doubt
+
+
+class GroupEffect(BaseModel):
+    """What a failback means for a consumer group, in records.
+
+    Attributes:
+        would_repeat: It gets them a second time. `outage` of them were written during the outage.
+        would_skip: Stranded records that it has not read, and never will.
+    """
+
+    would_repeat: int = 0
+    would_skip: int = 0
+    outage: int = 0
+
+    def __add__(self, other: "GroupEffect") -> "GroupEffect":
+        return GroupEffect(**{name: count + getattr(other, name) for name, count in self})
+
+
+class Keys(BaseModel):
+    """A number of keys, and the first of them as text."""
+
+    count: int = 0
+    first: list[str] = []
+
+
+class Outcome(BaseModel):
+    """What one choice does to a partition.
+
+    Attributes:
+        unknown_keys: Nothing is written for them, because nobody knows which value is the newer.
+    """
+
+    appends: int = 0
+    unknown_keys: Keys = Keys()
+    groups: dict[str, GroupEffect] = {}
+    problems: list[str] = []
+
+
+class Finding(BaseModel):
+    """The survivor's comparison of a partition.
+
+    Attributes:
+        differing_keys: Stranded keys that have not been written since the promotion.
+        is_partial: The table has too many keys, so only the stranded ones were compared.
+        appended: Records that this failback has appended so far.
+    """
+
+    topic: str
+    partition: int
+    differing_keys: Keys = Keys()
+    is_partial: bool = False
+    appended: int = 0
+    outcomes: dict[Choice, Outcome] = {}
+
+
+class Progress(BaseModel):
+    """How far a partition's appends have come. It is committed with them.
+
+    Attributes:
+        next_offsets: Where to go on reading, by region.
+        spans: The offsets that the appended records have taken, with their commit markers.
+    """
+
+    identity: tuple[str, int, int, int]
+    choice: Choice
+    next_offsets: dict[str, int] = {}
+    spans: list[tuple[int, int]] = []
+    records: int = 0
+    transactions: int = 0
+
+    def after(self, region: str, next_offset: int, span: range, records: int) -> "Progress":
+        """Return it after one more transaction, whose records have taken the offsets in `span`."""
+        progress = self.model_copy(deep=True)
+        is_adjacent = bool(self.spans) and self.spans[-1][1] == span.start
+        start = progress.spans.pop()[0] if is_adjacent else span.start
+        progress.spans.append((start, span.stop + 1))
+        progress.next_offsets[region] = next_offset
+        progress.records += records
+        progress.transactions += 1
+        return progress
+
+    def has_appended(self, offset: int) -> bool:
+        """Tell our records in the survivor from those of its producers."""
+        return any(start <= offset < end for start, end in self.spans)
+
+
+class Reconciliation(BaseModel, extra="forbid"):
+    """A request to the survivor: compare these partitions for each choice, or carry out one.
+
+    Attributes:
+        moving: The groups whose offsets the failback takes home.
+    """
+
+    home: str
+    choices: list[Choice]
+    partitions: list[Divergence]
+    moving: list[str] = []
+
+
+def record_json(tp: TopicPartition, record: LogRecord) -> dict[str, Any]:
+    """Return a stranded record as a line of the operator's file."""
+    return {
+        "topic": tp[0],
+        "partition": tp[1],
+        "offset": record.offset,
+        "timestamp": record.record_time_ms,
+        "key": _payload(record.key),
+        "value": _payload(record.value),
+        "headers": [[name, _payload(value)] for name, value in record.headers],
+    }
+
+
+def _payload(data: bytes | None) -> str | dict[str, str] | None:
+    if data is None:
+        return None
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return {"base64": base64.b64encode(data).decode()}

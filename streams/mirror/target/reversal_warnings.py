@@ -1,0 +1,47 @@
+"""Warns of how a reversed partition differs from its source, until a failback has ended that."""
+
+from collections.abc import Iterable, Mapping
+
+from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.seams import TABLES_IN_DOUBT, Reversal, ReversedPartition
+from streams.mirror.positions.records import begun_reversal
+from streams.mirror.target.partition import Partition
+
+
+def warn_of_reversal(partition: Partition, planned: ReversedPartition) -> None:
+    """Add the warnings with which a reversed partition begins."""
+    name, source = "{}/{}".format(*partition.target), partition.topic.rule.source
+    if planned.unreplicated:
+        tables = "" if partition.topic.tombstone_ms is None else ", so the two tables differ"
+        text = (
+            f"{name} holds {planned.unreplicated:,} records that never reached {source}, at "
+            f"offsets {planned.target} to {planned.target_end - 1}{tables}; "
+            "`dwcp mirror cutover --stranded` replays or skips them, and "
+            "`dwcp mirror resume` clears this warning"
+        )
+        partition.clear_warnings(Cause.UNREPLICATED_RECORDS)
+        partition.warn(Problem(Cause.UNREPLICATED_RECORDS, text))
+    if planned.tables_in_doubt:
+        text = (
+            f"{TABLES_IN_DOUBT}, between {name} here and in {source}; "
+            "`dwcp mirror cutover --dry-run` lists them, and `dwcp mirror resume` clears this "
+            "warning"
+        )
+        partition.warn(Problem(Cause.DELETES_MAY_BE_MISSING, text))
+    if planned.first_skipped is not None:
+        text = (
+            f"{name} lacks what producers wrote in {source} before its promotion, between "
+            f"offsets {planned.first_skipped} and {planned.source} there"
+        )
+        partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
+
+
+def clear_reconciled(partitions: Iterable[Partition], reversals: Mapping[str, Reversal]) -> None:
+    """Drop the warnings about differences that a failback has removed."""
+    for partition in partitions if reversals else ():
+        if partition.warnings:
+            reversal = reversals.get(f"{partition.topic.rule.source}/{partition.topic.name}")
+            begun = begun_reversal(reversal, partition.number, partition.valid_position)
+            if begun is not None and begun.is_reconciled and not begun.tables_in_doubt:
+                partition.clear_warnings(Cause.UNREPLICATED_RECORDS)
+                partition.clear_warnings(f"{Cause.DELETES_MAY_BE_MISSING}: {TABLES_IN_DOUBT}")
