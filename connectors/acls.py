@@ -31,8 +31,10 @@ class Authorizer(NamedTuple):
     Attributes:
         is_open: The brokers' `allow.everyone.if.no.acl.found`; None if they hide it.
         principal: Ours; empty unless the login shows it.
+        uses_iam: We log in with AWS IAM, for whose identities MSK ignores ACLs.
     """
 
     acls: Sequence[Acl]
     is_open: bool | None
     principal: str = ""
+    uses_iam: bool = False

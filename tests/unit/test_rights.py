@@ -1,11 +1,13 @@
 """Which rights a standby lacks, and which ACLs fence a source."""
 
 import pytest
+import yaml
 
 from connectors.acls import Authorizer
-from streams.mirror.rights.comparison import Scope, Use, compare_rights
+from streams.mirror.rights.comparison import Scope, Use, acl_rows, compare_rights
 from streams.mirror.rights.fence import plan_fence
 from streams.mirror.rights.policy import Hints, Policy
+from streams.mirror.rights.strimzi import strimzi_notes
 from tests.harness.acls import acls
 
 NO_HINTS = Hints()
@@ -144,3 +146,27 @@ def test_a_fence_does_not_guess_whether_a_cluster_is_open():
     planned = plan_fence(policy(is_open=None), ["t"], ["User:a"], NO_HINTS)
     assert not planned.acls
     assert "--closed r" in planned.obstacles[0]
+
+
+def test_under_iam_only_producers_that_acls_name_are_fenced():
+    source = Policy("r", Authorizer([*parsed("a WRITE topic u")], None, uses_iam=True), NO_HINTS)
+    planned = plan_fence(source, ["t", "u"], [], NO_HINTS)
+    assert ({*planned.acls}, planned.obstacles) == (parsed("deny a WRITE topic u"), [])
+    assert "no producer with an IAM login is fenced" in planned.notes[0]
+
+
+def test_grants_are_spelled_as_the_rules_of_a_kafka_user():
+    grants = "a DESCRIBE_CONFIGS,READ topic t; deny a@10.0.0.1 WRITE transactional-id x*"
+    _, line = strimzi_notes("r", acl_rows(sorted(parsed(f"{grants}; * READ group g"))))
+    assert yaml.safe_load(line)["KafkaUser of User:a"] == [
+        {
+            "resource": {"type": "topic", "name": "t", "patternType": "literal"},
+            "operations": ["DescribeConfigs", "Read"],
+        },
+        {
+            "resource": {"type": "transactionalId", "name": "x", "patternType": "prefix"},
+            "operations": ["Write"],
+            "host": "10.0.0.1",
+            "type": "deny",
+        },
+    ]

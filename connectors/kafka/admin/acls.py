@@ -4,6 +4,8 @@ aiokafka's requests take the newest version that a broker knows, and write it as
 keep to version 1, which every broker since Kafka 2.0 knows.
 """
 
+import asyncio
+import contextlib
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
@@ -20,12 +22,18 @@ from aiokafka.protocol.admin import (
 from aiokafka.protocol.api import Request
 
 from connectors.acls import Acl, Authorizer, Resource
+from connectors.kafka.auth.msk import MskTokens
 from connectors.kafka.cluster import Cluster
+from connectors.kafka.connections import FAILURES, Address
 from connectors.kafka.protocol.error_codes import broker_error
 from connectors.kafka.protocol.group_requests import FindCoordinator
 from connectors.kafka.protocol.requests import DescribeConfigs
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import TopicAcl
+from schemas.errors import LogUnavailableError
+
+APPLIED_S: Final = 15.0  # longer than Kafka goes on listing a broker that has died
+POLL_S: Final = 0.2
 
 _OPERATIONS: Final[Mapping[int, str]] = {
     2: "ALL",
@@ -98,7 +106,7 @@ async def change_topic_acls(
     cluster: Cluster, added: Iterable[TopicAcl], removed: Iterable[TopicAcl]
 ) -> None:
     """Add some bindings and remove others."""
-    await change_acls(
+    await _submit(
         cluster,
         [Acl(Resource.TOPIC, *acl) for acl in added],
         [Acl(Resource.TOPIC, *acl) for acl in removed],
@@ -107,7 +115,11 @@ async def change_topic_acls(
 
 async def describe_authorizer(cluster: Cluster, client: Mapping[str, Any]) -> Authorizer | None:
     """See `Log.authorizer`; `client` has the settings of our login."""
-    if (acls := await _describe(cluster, _ANY)) is None:
+    acls = await _describe(cluster, _ANY)
+    if isinstance(client.get("sasl_oauth_token_provider"), MskTokens):
+        # Trying an unused name would only show our own IAM policy.
+        return Authorizer(acls or (), is_open=True if acls is None else None, uses_iam=True)
+    if acls is None:
         return None
     is_anonymous = client.get("security_protocol", "PLAINTEXT") == "PLAINTEXT"
     user = "ANONYMOUS" if is_anonymous else client.get("sasl_plain_username")
@@ -117,7 +129,39 @@ async def describe_authorizer(cluster: Cluster, client: Mapping[str, Any]) -> Au
 
 
 async def change_acls(cluster: Cluster, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
-    """Add some bindings, then remove others."""
+    """Add some bindings, then remove others, and wait until every broker has applied that.
+
+    Each broker authorizes by its own copy, so a lagging leader would still take fenced writes.
+    """
+    await _submit(cluster, added, removed)
+    confirmed = set[Address]()
+
+    async def confirm(address: Address) -> None:
+        with contextlib.suppress(*FAILURES):  # it is asked again for as long as Kafka lists it
+            stored = {*(_unpacked(await cluster.ask(address, _Describe(_ANY))) or ())}
+            if stored >= {*added} - {*removed} and stored.isdisjoint(removed):
+                confirmed.add(address)
+
+    def lagging() -> dict[int, Address]:
+        return {
+            id_: address for id_, address in cluster.brokers.items() if address not in confirmed
+        }
+
+    try:
+        async with asyncio.timeout(APPLIED_S):
+            while added or removed:
+                await asyncio.gather(*map(confirm, lagging().values()))
+                if not lagging():
+                    return
+                await asyncio.sleep(POLL_S)
+                await cluster.refresh([])
+    except TimeoutError:
+        brokers = ", ".join(map(str, sorted(lagging())))
+        text = f"Kafka took a change of ACLs, but broker {brokers} has not applied it: try again"
+        raise LogUnavailableError(text) from None
+
+
+async def _submit(cluster: Cluster, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
     for first in range(0, len(added), _PER_REQUEST):
         answer: Any = await cluster.administer(_Create(added[first : first + _PER_REQUEST]))
         for code, message in answer.creation_responses:
@@ -129,7 +173,10 @@ async def change_acls(cluster: Cluster, added: Sequence[Acl], removed: Sequence[
 
 
 async def _describe(cluster: Cluster, resource_type: int) -> list[Acl] | None:
-    answer = await cluster.ask_any(_Describe(resource_type))
+    return _unpacked(await cluster.ask_any(_Describe(resource_type)))
+
+
+def _unpacked(answer: Any) -> list[Acl] | None:
     if answer.error_code == errors.SecurityDisabled.errno:
         return None
     _check(answer.error_code, answer.error_message)

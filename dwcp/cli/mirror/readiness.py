@@ -11,8 +11,8 @@ from dwcp.cli.client import access_options, urls_option
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.mirror.status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
-from dwcp.client.http import NodeAccess, get_from_all
-from streams.mirror.rights.comparison import right_text
+from dwcp.client.http import NodeAccess, get_from_all, post_json
+from streams.mirror.rights.comparison import acl_text, right_text, vanished_text
 
 SHOWN: Final = 10  # topics, and groups
 _COLOURS: Final = {"ready": "green", "at risk": "red"}
@@ -26,19 +26,30 @@ Examples:
   dwcp mirror readiness
   dwcp mirror readiness --region us-east --json
   dwcp mirror readiness --url http://10.0.0.1:6066 --url http://10.0.0.2:6066
+  dwcp mirror readiness --forget-acls
 
 A node also asks the regions in its web.regions. While a link is down, only the source knows the
 lag; only the target knows whether a group can move there.
 
 Exit code 1: something is at risk or unknown, a node did not answer, or nothing is mirrored."""
 )
+@click.option(
+    "--forget-acls",
+    is_flag=True,
+    help="Instead, stop reporting grants and fences that have disappeared or cannot be checked.",
+)
 @urls_option
 @access_options
 @json_option
-def readiness(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
+def readiness(
+    urls: tuple[str, ...], access: NodeAccess, *, forget_acls: bool, as_json: bool
+) -> None:
     """Show what would be lost if a region went now, and which consumer groups could move."""
     from streams.mirror.status import readiness as model  # noqa: PLC0415 - `dwcp --help` stays fast
 
+    if forget_acls:
+        _forget_acls(urls, access, as_json=as_json)
+        return
     answers, silent = asyncio.run(get_from_all(urls, "/mirror/readiness?scope=views", access))
     views = {view["region"]: view for answer in answers for view in answer["views"]}
     unheard = {region for answer in answers for region in answer["silent"]} - views.keys()
@@ -49,6 +60,20 @@ def readiness(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> No
         _show(result)
     if result["verdict"] != model.Verdict.READY:
         raise SystemExit(FAILED)
+
+
+def _forget_acls(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
+    rows: list[Json] = []
+    for url in urls:
+        answer = asyncio.run(post_json(url, "/mirror/forget-acls", {}, access))
+        rows += [row for row in answer["forgotten"] if row not in rows]
+    if as_json:
+        emit_json({"forgotten": rows})
+        return
+    for row in rows:
+        console.print(visible(f"no longer expected in {row['region']}: {acl_text(row)}"))
+    if not rows:
+        console.print("no grant or fence has disappeared")
 
 
 def _show(result: Json) -> None:
@@ -67,6 +92,7 @@ def _show(result: Json) -> None:
         ("topics", _topic_notes),
         ("groups", _group_notes),
         ("rights", _rights_notes),
+        ("ACLs", _added_acl_notes),
     ):
         notes = [*find(result)]
         for note in notes[:SHOWN]:
@@ -119,6 +145,14 @@ def _rights_notes(result: Json) -> Iterator[str]:
         yield f"missing in {right['to']}: {right_text(right)}"
 
 
+def _added_acl_notes(result: Json) -> Iterator[str]:
+    if result["vanished_acls"] or result["acl_doubts"]:
+        yield "restore these ACLs, or accept their loss with `dwcp mirror readiness --forget-acls`:"
+    yield from map(vanished_text, result["vanished_acls"])
+    for region, text in result["acl_doubts"].items():
+        yield f"grants and fences in {region} are not checked: {text}"
+
+
 def _topic_notes(result: Json) -> Iterator[str]:
     def left_out(*, is_copy: bool) -> Iterator[str]:
         for row in result["left_out"]:
@@ -138,6 +172,9 @@ def _topic_notes(result: Json) -> Iterator[str]:
 
 
 def _group_notes(result: Json) -> Iterator[str]:
+    for row in result["directions"]:
+        if row["groups_doubt"]:
+            yield f"groups in {row['from']} may not be synced to {row['to']}: {row['groups_doubt']}"
     for group in result["groups"]:
         for standby in group["standbys"]:
             if standby["reason"]:

@@ -6,7 +6,7 @@ consumers commit for `READING_S`. Where nothing moves, they are exact.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -15,6 +15,7 @@ from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.groups.rounds import check_each
+from streams.mirror.groups.verdict import group_verdict, stray_row
 from streams.mirror.inspection.alignment import Window, compare
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.model.copy_status import CATCHING_UP_S, Row, total
@@ -37,27 +38,14 @@ class Outcome(NamedTuple):
     not_compared: int = 0
 
 
-def group_obstacles(row: Row, region: str) -> Iterator[str]:
-    """Yield what keeps a group from going on in a region, and does not pass by waiting."""
-    texts = [row["reason"]] if row["state"] in ("failed", "unknown") else []
-    unmirrored = sorted({entry["topic"] for entry in row["partitions"] if not entry["target"]})
-    texts += (f"it reads {topic}, which is not mirrored to {region}" for topic in unmirrored)
-    texts += (
-        f"its Kafka Streams topic {topic['topic']} {topic['error']}"
-        for topic in row.get("internal_topics") or ()
-        if topic["error"]
-    )
-    if region in row["members_in"]:
-        texts.append(f"it has consumers in {region} already")
-    return (f"group {row['group']}: {text}" for text in texts)
+def group_obstacles(row: Row, region: str) -> list[str]:
+    """See `GroupVerdict`."""
+    return group_verdict(row, region).obstacles
 
 
 def stray_text(group: str, source: str, home: str) -> str:
-    """Describe a group that consumes at the source, although its rule has another home."""
-    return (
-        f"group {group} consumes in {source}, but is at home in {home}, so its offsets are not "
-        f"synced: name it with `dwcp mirror add-group --home {source}`, or fail it over to there"
-    )
+    """See `stray_row`."""
+    return group_obstacles(stray_row(group, source, home, has_members=False), home)[0]
 
 
 class Rehearsal:

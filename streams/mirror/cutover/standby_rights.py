@@ -47,6 +47,11 @@ def standby_groups(rows: Iterable[Row], source: str) -> list[Row]:
     return [row for row in rows if row["home"] == source and row["state"] != LEFT_OUT]
 
 
+def pause_after(error: LogError) -> float:
+    """Return how long to wait after `Clusters.policy` has failed."""
+    return DENIED_S if isinstance(error.__cause__, KafkaAccessError | UnsupportedApiError) else 0
+
+
 class StandbyRights:
     """Between drills, it follows the hints of the last one."""
 
@@ -77,9 +82,7 @@ class StandbyRights:
                 policies = _Policies(await clusters.policy(source, hints), target, topics, hints)
             self._policies[source], self._errors[source] = policies, ""
         except LogError as error:
-            is_denied = isinstance(error.__cause__, KafkaAccessError | UnsupportedApiError)
-            pause_s = DENIED_S if is_denied else 0
-            self._errors[source] = str(error)
+            self._errors[source], pause_s = str(error), pause_after(error)
         self._due_s[source] = now_s() + pause_s
 
     def shortfall(self, source: str, topics: Sequence[Row], groups: Sequence[Row]) -> Shortfall:

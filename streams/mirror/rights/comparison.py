@@ -4,13 +4,14 @@ An application is a principal that an ACL of the source allows to use one of the
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from connectors.acls import Acl, Resource
 from streams.mirror.rights.policy import EVERYONE, Hints, Pattern, Policy
+from streams.mirror.rights.strimzi import strimzi_notes
 
 _READING: Final = ("READ", "DESCRIBE", "DESCRIBE_CONFIGS")
 _USING: Final = ("READ", "WRITE")
@@ -48,12 +49,14 @@ class Shortfall(NamedTuple):
         grants: The ACLs to add: the source's DENYs that narrow those rights, then the rights.
         obstacles: Why adding them would not do, or might shut others out.
         doubts: What could not be compared.
+        notes: What an operator should know, although it fails nothing.
     """
 
     missing: list[Acl]
     grants: list[Acl]
     obstacles: list[str]
     doubts: list[str]
+    notes: Sequence[str] = ()
 
 
 def compare_rights(source: Policy, target: Policy, scope: Scope, hints: Hints) -> Shortfall:
@@ -83,16 +86,22 @@ def compare_rights(source: Policy, target: Policy, scope: Scope, hints: Hints) -
     doubts = (
         []
         if hints.ignores(EVERYONE)
-        else _unnamed_users(source, target, scope) or _unnamed_writers(source, scope)
+        else _iam_users(source, target)
+        or _unnamed_users(source, target, scope)
+        or _unnamed_writers(source, scope)
     )
     doubts += _old_addresses(target, needed)
-    return Shortfall(missing, [*sorted(denials - target.acls), *allows], obstacles, doubts)
+    grants = [*sorted(denials - target.acls), *allows]
+    notes = [*_taken_for_dwcp(source), *_copied_denials(source, target, scope)]
+    if target.has_strimzi:
+        notes += strimzi_notes(target.region, acl_rows(grants))
+    return Shortfall(missing, grants, obstacles, doubts, notes)
 
 
 def writers_of(policy: Policy, topic: str) -> set[str]:
     """Return the principals that may write to a topic, as far as ACLs tell."""
     pattern = (Resource.TOPIC, topic, False)
-    if policy.is_open and not policy.covering(pattern):
+    if policy.is_unguarded(pattern):
         return {EVERYONE}
     return {right.principal for right in rights_on(policy, pattern) if right.operation == "WRITE"}
 
@@ -132,6 +141,11 @@ def acl_text(row: Mapping[str, Any]) -> str:
     return f"{'ALLOW' if row['is_allowed'] else 'DENY'} {right_text(row)}"
 
 
+def vanished_text(row: Mapping[str, Any]) -> str:
+    """Describe one of `acl_rows` that has the `region` and `purpose` of its ledger entry."""
+    return f"a {row['purpose']} has disappeared from {row['region']}: {acl_text(row)}"
+
+
 def _text(right: Acl) -> str:
     return right_text(acl_rows([right])[0])
 
@@ -141,7 +155,7 @@ def _rights(source: Policy, scope: Scope, hints: Hints) -> Iterator[tuple[Acl, s
     held = partial(_held, source, hints)
     users = set[str]()
     for topic, mirror_topic, use in scope.topics:
-        if source.is_open and not source.covering((Resource.TOPIC, topic, False)):
+        if source.is_unguarded((Resource.TOPIC, topic, False)):
             users.add(EVERYONE)
         for right in held((Resource.TOPIC, topic, False), [EVERYONE]):
             if right.operation in use.value:
@@ -180,6 +194,42 @@ def _denials(source: Policy, right: Acl, wanted: Acl) -> Iterator[Acl]:
         ):
             principal = right.principal if acl.principal == EVERYONE else acl.principal
             yield acl._replace(principal=principal, operation=right.operation)
+
+
+def _taken_for_dwcp(source: Policy) -> Iterator[str]:
+    """An application that shares DWCP's login is neither fenced nor granted anything."""
+    if names := ", ".join(sorted(source.own)):
+        yield f"taken for DWCP in {source.region}, so not treated as an application: {names}"
+
+
+def _copied_denials(source: Policy, target: Policy, scope: Scope) -> Iterator[str]:
+    """A followed DENY also overrides what the standby's owner has allowed a principal."""
+    for topic, name in sorted({(topic, name) for topic, name, _ in scope.topics}):
+        pattern = (Resource.TOPIC, name, False)
+        acls = target.covering(pattern)
+        if all(acl.is_allowed or acl[:3] != pattern for acl in acls):
+            continue
+        readers = {
+            acl.principal for acl in acls if acl.is_allowed and acl.operation in ("READ", "ALL")
+        }
+        for principal in sorted(readers):
+            right = Acl(*pattern, principal, "*", "READ")
+            original = right._replace(name=topic)
+            is_copied_allow = principal in {acl.principal for acl in source.allowing(original)}
+            if target.denies(right) and source.denies(original) and not is_copied_allow:
+                yield (
+                    f"{target.region} allows {_text(right)}, but a DENY that {source.region} has "
+                    "too overrides that: a rule that follows ACLs copies it"
+                )
+
+
+def _iam_users(source: Policy, target: Policy) -> list[str]:
+    regions = " and ".join(policy.region for policy in (source, target) if policy.uses_iam)
+    text = (
+        f"DWCP logs in to {regions} with AWS IAM, whose policies no ACL shows: check the "
+        f"applications' permissions yourself, then add --ignore '{EVERYONE}' to `dwcp mirror drill`"
+    )
+    return [text] if regions and target.is_enforced else []
 
 
 def _unnamed_users(source: Policy, target: Policy, scope: Scope) -> list[str]:
@@ -223,7 +273,7 @@ def _old_addresses(target: Policy, needed: Collection[Acl]) -> list[str]:
     doubts: dict[str, str] = {}
     for wanted in sorted(right for right in needed if right.host != "*"):
         hosts = {acl.host for acl in target.allowing(wanted)}
-        is_open = target.is_open and not target.covering(wanted[:3])
+        is_open = target.is_unguarded(wanted[:3])
         if not is_open and all(h != "*" and wanted._replace(host=h) in needed for h in hosts):
             doubts.setdefault(
                 wanted.principal,

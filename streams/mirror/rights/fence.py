@@ -1,11 +1,12 @@
 """Plans the ACLs that keep producers from writing to the source during a cutover. Pure."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from connectors.acls import Acl, Resource
 from streams.mirror.rights.comparison import writers_of
 from streams.mirror.rights.policy import EVERYONE, Hints, Policy
+from streams.mirror.rights.strimzi import strimzi_ignores
 
 
 class Fence(NamedTuple):
@@ -32,8 +33,10 @@ def plan_fence(
     acls, spared, obstacles, notes = [], set[str](), [], []
     for topic in topics:
         pattern = (Resource.TOPIC, topic, False)
+        if policy.uses_iam and not (producers or policy.covering(pattern)):
+            continue  # nothing suggests that a producer has another kind of login
         obstacles.append(policy.undecided(pattern))
-        is_open = policy.is_open and not policy.covering(pattern)
+        is_open = policy.is_unguarded(pattern)
         writers = writers_of(policy, topic)
         if producers and EVERYONE in writers:
             writers = writers - {EVERYONE} | {*producers}
@@ -48,6 +51,31 @@ def plan_fence(
         if is_open and denied:  # its first ACL would shut out everyone else
             acls.append(Acl(*pattern, EVERYONE, "*", "ALL"))
         acls += (Acl(*pattern, name, "*", "WRITE", is_allowed=False) for name in denied)
-    note = f"these can still write in {region}: {', '.join(['super users', *sorted(spared)])}"
+    unaffected = ["super users", *(["IAM identities"] if policy.uses_iam else []), *sorted(spared)]
     ours = [acl for acl in acls if acl not in policy.acls]
-    return Fence(ours, [*filter(None, obstacles)][:1], [*notes, note])
+    notes += (
+        *_caveats(policy, ours),
+        f"these can still write in {region}: {', '.join(unaffected)}",
+    )
+    return Fence(ours, [*filter(None, obstacles)][:1], notes)
+
+
+def _caveats(policy: Policy, acls: Sequence[Acl]) -> Iterator[str]:
+    region, denied = policy.region, sorted({acl.principal for acl in acls if not acl.is_allowed})
+    if policy.uses_iam:
+        fenced = "no producer with an IAM login" if denied else "nothing"
+        yield (
+            f"{region} ignores ACLs for AWS IAM identities, so {fenced} is fenced: "
+            "stop the producers yourself"
+        )
+    elif denied and not policy.own:
+        yield (
+            f"DWCP's login does not show its principal in {region}: "
+            "if the fence names it, add it to --ignore"
+        )
+    users = [name for name in denied if not strimzi_ignores(name)]
+    if policy.has_strimzi and users:
+        yield (
+            f"if Strimzi's User Operator manages {region}, it deletes the fence within minutes: "
+            f"stop the producers of {', '.join(users)} there yourself"
+        )

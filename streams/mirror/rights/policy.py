@@ -42,12 +42,17 @@ class Policy:
         stored: All its ACLs; `fence` are those with a receipt, and `acls` its owner's.
         is_open: Whether everyone may use a resource without ACLs; None if that is unknown.
         own: DWCP's principals.
+        uses_iam: See `Authorizer`.
+        has_strimzi: Strimzi's User Operator may delete the ACLs that we add.
     """
 
-    def __init__(self, region: str, authorizer: Authorizer | None, hints: Hints) -> None:
+    def __init__(
+        self, region: str, authorizer: Authorizer | None, hints: Hints, *, has_strimzi: bool = False
+    ) -> None:
         self.region = region
         self.is_enforced = authorizer is not None
-        acls, self.is_open, principal = authorizer or Authorizer((), is_open=True)
+        self.has_strimzi = has_strimzi
+        acls, self.is_open, principal, self.uses_iam = authorizer or Authorizer((), is_open=True)
         if self.is_open is None and region in (*hints.open, *hints.closed):
             self.is_open = region in hints.open
         self.stored = frozenset(acls)
@@ -76,6 +81,10 @@ class Policy:
         patterns = {pattern, *((resource, name[:size], True) for size in self._prefix_sizes)}
         return [acl for key in sorted(patterns) for acl in self._by_pattern.get(key, ())]
 
+    def is_unguarded(self, pattern: Pattern) -> bool:
+        """Tell whether everyone may use a resource, because it has no ACL in an open cluster."""
+        return bool(self.is_open) and not self.covering(pattern)
+
     def within(self, pattern: Pattern) -> list[Acl]:
         """Return the ACLs that apply to only some names of a pattern."""
         resource, name, is_prefix = pattern = _normal(pattern)
@@ -99,8 +108,8 @@ class Policy:
 
     def allows(self, right: Acl) -> bool:
         """Tell whether a principal has a right from some host: a standby has other hosts."""
-        if not self.covering(right[:3]):
-            return bool(self.is_open)
+        if self.is_unguarded(right[:3]):
+            return True
         return not self.denies(right) and bool(self.allowing(right))
 
     def allowing(self, right: Acl) -> list[Acl]:
@@ -129,6 +138,14 @@ class Policy:
                 for pattern in patterns
             )
         ]
+
+    def lacks(self, acl: Acl) -> bool:
+        """Tell whether an ACL is absent, and the owner's ACLs do not have the same effect."""
+        if acl in self.stored:
+            return False
+        if acl.is_allowed:
+            return not self.allows(acl)
+        return bool(self.undecided(acl[:3]) or self.locked_out_by(acl))
 
     def undecided(self, pattern: Pattern) -> str:
         """Ask for the hint without which nothing can be said about a resource; else empty."""

@@ -10,6 +10,7 @@ from enum import StrEnum
 from operator import itemgetter
 from typing import Any, Final
 
+from streams.mirror.groups.verdict import Move, group_verdict
 from streams.mirror.model.copy_status import DOWN, STATES, UP, Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.offset_sync.reports import LEFT_OUT
@@ -31,15 +32,6 @@ class Verdict(StrEnum):
     UNKNOWN = "unknown"
     READY = "ready"
     NOT_MIRRORED = "not mirrored"
-
-
-class Move(StrEnum):
-    """How a consumer group would arrive in another region, by its offset sync; the worst first."""
-
-    INEXACT = "not exact"
-    UNKNOWN = "unknown"
-    ONCE_STOPPED = "exact once stopped"  # after a sudden loss it repeats its last seconds
-    EXACT = "exact"
 
 
 _VERDICTS: Final = {Move.INEXACT: Verdict.AT_RISK, Move.UNKNOWN: Verdict.UNKNOWN}
@@ -106,12 +98,17 @@ def readiness(views: Sequence[Json], silent: Iterable[str] = ()) -> Json:
         _with_rights(direction, rights.get((direction["from"], direction["to"])))
         for direction in _directions(topics, groups, left_out)
     )
-    directions = sorted(judged, key=_direction_order)
+    vanished = [*{repr(row): row for v in views for row in v.get("vanished_acls", ())}.values()]
+    acl_doubts = {k: text for view in views for k, text in view.get("acl_doubts", {}).items()}
+    by_acls = dict.fromkeys(acl_doubts, Verdict.UNKNOWN)
+    by_acls |= {row["region"]: Verdict.AT_RISK for row in vanished}
+    directions = [_with_added_acls(_with_strays(row, views), by_acls) for row in judged]
+    directions.sort(key=_direction_order)
     unheard = sorted(silent)
     verdicts = [direction["verdict"] for direction in directions]
     unmatched = {(rule["group"], rule["home"]): rule for v in views for rule in v["unmatched"]}
     return {
-        "verdict": _worst([*verdicts, *([Verdict.UNKNOWN] if unheard else [])]),
+        "verdict": _worst([*verdicts, *by_acls.values(), *([Verdict.UNKNOWN] if unheard else [])]),
         "seen_from": sorted(view["region"] for view in views),
         "silent": unheard,
         "directions": directions,
@@ -125,6 +122,8 @@ def readiness(views: Sequence[Json], silent: Iterable[str] = ()) -> Json:
             for source, target in sorted(rights)
             for right in rights[source, target]["missing"]
         ],
+        "vanished_acls": vanished,
+        "acl_doubts": acl_doubts,
         "drills": [drill for view in views for drill in view.get("drills", ())],
         "cutovers": [cutover for view in views for cutover in view.get("cutovers", ())],
     }
@@ -143,8 +142,26 @@ def _with_rights(direction: Json, rights: Json | None) -> Json:
     }
 
 
+def _with_strays(direction: Json, views: Sequence[Json]) -> Json:
+    """Say why groups that are not synced may have gone unnoticed: only the standby finds them."""
+    source, target = direction["from"], direction["to"]
+    by_region, doubt = {view["region"]: view for view in views}, ""
+    if target in by_region:
+        doubt = by_region[target].get("group_doubts", {}).get(source, "")
+    elif target and {*by_region.get(source, {}).get("home_regions", ())} - {source}:
+        doubt = f"some are at home elsewhere, and no node of {target} was asked"
+    verdict = _worst([direction["verdict"], *([Verdict.UNKNOWN] if doubt else [])])
+    return direction | {"verdict": verdict, "groups_doubt": doubt}
+
+
+def _with_added_acls(direction: Json, verdicts: Mapping[str, Verdict]) -> Json:
+    ends = verdicts.keys() & {direction["from"], direction["to"]}
+    return direction | {"verdict": _worst([direction["verdict"], *(verdicts[end] for end in ends)])}
+
+
 def _brief_group(row: Row) -> Json:
     return {name: row[name] for name in ("group", "home", "members_in", "state", "reason")} | {
+        "is_stray": row.get("is_stray", False),
         "origins": sorted({partition["region"] for partition in row["partitions"]}),
         "has_topics": any(partition.get("target") for partition in row["partitions"]),
     }
@@ -165,7 +182,7 @@ def _topics(views: Sequence[Json]) -> Iterator[Json]:
             reason = f"it was promoted in {target} and has no standby: run `dwcp mirror reverse`"
             yield row | {"verdict": Verdict.AT_RISK, "reason": reason}
         else:
-            yield row | {"verdict": topic_verdict(row)}
+            yield row | {"verdict": topic_verdict(row), "reason": topic_reason(row)}
 
 
 def _is_promoted(row: Json) -> bool:
@@ -179,7 +196,16 @@ def topic_verdict(row: Json) -> Verdict:
     is_known = None not in (row["lag_records"], row["lag_s"])
     if not is_known and row["state"] in ("starting", UP):
         return Verdict.UNKNOWN
-    return Verdict.AT_RISK if risks(row) or row["state"] != UP else Verdict.READY
+    warnings = risks(row)
+    if row["state"] != UP or not all(text.startswith(Cause.NOT_CHECKED) for text in warnings):
+        return Verdict.AT_RISK
+    return Verdict.UNKNOWN if warnings else Verdict.READY
+
+
+def topic_reason(row: Json) -> str:
+    """Explain `topic_verdict`: a row's own reason may be a harmless warning before a risk."""
+    reason: str = row["reason"]
+    return next(iter(risks(row)), reason) if reason.startswith(_HARMLESS) else reason
 
 
 def risks(row: Json) -> list[str]:
@@ -209,33 +235,28 @@ def _groups(views: Sequence[Json], topics: Sequence[Json]) -> Iterator[Json]:
         origins = {origin for row in rows.values() for origin in row.get("origins", ())}
         carrying = {region for region, row in rows.items() if row.get("has_topics")}
         regions = (targets[home] | origins | carrying) - {home} or rows.keys() - {home}
-        if regions and not (regions := regions - idle_in[name, home]):
+        if is_stray := all(row.get("is_stray") for row in rows.values()):
+            regions = {*rows}
+        elif regions and not (regions := regions - idle_in[name, home]):
             continue
         members_in = sorted({one for row in rows.values() for one in row.get("members_in", ())})
-        standbys = [
-            _standby(region, home, rows.get(region), members_in) for region in sorted(regions)
-        ]
+        standbys = [_standby(region, rows.get(region), members_in) for region in sorted(regions)]
         reason = "no other region mirrors its topics"
         yield {
             "group": name,
             "home": home,
             "members_in": members_in,
+            "is_stray": is_stray,
             "seen_from": sorted(rows),
             "standbys": standbys or [{"region": None, "move": Move.INEXACT, "reason": reason}],
         }
 
 
-def _standby(region: str, home: str, row: Json | None, members_in: Sequence[str]) -> Json:
+def _standby(region: str, row: Json | None, members_in: Sequence[str]) -> Json:
     if row is None:
         move, reason = Move.UNKNOWN, f"no node of {region} has reported it"
-    elif row["state"] == "unknown":
-        move, reason = Move.UNKNOWN, row["reason"]
-    elif region in members_in:
-        move, reason = Move.INEXACT, f"it has members in {region} too"
-    elif row["state"] != "synced":
-        move, reason = Move.INEXACT, row["reason"]
     else:
-        move, reason = Move.ONCE_STOPPED if home in members_in else Move.EXACT, ""
+        move, reason, _ = group_verdict(row | {"members_in": members_in}, region)
     return {"region": region, "move": move, "reason": reason}
 
 

@@ -10,22 +10,19 @@ from collections.abc import Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
-import structlog
-
 from connectors.log import Log
 from schemas.errors import LogError
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.topics.topic import MirroredTopic
 
-log = structlog.get_logger(__name__)
-
 CHECK_S: Final = 3.0
+FAILING_S: Final = 10.0  # before status shows it; a leader election takes less
 CLOCK_SKEW_MS: Final = 60_000  # records this close to expiry do not count
 
 
@@ -37,23 +34,40 @@ class TrimCheck:
         self._inspector = inspector
         self._tasks = tasks
         self._harmless: WeakKeyDictionary[Partition, tuple[str, int]] = WeakKeyDictionary()
+        self._failing_since_s: dict[Partition, float] = {}
 
     async def run(self) -> None:
         """Check until cancelled."""
         while True:
             await asyncio.sleep(CHECK_S)
+            failed = set[Partition]()
             for topic, first_offsets in self._moved_starts().items():
+                asked_s = now_s()
                 try:
                     await self._check(topic, first_offsets)
                 except LogError as error:
-                    log.info("mirror.start_not_compared", topic=topic.name, error=str(error))
+                    failed.update(first_offsets)
+                    for partition in first_offsets:
+                        self._note_failure(partition, asked_s, error)
+            for partition in self._failing_since_s.keys() - failed:
+                del self._failing_since_s[partition]
+                if (warning := partition.evidence.trimmed) and warning.cause == Cause.NOT_CHECKED:
+                    partition.note_check(Trimmed())
+
+    def _note_failure(self, partition: Partition, asked_s: float, error: LogError) -> None:
+        """Warn once it has lasted, unless the partition is already known to be trimmed."""
+        since_s = self._failing_since_s.setdefault(partition, asked_s)
+        if now_s() - since_s >= FAILING_S and partition.evidence.trimmed is None:
+            text = (
+                f"{partition.topic.target_name} has dropped its oldest records, and whether the "
+                f"source still has them is unknown: {error}"
+            )
+            partition.note_check(Trimmed(Problem(Cause.NOT_CHECKED, text)))
 
     def _moved_starts(self) -> dict[MirroredTopic, dict[Partition, int]]:
         """Return the source offset at which each mirror partition now begins, if that is news."""
         moved: dict[MirroredTopic, dict[Partition, int]] = defaultdict(dict)
         for source, task in self._tasks.items():
-            if not self._inspector.queries.reaches(source):
-                continue
             for tp, partition in task.partitions.items():
                 topic, start = partition.topic, partition.evidence.start_offset
                 if not (start and partition.valid_position and topic.expires_with_source):

@@ -21,7 +21,7 @@ from aiohttp import web
 
 from schemas.errors import InvalidChangeError, LogError, NodeError
 from streams.mirror.model.copy_status import Row
-from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.rules.rules import rule_for
 from streams.mirror.status.readiness import readiness, region_view
 from streams.web.console.consumer_lag import commits, joined_lags, lags
@@ -74,21 +74,13 @@ class ReadinessRoute:
         if scope == "views":  # for a client that joins the answers of several regions
             return web.json_response({"views": views, "silent": silent})
         result = readiness(views, silent)
-        lists = ("topics", "groups", "left_out", "left_out_groups")
+        lists = ("topics", "groups", "left_out", "left_out_groups", "vanished_acls")
         result["omitted"] = {key: len(result[key][limit:]) for key in lists}
         return web.json_response(result | {key: result[key][:limit] for key in lists})
 
     async def _own_view(self) -> Json:
         if self._survey is not None:
-            rows, groups = await asyncio.gather(
-                self._survey.topics.get(), self._survey.groups.get()
-            )
-            mirror = self._survey.mirror
-            return region_view(self._region, rows, *groups, left_out=mirror.status.left_out()) | {
-                "rights": mirror.standby_rights.rows(rows, groups.rows),
-                "drills": mirror.journal.drills(),
-                "cutovers": mirror.journal.recent_cutovers(),
-            }
+            return await _surveyed_view(self._region, self._survey)
         path = "/mirror/readiness?scope=region"
         views, silent = await self._forwarder.ask_mirrors(path, within_s=REGIONS_S)
         if silent and not views:
@@ -101,6 +93,29 @@ class ReadinessRoute:
         )
         views = {view["region"]: view for view in (*others, own)}
         return [*views.values()], sorted(self._others.regions.keys() - views.keys())
+
+
+async def _surveyed_view(region: str, survey: MirrorSurvey) -> Json:
+    mirror, deadline_s = survey.mirror, now_s() + KNOWN_S
+    topics, groups = await asyncio.gather(survey.topics.get(), survey.groups.get())
+    strays = await mirror.stray_groups.recent(topics, groups.rows, deadline_s - now_s())
+    view = region_view(
+        region,
+        topics,
+        [*groups.rows, *strays.rows],
+        groups.unmatched,
+        groups.doubt,
+        left_out=mirror.status.left_out(),
+    )
+    return view | {
+        "group_doubts": strays.doubts,
+        "home_regions": sorted(mirror.homes.regions("*")),
+        "rights": mirror.standby_rights.rows(topics, groups.rows),
+        "vanished_acls": mirror.acl_watch.rows(),
+        "acl_doubts": mirror.acl_watch.doubts(),
+        "drills": mirror.journal.drills(),
+        "cutovers": mirror.journal.recent_cutovers(),
+    }
 
 
 class DetailRoutes:

@@ -2,6 +2,8 @@
 
 It answers in JSON lines: `done` and `planned` every second, and last the `report`. With
 "grant": true it first adds the missing ACLs. It also takes the lists of `Hints`.
+
+`POST /mirror/forget-acls` stops the reports of grants and fences that have disappeared.
 """
 
 import asyncio
@@ -14,23 +16,19 @@ from aiohttp import web
 
 from schemas.errors import DwcpError, InvalidChangeError, LogError
 from streams.mirror.cutover.journal import hints_of
-from streams.mirror.cutover.rehearsal import (
-    READING_S,
-    WRITING_S,
-    Rehearsal,
-    group_obstacles,
-    stray_text,
-)
+from streams.mirror.cutover.rehearsal import READING_S, WRITING_S, Rehearsal
 from streams.mirror.cutover.standby_rights import standby_groups, standby_topics
+from streams.mirror.groups.verdict import group_verdict
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import Row, total
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.offset_sync.reports import unmatched_rules
 from streams.mirror.protocol.queries import Json
-from streams.mirror.rights.comparison import acl_rows
+from streams.mirror.rights.comparison import acl_rows, vanished_text
 from streams.mirror.rights.policy import Hints
-from streams.mirror.status.readiness import Verdict, topic_verdict
+from streams.mirror.status.readiness import Verdict, topic_reason, topic_verdict
 from streams.web.mirror.cutover_fields import read_options
+from streams.web.server.body import read_fields
 from streams.web.server.lines import begin_lines, error_line
 
 PROGRESS_S: Final = 1.0
@@ -61,7 +59,7 @@ class Survey(NamedTuple):
 def add_drill_route(
     app: web.Application, mirror: Mirror, survey: Callable[[web.Request], Survey]
 ) -> None:
-    """Add the route."""
+    """Add the routes."""
 
     async def on_drill(request: web.Request) -> web.StreamResponse:
         fields = await read_options(request, mirror, {"from": "", "grant": False})
@@ -78,7 +76,13 @@ def add_drill_route(
             task.cancel()
         return response
 
+    async def on_forget(request: web.Request) -> web.Response:
+        for name, value in (await read_fields(request, mirror.clusters.region)).items():
+            raise InvalidChangeError(name, value, "leave it out: this route takes no fields")
+        return web.json_response({"forgotten": await mirror.acl_watch.forget()})
+
     app.router.add_post("/mirror/drill", on_drill)
+    app.router.add_post("/mirror/forget-acls", on_forget)
 
 
 async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Json) -> Json:
@@ -94,17 +98,19 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
         remedy = f"{region} is the standby for none of its topics: see `dwcp mirror status`"
         raise InvalidChangeError("from", source, remedy)
     all_groups = await survey.groups()
-    groups, unsynced, strays = standby_groups(all_groups, source), list[str](), list[str]()
+    groups, unsynced, strays = standby_groups(all_groups, source), list[str](), list[Row]()
     rules = [home for home in mirror.homes.all() if home.region == source]
     try:
+        strays = await mirror.stray_groups.find(source, rows, all_groups)
         await rehearsal.run(rows, groups, survey.groups)
-        unsynced, strays = await _other_groups(mirror, source, rows)
+        consumers = await mirror.clusters.consumers(source, [row["topic"] for row in rows])
+        unsynced = [name for name in consumers if mirror.homes.of(name) is None]
     except LogError as error:
         rehearsal.errors.append(f"{source} could not be compared: {error}")
     rights, doubts = await _rights(mirror, fields, rows, groups)
     topics, results = [*map(rehearsal.topic_result, rows)], [*map(rehearsal.group_result, groups)]
-    problems = [*_status_problems(mirror, source, rows, groups), *rehearsal.errors, *doubts]
-    problems += (*strays, *_count_problems(topics, results))
+    problems = [*_status_problems(mirror, source, rows, [*groups, *strays]), *rehearsal.errors]
+    problems += (*doubts, *await _vanished_acls(mirror, source), *_count_problems(topics, results))
     report = {
         "from": source,
         "to": region,
@@ -129,19 +135,12 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
     return report
 
 
-async def _other_groups(
-    mirror: Mirror, source: str, topics: Sequence[Row]
-) -> tuple[list[str], list[str]]:
-    """Return the source's consumers that no rule selects, and texts on those with a wrong home."""
-    clusters, homes = mirror.clusters, mirror.homes
-    there = await clusters.consumers(source, [row["topic"] for row in topics])
-    here = await clusters.consumers(clusters.region, [row["target"] for row in topics])
-    return [name for name in there if homes.of(name) is None], [
-        stray_text(name, source, homes.region_of(name))
-        for name, consumer in there.items()
-        if homes.of(name) and not homes.is_from(name, source)
-        if consumer.has_members or name not in here
-    ]
+async def _vanished_acls(mirror: Mirror, source: str) -> list[str]:
+    watch, regions = mirror.acl_watch, (source, mirror.clusters.region)
+    await watch.check(regions)
+    texts = [vanished_text(row) for row in watch.rows() if row["region"] in regions]
+    texts += (text for region, text in watch.doubts().items() if region in regions)
+    return [f"{text}; to accept that, run `dwcp mirror readiness --forget-acls`" for text in texts]
 
 
 async def _rights(
@@ -150,12 +149,14 @@ async def _rights(
     rights, source, granted = mirror.standby_rights, fields["from"], []
     await rights.read(source, hints_of(fields))
     shortfall = rights.shortfall(source, topics, groups)
+    notes = shortfall.notes  # after a grant, they would no longer say how to make it last
     if fields["grant"] and not shortfall.obstacles:
         await mirror.clusters.changes(mirror.clusters.region).grant(granted := shortfall.grants)
         await rights.read(source, hints_of(fields))
         shortfall = rights.shortfall(source, topics, groups)
     acls = {"missing_rights": shortfall.missing, "to_grant": shortfall.grants, "granted": granted}
-    return {key: acl_rows(acls[key]) for key in acls}, [*shortfall.obstacles, *shortfall.doubts]
+    rows = {key: acl_rows(acls[key]) for key in acls}
+    return {**rows, "rights_notes": notes}, [*shortfall.obstacles, *shortfall.doubts]
 
 
 def _status_problems(
@@ -163,14 +164,14 @@ def _status_problems(
 ) -> Iterator[str]:
     for row in topics:
         if topic_verdict(row) != Verdict.READY:
-            yield f"topic {row['topic']} is {row['state']}: {row['reason']}".removesuffix(": ")
+            yield f"topic {row['topic']} is {row['state']}: {topic_reason(row)}".removesuffix(": ")
     for row in mirror.status.left_out():
         if row["from"] == source and not row.get("is_copy"):
             yield f"topic {row['topic']} is left out: {row['reason']}"
     if groups and not mirror.group_sync.is_current:
         yield "the offset sync has not finished a round recently"
     for row in groups:
-        yield from group_obstacles(row, mirror.clusters.region)
+        yield from group_verdict(row, mirror.clusters.region).obstacles
 
 
 def _count_problems(topics: Sequence[Json], groups: Sequence[Json]) -> Iterator[str]:

@@ -1,6 +1,8 @@
 """Drills and cutovers between the regions of `Regions`, through the nodes' routes."""
 
+import json
 from functools import partial
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -9,6 +11,9 @@ from connectors.log import TopicSpec
 from dwcp.client.cutover import Cutover
 from schemas.errors import DwcpError, NodeError
 from streams.mirror.rules.rule import Rule
+from streams.mirror.status import readiness as model
+from streams.web.console.mirror_routes import _surveyed_view
+from streams.web.console.mirror_survey import MirrorSurvey
 from tests.harness.acls import APPLICATIONS, enforce
 from tests.harness.simulated.synced_group import syncing
 from tests.harness.waiting import pause_s
@@ -67,6 +72,16 @@ async def drill(regions, *, back=False, **fields):
     node, source = (regions.source, "west") if back else (regions.target, "east")
     with patch("streams.web.mirror.drill.begin_lines", AsyncMock(return_value=_LastLine())):
         return (await regions.ask(node, "/mirror/drill", {"from": source} | fields))["report"]
+
+
+async def readiness(*nodes):
+    """Do as `dwcp mirror readiness` with one node of each of some regions."""
+    alone = SimpleNamespace(ask_mirrors=AsyncMock(return_value=([], [])))
+    views = [
+        await _surveyed_view(node.inspector.region, MirrorSurvey(node, alone, lambda *_: None))
+        for node in nodes
+    ]
+    return model.readiness(json.loads(json.dumps(views)))
 
 
 async def add(regions, name, partitions=1, **options):

@@ -7,6 +7,7 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from dwcp.cli.mirror import drill as mirror_drill
 from dwcp.cli.mirror.drill_report import html_report, show_report
+from dwcp.cli.mirror.readiness import _show
 from dwcp.client.http import NodeAccess, get_json, post_json
 from schemas.errors import NodeError
 from streams.mirror.cutover import rehearsal
@@ -152,3 +153,18 @@ async def test_unknown_rights_are_not_ready_until_a_drill_ignores_them(regions):
 async def test_a_direction_without_a_mirror_is_refused(regions):
     with pytest.raises(NodeError, match="standby for none"):
         await drill(regions, source="west", target="east", url=regions.source.url)
+
+
+async def test_every_node_reports_a_stray_group_and_a_lost_grant(regions, capsys):
+    await enforce(regions.west)
+    await drill(regions, grant=True)
+    await enforce(regions.west)
+    await post_json(regions.url, "/mirror/failover", {"group": "billing"})
+    regions.east.group_offsets["billing"][SECOND] += 1
+    await pause_s(40)
+
+    for node in (*regions.targets, regions.bystander):
+        _show(await get_json(node.url, "/mirror/readiness"))
+        text = capsys.readouterr().out
+        assert "group billing, east to west: not exact: it consumes in east" in text
+        assert "a grant has disappeared from west: ALLOW WRITE on topic t for User:shop" in text

@@ -5,16 +5,20 @@ A is open to all where it has no ACL, and has none for `clicks`. B is closed.
 
 import contextlib
 import itertools
+import ssl
 import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import AsyncMock
 
 import pytest
 from confluent_kafka import KafkaException, Producer
 
 from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
+from schemas.errors import InvalidChangeError
+from streams.mirror.rights.changes import AclChanges
 from tests.harness.acls import acls, of_rows
 from tests.harness.mirror_run import IDENTITY, TwoClusters
 from tests.harness.polling import eventually
@@ -41,9 +45,9 @@ IN_BOTH = acls(
 THERE, BACK = ("--from", "A", "--to", "B"), ("--from", "B", "--to", "A")
 
 
-async def as_admin(kafka, added=()):
+async def as_admin(kafka, added=(), removed=()):
     async with KafkaLog({"bootstrap_servers": kafka.broker.bootstrap}) as log:
-        await log.change_acls([*added], [])
+        await log.change_acls([*added], [*removed])
         return await log.authorizer()
 
 
@@ -244,3 +248,80 @@ def test_cut_over_under_producers_that_never_stop_and_then_lose_the_new_source(c
 
         check_drill_against_a_loss(clusters, back)
         assert next(iter(clusters.a.unread("billing", "orders")[0].values())) == unread
+
+
+def check_a_grant_locks_nobody_out(clusters):
+    a, b = clusters.secured.values()
+    narrowed = acls("* WRITE transactional-id batch", "deny billing ALL transactional-id batch")
+    call(as_admin(a, narrowed))
+    before = call(as_admin(b, acls("billing WRITE transactional-id batch"))).acls
+    report = clusters.dwcp("mirror", "drill", *THERE, "--grant", exit_code=1)
+    assert "would lock out User:billing" in str(report["problems"])
+    assert stored(b) == {*before}
+    Producer(login(b, "billing").config | {"transactional.id": "batch"}).init_transactions(60)
+    call(as_admin(a, removed=narrowed))
+    return report
+
+
+async def fence_as_node(kafka, denials):
+    client = {
+        "bootstrap_servers": kafka.bootstrap,
+        "security_protocol": "SASL_SSL",
+        "ssl_context": ssl.create_default_context(cafile=kafka.ca),
+        "sasl_mechanism": "SCRAM-SHA-512",
+        "sasl_plain_username": NODE,
+        "sasl_plain_password": NODE_PASSWORD,
+    }
+    async with KafkaLog(client) as log:
+        await AclChanges("a", log, audit=AsyncMock(), ledger=AsyncMock()).fence(sorted(denials))
+
+
+def check_a_fence_against_dwcp_is_undone(kafka):
+    """A plan names DWCP when it logs in by a certificate, which does not show its principal."""
+    before = stored(kafka)
+    denials = acls(*(f"deny {user} WRITE topic orders" for user in ("billing", NODE, "shop")))
+    with pytest.raises(InvalidChangeError, match=f"User:{NODE}"):
+        call(fence_as_node(kafka, denials))
+    assert stored(kafka) == before
+
+
+def check_a_group_with_another_home_is_not_ready(clusters, run):
+    def is_stray():
+        return [group["is_stray"] for group in run.get("/mirror/readiness")["groups"]] == [True]
+
+    run.post("/mirror/groups", {"group": "app-*", "home": "b"})
+    clusters.a.commit("app-new", "orders", 1)
+    run.until(is_stray, "the group that is not synced")
+    run.post("/mirror/groups/remove", {"group": "app-*"})
+
+
+def test_grants_and_fences_hit_only_the_applications_and_are_missed_when_they_vanish(clusters):
+    a, b = clusters.secured.values()
+    like_a_node = acls("shop WRITE topic dwcp.*", "deny shop ALL transactional-id dwcp-*")
+    followed = acls("deny audit READ topic orders")
+    call(as_admin(a, like_a_node | followed))
+    call(as_admin(b, acls("audit READ topic ord*")))
+    login(a, "shop").write("orders", [b"0"])
+    check_a_fence_against_dwcp_is_undone(a)
+    with flow(clusters, "topics = orders") as run:
+        run.until(lambda: clusters.b.values("orders") and followed < stored(b), "the copy")
+        own, locked_out = check_a_grant_locks_nobody_out(clusters)["rights_notes"]
+        assert own.endswith(f"application: User:{NODE}")
+        assert "User:audit" in locked_out
+        check_a_group_with_another_home_is_not_ready(clusters, run)
+
+        declared = {kafka: stored(kafka) for kafka in (a, b)}
+        clusters.dwcp("mirror", "cutover", "orders", *THERE, "--no-reverse", "--yes")
+        assert login(b, "shop").write("orders", [b"granted"])
+        with pytest.raises(KafkaException, match="TOPIC_AUTHORIZATION_FAILED"):
+            login(a, "shop").write("orders", [b"fenced"])
+
+        for kafka, kept in declared.items():  # as Strimzi's User Operator does
+            call(as_admin(kafka, removed=stored(kafka) - kept))
+        lost = {acl for acl in APPLICATIONS if acl.principal == "User:shop"}
+        lost |= acls("deny shop WRITE topic orders")
+        run.until(
+            lambda: of_rows(run.get("/mirror/readiness")["vanished_acls"]) == lost, "a report"
+        )
+        assert of_rows(clusters.dwcp("mirror", "readiness", "--forget-acls")["forgotten"]) == lost
+        run.until(lambda: not run.get("/mirror/readiness")["vanished_acls"], "the report's end")

@@ -124,3 +124,8 @@ def test_config_may_replace_a_part_of_the_login(imported):
     assert source_client(imported, {"security.protocol": "PLAINTEXT"}) == {
         "security_protocol": "PLAINTEXT"
     }
+
+
+def test_only_a_resource_turns_on_the_warnings_about_the_user_operator(imported, flow):
+    assert imported(V1BETA2).config["mirror"]["strimzi"]
+    assert "strimzi" not in flow().config["mirror"]

@@ -11,6 +11,24 @@ const ofWay = (way) => (row) => row.from === way.from && row.to === way.to;
 export const rightText = ({ principal, operations, resource, name, is_prefix: isPrefix }) =>
   `${principal} lacks ${operations.join(", ")} on ${resource} ${name}${isPrefix ? "*" : ""}`;
 
+export const vanishedText = (row) =>
+  row.is_allowed ? rightText(row) : `${row.principal} is no longer denied ${row.operations.join(", ")} on ${row.resource} ${row.name}`;
+
+/** The ACLs of grants and fences that are gone, or cannot be checked. */
+export function AddedAcls({ readiness: { vanished_acls: vanished = [], acl_doubts: doubts = {}, omitted } }) {
+  const lines = [
+    ...vanished.map((row) => `A ${row.purpose} has disappeared from ${row.region}: ${vanishedText(row)}.`),
+    ...(omitted.vanished_acls ? [`And ${count(omitted.vanished_acls)} more.`] : []),
+    ...Object.entries(doubts).map(([region, text]) => `Not checked in ${region}: ${text}.`),
+  ];
+  if (!lines.length) return null;
+  return html`<section class="cutover">
+    <h2>Grants and fences</h2>
+    ${lines.map((line) => html`<p key=${line} class="warn">${line}</p>`)}
+    <p class="note">Restore these ACLs, or accept that with <code>dwcp mirror readiness --forget-acls</code></p>
+  </section>`;
+}
+
 function Rights({ way, first }) {
   if (way.rights_missing === 0) return html`<${State} state="none missing" />`;
   if (!first) return html`<${State} state="unknown" /><span class="note">${prose(way.rights_doubt ?? "")}</span>`;

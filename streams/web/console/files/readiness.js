@@ -1,7 +1,7 @@
 // The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
 import { count, html, plural, prose, span } from "./kit.js";
 import { age, briefly, groupHref, known, partialSum, sentence, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
-import { Cutovers, Drills, rightText } from "./moves.js";
+import { AddedAcls, Cutovers, Drills, rightText, vanishedText } from "./moves.js";
 
 export const ROWS_SHOWN = 5;
 
@@ -10,14 +10,18 @@ const allGroups = ({ groups }) => exact({ groups }) + groups.inexact + groups.un
 const GROUP_NOTES = { inexact: "cannot", unknown: "unknown", once_stopped: "once stopped" };
 
 /** The page's heading. */
-export function headline({ verdict, directions: [worst], silent }) {
+export function headline({ verdict, directions: [worst], silent, vanished_acls: [vanished] = [], acl_doubts: doubts = {} }) {
   if (verdict === "ready") return "Ready to fail over";
+  if (vanished) return `A ${vanished.purpose} has disappeared from ${vanished.region}`;
+  const [unchecked] = Object.keys(doubts);
+  if (unchecked && verdict === "unknown" && !worst?.topics_not_ready) return `Grants and fences in ${unchecked} are not checked`;
   if (!worst || worst.verdict === "ready") return `No answer from ${silent.join(", ")}`;
   const { from, to, records_at_risk: records, known_records_at_risk: partial } = worst;
   if (worst.topics_left_out && !partial) return `${to} lacks ${plural(worst.topics_left_out, "topic")} of ${from}`;
   if (!worst.topics_not_ready) {
     const { inexact, unknown } = worst.groups;
     if (!inexact && worst.rights_missing) return `Applications lack ${plural(worst.rights_missing, "right")} in ${to}`;
+    if (!inexact && !unknown && worst.groups_doubt) return `Consumer groups in ${from} may not be synced`;
     if (!inexact && !unknown) return `The applications' rights in ${to} are unknown`;
     const groups = plural(inexact || unknown, "consumer group");
     return `${groups} of ${from} ${inexact ? "cannot" : "may not"} move exactly`;
@@ -28,7 +32,9 @@ export function headline({ verdict, directions: [worst], silent }) {
 }
 
 /** The line below it. */
-export function Explanation({ readiness: { verdict, directions, topics, groups, left_out: [lacking], missing_rights: rights } }) {
+export function Explanation({ readiness }) {
+  const { verdict, directions, topics, groups, left_out: [lacking], missing_rights: rights } = readiness;
+  if (readiness.vanished_acls?.length) return `${vanishedText(readiness.vanished_acls[0])}.`;
   if (verdict === "ready") {
     const seconds = Math.max(...directions.map((one) => one.seconds_at_risk ?? 0));
     return seconds
@@ -44,7 +50,8 @@ export function Explanation({ readiness: { verdict, directions, topics, groups, 
   const standby = groups[0]?.standbys.find((one) => one.reason);
   if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${prose(standby.reason)}.`;
   if (rights?.length) return `${rightText(rights[0])}.`;
-  if (directions[0]?.rights_doubt) return prose(`${sentence(directions[0].rights_doubt)}.`);
+  const doubt = Object.values(readiness.acl_doubts ?? {})[0] || directions[0]?.groups_doubt || directions[0]?.rights_doubt;
+  if (doubt) return prose(`${sentence(doubt)}.`);
   return "Topics and groups that only it knows of are not counted.";
 }
 
@@ -127,6 +134,7 @@ const More = ({ number, noun, href }) =>
 export function Readiness({ readiness }) {
   const { directions, topics, groups, silent, omitted } = readiness;
   return html`<section class="readiness">
+    <${AddedAcls} readiness=${readiness} />
     <${Cutovers} readiness=${readiness} />
     <h2>What do I lose if a region goes now?</h2>
     <table class="list">
