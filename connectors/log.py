@@ -798,7 +798,11 @@ class Log(Protocol):
         ...
 
     async def change_acls(self, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
-        """Add ACLs, then remove others. After an error, some of that may be done."""
+        """Add ACLs, then remove others, on every broker. After an error, some may be done."""
+        ...
+
+    async def unwritable(self, topics: Collection[str]) -> set[str]:
+        """Return the topics for which Kafka says that our login lacks WRITE."""
         ...
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:

@@ -434,6 +434,12 @@ class KafkaLog:
         with mapped("change ACLs, which needs ALTER on the cluster"):
             await change_acls(self._cluster, added, removed)
 
+    async def unwritable(self, topics: Collection[str]) -> set[str]:
+        """See `Log`."""
+        wanted = [Access("topic", name, ("WRITE",)) for name in topics]
+        with mapped("ask what we may do"):
+            return {access.name for access in await missing_access(self._cluster, wanted)}
+
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""
         with mapped(f"add partitions to {topic}"):

@@ -310,6 +310,11 @@ class MemoryLog:
             [TopicAcl(*acl[1:]) for acl in removed if acl.resource == Resource.TOPIC],
         )
 
+    async def unwritable(self, topics: Collection[str]) -> set[str]:
+        """See `Log`; only a DENY that names us and the topic counts."""
+        denial = (False, "User:dwcp", "*", "WRITE", False)
+        return {name for name in topics if TopicAcl(name, *denial) in self._cluster.acls}
+
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""
         self._cluster.grow(topic, partition_count)

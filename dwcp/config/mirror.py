@@ -88,6 +88,9 @@ class MirrorConfig(Section):
         description="source regions for which MirrorMaker heartbeats and checkpoints are written: "
         "{eu-west: {}}",
     )
+    strimzi: bool = Field(
+        default=False, description="warn that Strimzi's User Operator deletes grants and fences"
+    )
     encoding: Literal["window", "raw", "auto"] = Field(
         "window",
         description="window: compressed anew for the link, fewest bytes; raw: as producers wrote "
@@ -168,6 +171,7 @@ class MirrorConfig(Section):
             replication_factors={name: s.replication_factor for name, s in self.sources.items()},
             mirrormaker={name: f.topics(name, region) for name, f in self.mirrormaker.items()},
             flows={name: self._flow(name) for name in self.sources},
+            has_strimzi=self.strimzi,
         )
 
     def _flow(self, source: str) -> str:

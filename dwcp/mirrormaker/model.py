@@ -211,6 +211,7 @@ class Flow:
         offsets_topic: Where MirrorMaker keeps its positions, unless that is its default.
         key_prefix: What begins its own keys, in a file for `connect-mirror-maker.sh`.
         is_connector: It ran in Kafka Connect, where a pair of clusters may have several.
+        is_strimzi: It is from a Strimzi resource.
     """
 
     source: Cluster
@@ -220,6 +221,7 @@ class Flow:
     offsets_topic: str = ""
     key_prefix: str = ""
     is_connector: bool = False
+    is_strimzi: bool = False
 
     @property
     def name(self) -> str:

@@ -58,6 +58,7 @@ def strimzi_flows(resource: Scope) -> list[Flow]:
                 own | _other_connectors(mirror, own) | mirror.renamed(_PATTERNS),
                 consumer,
                 target.text("offsetStorageTopic", offsets_topic),
+                is_strimzi=True,
             )
         )
     return flows

@@ -167,6 +167,7 @@ def _node_config(
                 key = f"^{key}"
             mirror["groups"][key] = {"home": region, **options}
         mirror["mirrormaker"][region] = translator.compatibility()
+    mirror |= {"strimzi": True} if any(t.flow.is_strimzi for t in incoming) else {}
     region = result.regions[target]
     return {
         "region": region,

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from connectors.kafka.auth.credentials import RotatingContext, RotatingPassword
 from connectors.kafka.auth.kerberos import KerberosLogin
-from connectors.kafka.auth.msk import MskSigner, region_of
+from connectors.kafka.auth.msk import MskSigner, MskTokens, region_of
 from connectors.kafka.auth.oauth import TokenEndpoint
 from connectors.kafka.auth.tokens import FetchedTokens, GivenTokens, Tokens
 from dwcp.config.access import SecretConfig
@@ -76,7 +76,7 @@ def _msk_tokens(name: str, aws: AwsConfig, bootstrap: str) -> Tokens:
         remedy = "the brokers' names do not tell the AWS region: set this, or AWS_REGION"
         raise ConfigError(f"{name}.region", None, remedy)
     signer = MskSigner(region, aws.profile, aws.role_arn, aws.session_name, aws.external_id)
-    return FetchedTokens(signer.fetch, {})
+    return MskTokens(signer.fetch, {})
 
 
 def _secret(name: str, secret: SecretConfig) -> Callable[[], str]:

@@ -10,11 +10,13 @@ from connectors.log import Log
 from schemas.errors import DwcpError, first_error
 from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
+from streams.mirror.cutover.acl_watch import AclWatch
 from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.cutover.settling import Settler
 from streams.mirror.cutover.standby_rights import StandbyRights
+from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
@@ -35,6 +37,7 @@ from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.protocol.units import unit_modes
 from streams.mirror.registry.schema_translator import KnownIds, SchemaTranslator
+from streams.mirror.rights.ledger import Ledger
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.store import RuleStore
@@ -119,7 +122,9 @@ class Mirror:
         }
         self.reverser = Reverser(log_, self.rules, translator)
         self.settler = Settler(log_, region, stores, self.rule_store)
-        self.clusters = Clusters(log_, self.inspector, settings.node)
+        self.clusters = Clusters(log_, self.inspector, settings, Ledger(view))
+        self.acl_watch = AclWatch(self.clusters, self.inspector, settings.peers)
+        self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
         self.journal = Journal(view)
         self.standby_rights = StandbyRights(self.clusters, self.rules, self.journal)
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
@@ -140,6 +145,7 @@ class Mirror:
             tasks.create_task(self.status.outlook.run())
             tasks.create_task(self.group_sync.run())
             tasks.create_task(self.standby_rights.run())
+            tasks.create_task(self.acl_watch.run())
             tasks.create_task(self._workload.run())
             tasks.create_task(self._stores.run())
             tasks.create_task(self._trim_check.run())

@@ -29,6 +29,7 @@ class MirrorSettings:
         flows: What else the file says about each directly read source; see `Selection`.
         node: Its name in the audit log.
         group_id: Its consumer group, unless that is the region's.
+        has_strimzi: Strimzi's User Operator may manage the clusters' ACLs.
     """
 
     region: str
@@ -47,6 +48,7 @@ class MirrorSettings:
     flows: Mapping[str, str] = field(default_factory=dict)
     node: str = ""
     group_id: str = ""
+    has_strimzi: bool = False
 
     def follows_rules_for(self, source: str) -> bool:
         """Tell whether a source's stored rules hold here, or only for other files' processes."""

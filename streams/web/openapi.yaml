@@ -373,6 +373,11 @@ paths:
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topic: orders, force: false}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/forget-acls:
+    post:
+      summary: Stop reporting the grants and fences that have disappeared or cannot be checked
+      requestBody: {content: {application/json: {schema: {type: object}, example: {}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/drill:
     post:
       summary: Rehearse the loss of a source; answers with JSON lines of progress, and last the report

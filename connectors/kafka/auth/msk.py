@@ -7,13 +7,22 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from connectors.kafka.auth.tokens import LoginRefusedError, LoginUnavailableError, Token
+from connectors.kafka.auth.tokens import (
+    FetchedTokens,
+    LoginRefusedError,
+    LoginUnavailableError,
+    Token,
+)
 
 
 def region_of(bootstrap_servers: str) -> str | None:
     """Return the AWS region in the names of MSK's brokers."""
     found = re.search(r"\.kafka(?:-serverless)?\.([a-z0-9-]+)\.amazonaws\.com", bootstrap_servers)
     return found[1] if found else None
+
+
+class MskTokens(FetchedTokens):
+    """Tells an IAM login from others with OAUTHBEARER."""
 
 
 @dataclass(frozen=True)

@@ -30,6 +30,7 @@ from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.queries import Json, Queries, QueryClient, QueryServer
+from streams.mirror.rights.ledger import ADDED_ACLS
 from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.routes.restore import LostTopics
 from streams.mirror.rules.naming import is_internal
@@ -169,6 +170,7 @@ class DirectSource:
         loader = RuleLoader(self._source_rules, lambda source: source == self._target)
         view.subscribe(RULES, loader.load)  # a promoted topic is no copy
         view.subscribe(HOMES, self._on_home)
+        view.subscribe(ADDED_ACLS, self._mirror.clusters.ledger.learn)
         await view.follow()
 
     async def _keep_finding_lost(self) -> None:

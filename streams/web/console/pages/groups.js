@@ -100,7 +100,8 @@ function Offsets({ name, group }) {
 }
 
 function One({ overview, readiness, name }) {
-  const claims = readiness.groups.filter((group) => group.group === name);
+  const rows = readiness.groups.filter((group) => group.group === name);
+  const [claims, strays] = [rows.filter((row) => !row.is_stray), rows.filter((row) => row.is_stray)];
   const group = claims.find((one) => one.seen_from.includes(overview.region)) ?? claims[0];
   const others = group?.standbys.filter(({ region }) => region && region !== overview.region) ?? [];
   return html`
@@ -114,6 +115,7 @@ function One({ overview, readiness, name }) {
                 <div class="standbys"><${Standbys} group=${group} withReasons=${true} /></div>`
             : html`<p class="verdict">No offsets of this group are known here.</p>`
         }
+        ${strays.map((row) => html`<div key=${row.home} class="standbys"><${Standbys} group=${row} withReasons=${true} /></div>`)}
         ${claims.length > 1 && html`<p class="warn">Regions disagree on its home until they are linked.</p>`}
       </div>
       <div class="stack">
