@@ -10,12 +10,14 @@ from connectors.log import Log
 from schemas.errors import DwcpError, LogUnavailableError, first_error
 from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
+from streams.mirror.cutover.acl_watch import AclWatch
 from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.failback import Failback
 from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.cutover.settling import Settler
 from streams.mirror.cutover.standby_rights import StandbyRights
+from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
@@ -36,6 +38,7 @@ from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.protocol.units import unit_modes
 from streams.mirror.registry.schema_translator import KnownIds, SchemaTranslator
+from streams.mirror.rights.ledger import Ledger
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.store import RuleStore
@@ -123,7 +126,9 @@ class Mirror:
         }
         self.reverser = Reverser(log_, self.rules, translator)
         self.settler = Settler(log_, region, stores, self.rule_store)
-        self.clusters = Clusters(log_, self.inspector, settings.node)
+        self.clusters = Clusters(log_, self.inspector, settings, Ledger(view))
+        self.acl_watch = AclWatch(self.clusters, self.inspector, settings.peers)
+        self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
         self.journal = Journal(view, self.inspector)
         self.failback = Failback(log_, self.reverser, self.rule_store)
         self.reconciler = Reconciler(
@@ -148,6 +153,7 @@ class Mirror:
             tasks.create_task(self.status.outlook.run())
             tasks.create_task(self.group_sync.run())
             tasks.create_task(self.standby_rights.run())
+            tasks.create_task(self.acl_watch.run())
             tasks.create_task(self._workload.run())
             tasks.create_task(self._stores.run())
             tasks.create_task(self._trim_check.run())

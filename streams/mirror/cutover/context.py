@@ -8,6 +8,7 @@ from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.failback import Failback
 from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
+from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
@@ -34,3 +35,4 @@ class Node(Protocol):
     clusters: Clusters
     journal: Journal
     failback: Failback
+    stray_groups: StrayGroups

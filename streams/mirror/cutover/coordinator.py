@@ -211,8 +211,8 @@ class Coordinator:
             raise InvalidChangeError("step", Step.GRANT.value, shortfall.obstacles[0])
         changes = self._node.clusters.changes(self._region)
         await changes.grant(shortfall.grants)
-        if target.fence:  # the promotion only warns if it cannot lift it
-            await changes.lift(await changes.fence_of(record.topics))
+        # The promotion only warns if it cannot lift the fence.
+        await changes.lift(await changes.fence_of(record.topics))
 
     async def _fail_back_rules(self, record: Record) -> list[str]:
         """Take back the group patterns that a failover moved away, or new groups are not synced."""

@@ -9,8 +9,8 @@ from streams.mirror.cutover.clusters import Consumer
 from streams.mirror.cutover.context import Node
 from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.plan import CHOOSE, Plan, Record, Step
-from streams.mirror.cutover.rehearsal import group_obstacles, stray_text
 from streams.mirror.cutover.standby_rights import standby_groups
+from streams.mirror.groups.verdict import group_verdict
 from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, UP, Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.seams import TABLES_IN_DOUBT, Reversal
@@ -59,7 +59,7 @@ class Planner:
         self._plan_fence(source)
         shortfall = self._shortfall(source, target, consumers)
         plan.grants = acl_rows(shortfall.grants)
-        plan.notes += shortfall.doubts
+        plan.notes += (*shortfall.doubts, *shortfall.notes)
         plan.problems += shortfall.obstacles
         if is_first and (shortfall.grants or target.fence):
             try:
@@ -162,21 +162,22 @@ class Planner:
 
     async def _plan_groups(self, consumers: Mapping[str, Consumer], rows: Sequence[Row]) -> None:
         plan, source, homes = self.plan, self._source, self._node.homes
-        here = await self._clusters.consumers(self._region, self._topics)
+        same_named = [{"topic": name, "target": name} for name in plan.topics]
+        for stray in await self._node.stray_groups.find(source, same_named, rows):
+            if stray["group"] not in plan.moved:
+                plan.problems += group_verdict(stray, self._region).obstacles
         for name, consumer in consumers.items():
             if homes.of(name) is None:
                 plan.notes.append(f"no rule syncs the group {name}, so it does not move")
                 continue
             if homes.is_from(name, source):
                 plan.unmoved.append(name)
-            elif name not in plan.moved and (consumer.has_members or name not in here):
-                plan.problems.append(stray_text(name, source, homes.region_of(name)))
             if consumer.has_members:
                 plan.consumers.append(f"group {name} has consumers in {source}: stop them")
         plan.groups = sorted({*plan.groups, *plan.unmoved})
         for row in (row for row in rows if row["home"] == source):
             if (name := row["group"]) in consumers:
-                plan.problems += group_obstacles(row, self._region)
+                plan.problems += group_verdict(row, self._region).obstacles
                 used = (*row["partitions"], *(row.get("internal_topics") or ()))
                 if others := ", ".join(sorted({entry["topic"] for entry in used} - self._topics)):
                     plan.notes.append(f"group {name} also uses {others}, not cut over here")
