@@ -171,7 +171,11 @@ def bad_record(part: Range, written: Written) -> Problem | None:
     """Return why the record after those that were written cannot be copied, if that is so."""
     if (refused := written.refused) is not None:
         cause = Cause.RECORD_TOO_LARGE if refused.is_too_large else Cause.RECORD_REFUSED
-        return Problem(cause, str(refused), refused.offset + 1)
+        cure = f"change the settings of {refused.topic} to accept it"
+        if refused.is_too_large:
+            cure = f"raise max.message.bytes of {refused.topic}, and segment.bytes if it is lower"
+        text = f"{refused}; mirroring goes on by itself once you {cure}"
+        return Problem(cause, text, refused.offset + 1)
     if written.rest or not part.too_large_bytes:
         return None
     text = (

@@ -11,6 +11,7 @@ all but STOPPED  IDLE                  `rewind`: its route or rule changed, the 
 all but STOPPED  IDLE                  `fail`: it is retried, or passes an overrun (`overruns`),
                                        or copies `dwcp.keys` again
 all but STOPPED  STOPPED               `fail` with a problem that needs an operator's decision
+STOPPED          IDLE                  `retry_refused`: the mirror topic may accept the record now
 any              IDLE                  `restart`: `resume`, a new mirror topic, a position that
                                        another node moved, or a rule that lets an overrun pass
 ===============  ====================  =======================================================
@@ -30,7 +31,7 @@ from connectors.encryption import KEYS_TOPIC
 from connectors.log import EpochOffset, TopicPartition, Written
 from connectors.topic_ids import NO_TOPIC_ID, may_be_same
 from schemas.errors import MalformedMessageError
-from streams.mirror.model.problems import POSITION_LOST, Cause, Problem
+from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, Cause, Problem
 from streams.mirror.model.seams import Seam
 from streams.mirror.positions.decision import Decision, decide, skip_warning
 from streams.mirror.positions.overruns import read_loss, with_gap
@@ -40,6 +41,7 @@ from streams.mirror.protocol.units import EARLIEST, LATEST, NO_EPOCH, Range
 from streams.mirror.rules.rule import OnOverrun
 from streams.mirror.target import evidence
 from streams.mirror.target.evidence import Evidence, Finding, Totals
+from streams.mirror.target.refusal import FOLLOW_S, Refusal
 from streams.mirror.topics.topic import MirroredTopic
 
 RETRY_S: Final = (1.0, 2.0, 5.0, 10.0)  # by the number of failures in a row
@@ -103,6 +105,7 @@ class Partition:
         # Retries.
         self.problem: Problem | None = None
         self.retry_s, self._failures, self.active_s = 0.0, 0, now_s
+        self._refusal: Refusal | None = None
         # What status is derived from.
         self.report: SourceReport | None = None
         self.source_checked_s: float | None = None
@@ -157,6 +160,17 @@ class Partition:
     def is_waiting(self) -> bool:
         """Whether it will be started without an operator, now or later."""
         return self.phase not in (Phase.COPYING, Phase.STOPPED)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether an operator may decide how it goes on, also while a refused record is retried."""
+        return self.problem is not None and self.problem.needs_decision
+
+    def awaits_settings(self, now_s: float) -> bool:
+        """Tell whether a refused record may only have overtaken a setting of its source."""
+        refusal = self._present_refusal()
+        is_recent = refusal is not None and now_s - refusal.first_s < FOLLOW_S
+        return is_recent and self.topic.rule.follow_settings
 
     def is_due(self, now_s: float) -> bool:
         """Tell whether it should be started."""
@@ -259,10 +273,17 @@ class Partition:
         """Replace the back-off that `fail` has chosen, which ends at `retry_s`."""
         self.retry_s = time_s
 
+    def retry_refused(self, now_s: float) -> None:
+        """Offer a refused record again, if that is due."""
+        refusal = self._present_refusal() if self.phase is Phase.STOPPED else None
+        if refusal is not None and refusal.is_due(self.topic.target_settings, now_s):
+            self._enter(Phase.IDLE)
+            self.retry_s, self.active_s = 0.0, now_s
+
     def resume(self, at: str, now_s: float) -> None:
         """Carry out `dwcp mirror resume`; without a choice that applies, it only tries again."""
         decision, problem = self.decision, self.problem
-        if self.phase is Phase.STOPPED and problem is not None:
+        if self.is_stopped and problem is not None:
             topic_id, position = self.topic.source.info.topic_id, self.valid_position
             stored_id = topic_id if position is None else position.topic_id
             decision = decide(problem, at, topic_id, stored_id, decision)
@@ -410,10 +431,19 @@ class Partition:
             self.evidence = self.evidence.after_commit(
                 written, written.end, now_s, has_marker=has_marker
             )
+        if written.refused is not None:
+            refusal = Refusal(written.refused.offset, self.topic.target_settings, now_s, now_s)
+            self._refusal = refusal.following(self._refusal)
         if problem := evidence.bad_record(part, written):
             self.fail(problem, now_s)
         elif written.rest:
             self._queue.appendleft(part._replace(from_offset=position.offset, batches=written.rest))
+
+    def _present_refusal(self) -> Refusal | None:
+        refusal, problem = self._refusal, self.problem
+        if refusal is None or problem is None or problem.cause not in BAD_RECORD:
+            return None
+        return refusal if problem.resume_offset == refusal.offset + 1 else None
 
     def _enqueue_position(self) -> None:
         assert self.position is not None, "only its position is stored again"

@@ -188,11 +188,9 @@ class MirrorTask:
             topic.is_provisioned = False
         is_resumed = rule.resumed_ms > max(old.resumed_ms, self._resumed_ms.get(rule.key, 0))
         partitions = self._partitions_of(topic)
-        has_stops = any(partition.phase is Phase.STOPPED for partition in partitions)
+        has_stops = any(partition.is_stopped for partition in partitions)
         for partition in partitions:
-            if (old.paused and not rule.paused) or (
-                is_resumed and partition.phase is Phase.STOPPED
-            ):
+            if (old.paused and not rule.paused) or (is_resumed and partition.is_stopped):
                 partition.resume(rule.resume_at if is_resumed else "", now_s())
             elif is_resumed and not rule.resume_at and not has_stops:
                 partition.clear_warnings()
@@ -309,6 +307,8 @@ class MirrorTask:
                 partition.restart(now_s())  # it may have stopped for another node's records
             elif partition.phase is Phase.COPYING and not topic.accepts(partition.number):
                 partition.rewind()
+            elif partition.phase is Phase.STOPPED and topic.accepts(partition.number):
+                partition.retry_refused(now_s())
             if damage is not None:
                 partition.warn(damage)
             if partition.is_due(now_s()):

@@ -281,7 +281,7 @@ class Provisioner:
             self._on_checked(topic, damage)
             return
         topic.target = info._replace(partition_count=plan.partition_count or info.partition_count)
-        topic.warnings = topic_warnings(topic, after)
+        topic.target_settings, topic.warnings = after, topic_warnings(topic, after)
         topic.blocker = topic.check_error = None
         # Brokers apply a correction with a delay; the next check has to confirm it.
         topic.is_provisioned = not altering_settings(source.settings, before)

@@ -25,6 +25,7 @@ class MirroredTopic:
     Attributes:
         listed_s: When the task first heard of it.
         target: The mirror topic when it was last inspected.
+        target_settings: Its effective settings after the last correction.
         is_ours: That topic may be changed and written to. Otherwise its partitions are only
             examined, until one of them gets a position.
         has_records: That topic is known to have held one.
@@ -44,6 +45,7 @@ class MirroredTopic:
     source: SourceTopic
     listed_s: float = 0.0
     target: TopicInfo | None = None
+    target_settings: Settings = field(default_factory=dict)
     is_ours: bool = False
     has_records: bool = False
     marked_for: SourceRef | None = None
