@@ -18,7 +18,7 @@ from streams.mirror.model.problems import (
     remedy,
     without_refill,
 )
-from streams.mirror.target.partition import Partition, Phase
+from streams.mirror.target.partition import Partition
 from streams.mirror.topics.topic import MirroredTopic
 
 OVERDUE_S: Final = 10.0  # a start, check or commit that takes longer is reported as `waiting`
@@ -59,7 +59,7 @@ def status_of(partition: Partition, around: Surroundings) -> CopyStatus:
         copy.checked_s = around.now_s - partition.source_checked_s
     copy.lag_records, copy.lag_s = _lag(partition, around.now_s)
     copy.set_state(*_verdict(partition, copy.lag_s, around))
-    if partition.phase is Phase.STOPPED and partition.problem is not None:
+    if partition.is_stopped and partition.problem is not None:
         # Also under a pause: `resume` needs to know.
         copy.cause = copy.cause or str(partition.problem.cause)
         copy.resume_offset = partition.problem.resume_offset
@@ -113,7 +113,7 @@ def _held_up(partition: Partition, around: Surroundings) -> Verdict | None:
         return status.PAUSED, Problem(Cause.PROMOTED, text)
     if topic.rule.paused:
         return status.PAUSED, None
-    if problem is not None and partition.phase is Phase.STOPPED:
+    if problem is not None and partition.is_stopped and not partition.awaits_settings(around.now_s):
         advice = remedy(problem, _command("resume", topic, around.region))
         text = f"{problem.text}{_hazards_of_resuming(topic, problem)}; {advice}"
         return status.STOPPED, problem._replace(text=text)
