@@ -5,7 +5,7 @@ It is compacted. A key is `<part>/<name>`, for example `peer/us-east`, a value J
 
 import asyncio
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import aclosing
 from typing import Any, Final, NoReturn
 
@@ -83,6 +83,7 @@ class SettingsView:
         self._log = log_
         self._on_change = on_change
         self._subscribers: list[tuple[str, OnSetting, Callable[[], None]]] = []
+        self._deletion_subscribers: list[tuple[bytes, Callable[[str], object]]] = []
         self._tables: dict[str, dict[str, Any]] = {}
         self._next_offset = 0
         self._is_followed = False
@@ -97,6 +98,10 @@ class SettingsView:
         `on_reset` is called before all are told again, because the topic may have lost records.
         """
         self._subscribers.append((prefix, on_setting, on_reset))
+
+    def subscribe_deletions(self, prefix: str, on_deleted: Callable[[str], object]) -> None:
+        """Have the names of deleted settings told, after `subscribe` has told them as None."""
+        self._deletion_subscribers.append((prefix.encode(), on_deleted))
 
     def table(self, prefix: str) -> Mapping[str, Any]:
         """Subscribe once, and return the live last values, in the order of their first records."""
@@ -154,6 +159,12 @@ class SettingsView:
             is_short = offsets[0] < read_to
             await (self._on_short_log() if is_short else self._read_until(offsets[-1] + 1))
 
+    async def delete(self, keys: Collection[str]) -> None:
+        """Write tombstones, which unlike a saved None are compacted away; raises LogError."""
+        if keys:
+            await self._log.append(topics.SETTINGS, 0, [NewRecord(k.encode(), None) for k in keys])
+            await self.catch_up()
+
     async def _on_short_log(self) -> None:
         """The topic has lost records, or a broker that was paused has told an old end.
 
@@ -195,6 +206,9 @@ class SettingsView:
             if record.offset >= self._next_offset:
                 for prefix, on_setting, _ in self._subscribers:
                     _tell(record, prefix, on_setting)
+                for start, on_deleted in self._deletion_subscribers:
+                    if record.value is None and record.key and record.key.startswith(start):
+                        on_deleted(record.key.removeprefix(start).decode(errors="replace"))
         self._next_offset, self.is_loaded = ranges[-1].to_offset, True
         self._on_change()
 

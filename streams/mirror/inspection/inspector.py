@@ -69,6 +69,7 @@ class Inspector:
             "offsets_at": self._answer_offsets_at,
             "checksum": self._answer_checksum,
             "partitions": self._answer_partitions,
+            "absent": self._answer_absent,
             "describe": self._answer_describe,
             "readers": self._answer_readers,
             "retained": self._answer_retained,
@@ -170,6 +171,13 @@ class Inspector:
             if isinstance(bounds, PartitionOffsets)
         ]
 
+    async def absent(self, region: str, topics: Collection[str]) -> set[str]:
+        """Return the topics that do not exist; one that may only be hidden is not among them."""
+        if region != self.region:
+            reply = await self.queries.ask(region, "absent", {"topics": [*topics]})
+            return {*topics}.intersection(reply["topics"])
+        return {*topics}.difference(await self._log.inspect_topics([*topics]) if topics else ())
+
     async def describe(self, region: str, topic: str) -> Json:
         """Return a topic's effective settings, replicas and partitions."""
         if region != self.region:
@@ -225,6 +233,10 @@ class Inspector:
     async def _answer_partitions(self, peer: str, query: Json) -> Json:
         topics = [topic for topic in map(str, query["topics"]) if not self.refusal(topic, peer)]
         return {"rows": await self.partitions(self.region, topics)}
+
+    async def _answer_absent(self, peer: str, query: Json) -> Json:
+        topics = [topic for topic in map(str, query["topics"]) if not self.refusal(topic, peer)]
+        return {"topics": sorted(await self.absent(self.region, topics))}
 
     def _permitted(self, peer: str, query: Json) -> LogRange:
         topic, partition, start, end = query["range"]
