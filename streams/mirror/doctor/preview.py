@@ -98,6 +98,7 @@ class Preview:
         self._rules = Rules(flow.rules)
         view = self._view = _UnsavedSettings(log_)
         view.subscribe(RULES, RuleLoader(self._rules).load)
+        view.subscribe_deletions(f"{RULES}/", self._rules.forget)
         self._stored_homes = StoredHomes(log_, view, self.homes)
         self._ownership = TopicOwnership(
             log_, MarkStore(view, self._rules), flow.source, self._source_ids, self.read_positions

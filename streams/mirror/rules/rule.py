@@ -65,6 +65,8 @@ class Rule:
         transactions: If false, records are written without them, and so at least once.
         from_file: It is the file's, or a command has only paused or resumed that. Its options then
             stay those of the file, and it ends when the file no longer selects the topic.
+        is_implicit: Nobody added it: it only records a pause, resume, promotion or reversal, and
+            ends when its topic is deleted in both clusters.
     """
 
     source: str
@@ -93,6 +95,7 @@ class Rule:
     on_overrun: str = OnOverrun.STOP.value
     transactions: bool = True
     from_file: bool = field(default=False, compare=False)
+    is_implicit: bool = field(default=False, compare=False)
 
     @property
     def pattern(self) -> Pattern:
@@ -112,7 +115,10 @@ class Rule:
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
-        return asdict(self)
+        values = asdict(self)
+        if not self.is_implicit:  # processes of different releases compare digests of their files
+            del values["is_implicit"]
+        return values
 
     def to_fields(self) -> dict[str, Any]:
         """Return what `make_rule` takes, by the names that commands use."""
@@ -124,6 +130,13 @@ class Rule:
         return {name: value for name, value in self.to_fields().items() if name not in others}
 
 
-_SET_BY_COMMANDS: Final = ("resume_at", "resumed_ms", "added_ms", "promoted", "from_file")
+_SET_BY_COMMANDS: Final = (
+    "resume_at",
+    "resumed_ms",
+    "added_ms",
+    "promoted",
+    "from_file",
+    "is_implicit",
+)
 GIVEN_FIELDS: Final = {f.name: f.type for f in fields(Rule) if f.name not in _SET_BY_COMMANDS}
 """The type of each field that an operator may give."""

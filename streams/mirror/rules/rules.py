@@ -83,6 +83,12 @@ class Rules:
             if not rule.transactions:
                 self._unfenced_sources.add(rule.source)
 
+    def forget(self, key: str) -> None:
+        """Go on as if no command had stored a rule; unlike a removal, this overrides no file."""
+        self.stored.pop(key, None)
+        self._indexes.clear()
+        self._effective = None
+
     def has_options_of_file(self, rule: Rule) -> bool:
         """Tell whether the file would mirror a rule's topics in the same way."""
         base = self.in_file(rule)
@@ -219,6 +225,6 @@ class Rules:
 def _narrowed(wider: Rule | None, topic: str) -> Rule | None:
     """Return a pattern's rule for one of its topics, or for a narrower glob."""
     if wider is not None and not is_pattern(topic):
-        return replace(wider, topic=topic, regex=False, exclude=())
+        return replace(wider, topic=topic, regex=False, exclude=(), is_implicit=True)
     # A glob cannot inherit a regular expression's limits, and would select too much.
-    return None if wider is None or wider.regex else replace(wider, topic=topic)
+    return None if wider is None or wider.regex else replace(wider, topic=topic, is_implicit=True)

@@ -14,7 +14,7 @@ from streams.mirror.model.seams import Reversal
 from streams.mirror.rules.overrides import Override, file_rule, find_overrides
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
-from streams.mirror.rules.stored import REVERSED, stored_rule
+from streams.mirror.rules.stored import REVERSED, RULES, stored_rule
 from streams.settings_topic import SettingsView, save_setting, save_settings
 
 log = structlog.get_logger(__name__)
@@ -44,6 +44,7 @@ class RuleStore:
         self._first_used_ms: dict[str, int] = {}
         self._logged_overrides: list[Override] = []
         view.subscribe(_FIRST_USED, self._first_used_ms.__setitem__)
+        view.subscribe_deletions(f"{RULES}/", rules.forget)
 
     async def catch_up(self) -> None:
         """Read the rules that any node has stored by now."""
@@ -74,7 +75,7 @@ class RuleStore:
                 remedy = f"{names} runs release 0.2.0, which lacks this: upgrade it first"
                 raise InvalidChangeError("transactions", rule.transactions, remedy)
             from_file = rule.from_file and self.rules.has_options_of_file(rule)
-            stored = replace(rule, from_file=from_file)
+            stored = replace(rule, from_file=from_file, is_implicit=self._is_implicit(rule))
             await self._write(rule.source, rule.topic, stored, reversals.get(rule.key))
         await self._read_back()
 
@@ -85,6 +86,13 @@ class RuleStore:
             raise InvalidChangeError("topic", topic, remedy)
         await self._write(source, topic, None)
         await self._read_back()
+
+    async def forget(self, rules: Iterable[Rule]) -> None:
+        """Delete stored rules and their reversals without a trace."""
+        keys = []
+        for rule in rules:
+            keys += (REVERSED + rule.key, *stored_rule(rule.key, None))
+        await self._view.delete(keys)
 
     async def follow_file(self, source: str, topic: str) -> Rule:
         """Undo what commands have stored for a topic or pattern, and return the rule concerned.
@@ -115,6 +123,13 @@ class RuleStore:
         if rule.key not in self._first_used_ms:
             await save_setting(self._log, _FIRST_USED + rule.key, now_ms)
         return self._first_used_ms.setdefault(rule.key, now_ms)
+
+    def _is_implicit(self, rule: Rule) -> bool:
+        """`reverse` stores a new rule as resumed, which `add` never does; it changes no owner."""
+        if not rule.resumed_ms:
+            return rule.is_implicit
+        replaced = self.rules.find(rule.source, rule.topic)
+        return replaced is None or replaced.is_implicit
 
     async def _write(
         self, source: str, topic: str, rule: Rule | None, reversal: Reversal | None = None

@@ -95,6 +95,8 @@ class RuleLoader:
             self._options[key] = dict(value or {})
         elif kind == _EXTENDED:
             self._extended[key] = dict(value or {})
+        elif f"{RULES}{kind}/" == REVERSED and value is None:
+            self._rules.reversals.pop(key, None)
         elif f"{RULES}{kind}/" == REVERSED:
             self._rules.reversals[key] = Reversal.from_json(value)
         elif not kind and value:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final
@@ -20,6 +21,7 @@ from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.target.context import TaskContext
 from streams.mirror.target.copier import GATHER_S, TICK_S, Copier
+from streams.mirror.target.deleted_topics import DeletedTopics
 from streams.mirror.target.partition import Partition, Phase
 from streams.mirror.target.stored_topics import StoredTopics
 from streams.mirror.target.upstream import Upstream
@@ -32,6 +34,7 @@ from streams.mirror.topics.topic import MirroredTopic
 log = structlog.get_logger(__name__)
 
 PROVISION_S: Final = 5.0  # between checks of the mirror topics' ids and settings
+REBUILD_S: Final = 3.0  # for a job that has deleted a mirror topic to delete its source too
 
 
 class MirrorTask:
@@ -81,7 +84,10 @@ class MirrorTask:
             ChangeLog(context.log, settings.region, settings.node),
             context.replication_factor,
             self._on_checked,
+            self._may_rebuild,
         )
+        self._deleted = DeletedTopics(source, context)
+        self._listed_s = self._relisted_s = -math.inf  # when a listing last came, and was asked for
         self._revoked: dict[TopicPartition, Partition] = {}
 
     async def run(self) -> None:
@@ -128,7 +134,8 @@ class MirrorTask:
 
     def _on_listing(self, listing: Listing) -> None:
         if listing is not self.listing:
-            self.listing = listing
+            upstreams = (each for each in self.router.upstreams if each.listing is listing)
+            self.listing, self._listed_s = listing, next(upstreams).listed_s
             self._match_topics()
 
     def _partitions_of(self, topic: MirroredTopic) -> list[Partition]:
@@ -143,6 +150,15 @@ class MirrorTask:
             topics=sorted({line for r in (*self.rules, *self._old_rules) for line in lines(r)}),
             acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
         )
+
+    def _may_rebuild(self, topic: MirroredTopic, deleted_s: float) -> bool:
+        """Wait for a listing from after the deletion; a source sends one unasked only for news."""
+        due_s = deleted_s + REBUILD_S
+        if max(self._listed_s, self._relisted_s) < due_s <= now_s():
+            self._relisted_s = now_s()
+            for upstream in self.router.upstreams:
+                self._ask_for_topics(upstream)
+        return self._listed_s >= due_s and self.topics.get(topic.name) is topic
 
     def _match_topics(self) -> None:
         """Apply the rules to the source's topics."""
@@ -320,6 +336,7 @@ class MirrorTask:
             await self._conflicts.look_for_rivals()
             try:
                 self.missing = await self.stored.find_missing()
+                await self._deleted.look(() if self.listing is None else self.listing.topics)
             except LogError as error:
                 log.warning("mirror.topics_unknown", error=str(error))
 

@@ -162,6 +162,11 @@ class TopicOwnership:
         is_marked = mark is not None and may_be_same(mark.target_id, topic.target_id)
         return is_marked and not self._rival(topic)
 
+    def had_target(self, topic: MirroredTopic) -> bool:
+        """Tell whether this node, or any other, has seen a mirror topic for it."""
+        mark = self._store.marks.get(topic.target_name, topic.source_ref)
+        return topic.target is not None or bool(mark and mark.target_id)
+
     async def _filled_by_others(self, topics: Sequence[MirroredTopic]) -> set[MirroredTopic]:
         """Another node may have created and filled a topic since the marks were last read."""
         if all(map(self.is_known, topics)):

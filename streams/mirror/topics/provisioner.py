@@ -51,7 +51,11 @@ Plans = dict[MirroredTopic, TopicPlan]
 
 
 class Provisioner:
-    """The mirror topics of one source region."""
+    """The mirror topics of one source region.
+
+    Args:
+        may_rebuild: Tells whether a mirror topic that was found deleted at a time is still wanted.
+    """
 
     def __init__(
         self,
@@ -61,6 +65,7 @@ class Provisioner:
         change_log: ChangeLog,
         replication_factor: Callable[[], int],
         on_checked: OnChecked,
+        may_rebuild: Callable[[MirroredTopic, float], bool] = lambda *_: True,
     ) -> None:
         self._log = log_
         self._ownership = ownership
@@ -68,6 +73,7 @@ class Provisioner:
         self._change_log = change_log
         self._replication_factor = replication_factor
         self._on_checked = on_checked
+        self._may_rebuild = may_rebuild
         self._defaults: Settings = {}
 
     async def provision(self, topics: Sequence[MirroredTopic]) -> None:
@@ -113,6 +119,7 @@ class Provisioner:
                 self._fail([topic], description)
                 continue
             info = None if description is None else description.info
+            self._note_deletion(topic, exists=info is not None)
             is_other = info is None or info.topic_id != topic.target_id
             if is_other:
                 topic.is_ours, topic.has_records, topic.warnings = False, False, ()
@@ -123,9 +130,19 @@ class Provisioner:
                 # The timestamp type changes only records that are written.
                 settings = {**description.effective_settings, TIMESTAMP_TYPE: "CreateTime"}
                 self._on_checked(topic, await self._damage(topic, settings))
-            if topic.refusal is None and (description or not topic.rule.paused):
+            if topic.refusal is None and (description or self._may_create(topic)):
                 targets[topic] = TargetTopic(description)
         return targets
+
+    def _note_deletion(self, topic: MirroredTopic, *, exists: bool) -> None:
+        if exists:
+            topic.deleted_s = None
+        elif topic.deleted_s is None and self._ownership.had_target(topic):
+            topic.deleted_s = now_s()
+
+    def _may_create(self, topic: MirroredTopic) -> bool:
+        deleted_s = topic.deleted_s
+        return not topic.rule.paused and (deleted_s is None or self._may_rebuild(topic, deleted_s))
 
     async def _with_owners(self, targets: Targets, *, are_new: bool) -> Targets:
         """Return the topics that are ours or missing. Those of others are only examined."""

@@ -26,6 +26,7 @@ class MirroredTopic:
         listed_s: When the task first heard of it.
         target: The mirror topic when it was last inspected.
         target_settings: Its effective settings after the last correction.
+        deleted_s: When that topic was found deleted, until there is one again.
         is_ours: That topic may be changed and written to. Otherwise its partitions are only
             examined, until one of them gets a position.
         has_records: That topic is known to have held one.
@@ -46,6 +47,7 @@ class MirroredTopic:
     listed_s: float = 0.0
     target: TopicInfo | None = None
     target_settings: Settings = field(default_factory=dict)
+    deleted_s: float | None = None
     is_ours: bool = False
     has_records: bool = False
     marked_for: SourceRef | None = None
