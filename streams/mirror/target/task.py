@@ -84,8 +84,8 @@ class MirrorTask:
             ChangeLog(context.log, settings.region, settings.node),
             context.replication_factor,
             self._on_checked,
-            self._may_rebuild,
         )
+        self._provisioner.may_rebuild = self._may_rebuild
         self._deleted = DeletedTopics(source, context)
         self._listed_s = self._relisted_s = -math.inf  # when a listing last came, and was asked for
         self._revoked: dict[TopicPartition, Partition] = {}

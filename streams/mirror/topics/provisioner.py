@@ -53,7 +53,7 @@ Plans = dict[MirroredTopic, TopicPlan]
 class Provisioner:
     """The mirror topics of one source region.
 
-    Args:
+    Attributes:
         may_rebuild: Tells whether a mirror topic that was found deleted at a time is still wanted.
     """
 
@@ -65,15 +65,14 @@ class Provisioner:
         change_log: ChangeLog,
         replication_factor: Callable[[], int],
         on_checked: OnChecked,
-        may_rebuild: Callable[[MirroredTopic, float], bool] = lambda *_: True,
     ) -> None:
+        self.may_rebuild: Callable[[MirroredTopic, float], bool] = lambda *_: True
         self._log = log_
         self._ownership = ownership
         self._acls = acls
         self._change_log = change_log
         self._replication_factor = replication_factor
         self._on_checked = on_checked
-        self._may_rebuild = may_rebuild
         self._defaults: Settings = {}
 
     async def provision(self, topics: Sequence[MirroredTopic]) -> None:
@@ -142,7 +141,7 @@ class Provisioner:
 
     def _may_create(self, topic: MirroredTopic) -> bool:
         deleted_s = topic.deleted_s
-        return not topic.rule.paused and (deleted_s is None or self._may_rebuild(topic, deleted_s))
+        return not topic.rule.paused and (deleted_s is None or self.may_rebuild(topic, deleted_s))
 
     async def _with_owners(self, targets: Targets, *, are_new: bool) -> Targets:
         """Return the topics that are ours or missing. Those of others are only examined."""
@@ -207,7 +206,9 @@ class Provisioner:
         cluster = TargetCluster(self._defaults, self._replication_factor())
 
         def plan(topic: MirroredTopic, *, has_records: bool) -> TopicPlan:
-            refused = topic.refused_settings if now_s() < topic.retry_settings_s else {}
+            description = targets[topic].description
+            effective = description.effective_settings if description else self._defaults
+            refused = {} if _may_retry(topic, effective) else topic.refused_settings
             target = targets[topic]._replace(
                 has_records=has_records, refused=refused, tried=topic.refused_settings
             )
@@ -265,7 +266,7 @@ class Provisioner:
             if isinstance(outcome := outcomes[spec.name], DwcpError):
                 self._fail([topic], outcome)
             else:
-                _note_refused(topic, spec.settings, outcome, self._defaults)
+                _note_refused(topic, spec.settings, outcome)
                 created.append(topic)
         return created
 
@@ -277,7 +278,7 @@ class Provisioner:
             refused = await self._log.alter_topic_settings(plan.name, plan.settings)
         except KafkaAccessError as error:
             refused = dict.fromkeys(plan.settings, str(error))
-        _note_refused(topic, plan.settings, refused, plan.before.effective_settings)
+        _note_refused(topic, plan.settings, refused)
         return {name: value for name, value in plan.settings.items() if name not in refused}
 
     async def _finish(
@@ -397,10 +398,7 @@ def _log_fragile(descriptions: Iterable[TopicDescription | None]) -> None:
 
 
 def _note_refused(
-    topic: MirroredTopic,
-    tried: Mapping[str, str | None],
-    refused: Mapping[str, str],
-    effective: Settings,
+    topic: MirroredTopic, tried: Mapping[str, str | None], refused: Mapping[str, str]
 ) -> None:
     """A refused size is kept while smaller ones are tried; other refusals are replaced."""
     earlier = {
@@ -409,9 +407,14 @@ def _note_refused(
         if name not in tried or (name == "max.message.bytes" and value != tried[name])
     }
     topic.refused_settings = earlier | {(name, tried[name]): why for name, why in refused.items()}
+    topic.refused_s = now_s()
+
+
+def _may_retry(topic: MirroredTopic, effective: Settings) -> bool:
+    """A setting that the topic could do without when it was refused may be needed by now."""
     is_needed = any(
         not is_harmless(name, value, topic.source, effective)
         or (name == TIMESTAMP_TYPE and effective.get(name) != value)
         for name, value in topic.refused_settings
     )
-    topic.retry_settings_s = now_s() + (RETRY_SETTINGS_S if is_needed else RETRY_HARMLESS_S)
+    return now_s() >= topic.refused_s + (RETRY_SETTINGS_S if is_needed else RETRY_HARMLESS_S)

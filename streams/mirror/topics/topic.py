@@ -35,7 +35,7 @@ class MirroredTopic:
         is_provisioned: The mirror topic was checked since the rule was last paused.
         blocker: Why nothing may be written to the mirror topic.
         check_error: Why the last inspection failed; copying goes on meanwhile.
-        refused_settings: Kafka's reason by setting and value, until `retry_settings_s`.
+        refused_settings: Kafka's reason by setting and value, as of `refused_s`.
         followed_acls: Those that the mirror topic was last given.
         acl_error: Why its optional ACLs could not be set.
         conflicts: How other files, or a command, disagree with this file about the topic.
@@ -57,7 +57,7 @@ class MirroredTopic:
     check_error: Problem | None = None
     warnings: tuple[str, ...] = ()
     refused_settings: dict[tuple[str, str | None], str] = field(default_factory=dict)
-    retry_settings_s: float = 0.0
+    refused_s: float = 0.0
     followed_acls: frozenset[TopicAcl] | None = None
     acl_error: str = ""
     conflicts: tuple[str, ...] = ()
