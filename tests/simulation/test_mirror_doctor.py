@@ -390,3 +390,11 @@ async def test_a_flow_that_would_loop_is_refused(sites, processes):
     report = await examine(sites, IDENTITY, aliases=ALIASES[::-1])
 
     assert (causes(report), report.changes) == ({"Refused"}, [])
+
+
+async def test_a_copy_without_any_position_is_given_its_offset(sites):
+    sites.west.create(TopicSpec(COPY[0], 1))
+    sites.produce(sites.east, "a - b c", time_ms=1)
+    sites.produce(sites.west, "a b", COPY, time_ms=1)
+    (problem,) = (await examine(sites)).problems
+    assert problem.text.endswith("`dwcp mirror resume --at next` continues at offset 3")

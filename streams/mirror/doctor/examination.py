@@ -270,7 +270,10 @@ class Examination:
         else:
             cause = Finding.UNKNOWN if self.preview.has_hidden_state else Cause.UNKNOWN_POSITION
             text = "holds records, but no position of DWCP or MirrorMaker was found"
-            self.report.add(cause, f"{name} {text}: without one, `mirror run` leaves it alone")
+            text += ": without one, `mirror run` leaves it alone"
+            if match := await self._takeover.match(partition, committed):
+                text += f" until `dwcp mirror resume --at next` continues at offset {match.offset}"
+            self.report.add(cause, f"{name} {text}")
 
     async def _has_begun(self, partition: Partition) -> bool:
         """A running DWCP may have stored a partition's first position since they were read."""

@@ -1,4 +1,8 @@
-"""Finds where a takeover from MirrorMaker 2 begins, from its offsets and the ends of both logs."""
+"""Finds where a takeover from MirrorMaker 2 begins, from its offsets and the ends of both logs.
+
+The same search serves without its offsets, as when DWCP's own topics were deleted. Equal records do
+not make a topic ours, so that result is only offered to the operator.
+"""
 
 import asyncio
 import contextlib
@@ -10,6 +14,7 @@ from weakref import WeakKeyDictionary
 from connectors.batches.record_batch import read_records
 from connectors.log import Log, PartitionOffsets
 from connectors.records import records_until
+from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.inspection.alignment import Digest
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.inspection.inspector import Inspector, LogRange
@@ -26,13 +31,15 @@ from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, Seam
 from streams.mirror.model.timing import now_s
 from streams.mirror.rules.rule import Rule
-from streams.mirror.target.context import Outcome
+from streams.mirror.target.context import Match, Outcome
 from streams.mirror.target.partition import Partition
 from streams.mirror.topics.topic import MirroredTopic
 
 TAILS: Final = (1_000, 10_000, 100_000)  # offsets compared; the next size if one does not settle it
 PAGE: Final = 10_000  # records per query
 SEARCHED_MAX: Final = 2_000_000  # source records before the first one of the tail
+MATCH_SEARCHED_MAX: Final = 100_000  # the same where the topic may well be unrelated
+MATCH_TRIES: Final = 3  # after which the partition stops without an offset
 CACHE_S: Final = 2.0
 QUIET_S: Final = 5.0  # without a write to a mirror partition, before MirrorMaker counts as stopped
 
@@ -47,6 +54,7 @@ class Takeover:
         self._cache: dict[str, tuple[float, StoredOffsets | None]] = {}
         self._reading = asyncio.Lock()
         self._first_seen: WeakKeyDictionary[Partition, tuple[int, int, float]] = WeakKeyDictionary()
+        self._failures: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()
 
     async def find(
         self, partition: Partition, bounds: PartitionOffsets, is_old_source: Callable[[], bool]
@@ -54,7 +62,7 @@ class Takeover:
         """See `FindTakeover`."""
         topic, end = partition.topic, bounds.high_watermark
         if await self.stored_offsets(topic.rule) is None:
-            return None
+            return None if is_old_source() else await self._try_match(partition, bounds)
         if not end:
             text = f"the other partitions of {topic.target_name} are not taken over yet"
             return Problem(Cause.FINDING_START, text)
@@ -83,11 +91,11 @@ class Takeover:
 
     async def locate(
         self, partition: Partition, bounds: PartitionOffsets, source: PartitionOffsets
-    ) -> Outcome:
+    ) -> Seam | Problem | None:
         """Return where to continue if MirrorMaker writes nothing beyond `bounds`."""
         topic, end = partition.topic, bounds.high_watermark
         name = "{}/{}".format(*partition.target)
-        outcome: Outcome
+        outcome: Seam | Problem | None
         try:
             offset = await self._resume_offset(partition, bounds, source)
             outcome = None if offset is None else Seam(Before.MIRRORMAKER, offset, end)
@@ -97,6 +105,27 @@ class Takeover:
         if not (topic.is_ours or await self._names(topic)):
             outcome = _without_offsets(partition, outcome)
         return outcome
+
+    async def match(self, partition: Partition, bounds: PartitionOffsets) -> Match | None:
+        """Find a mirror partition's last records in the source; None if they leave any doubt."""
+        region, end = partition.topic.rule.source, bounds.high_watermark
+        is_compacted = partition.topic.tombstone_ms is not None
+        if bounds.last_stable_offset < end:
+            raise LogUnavailableError("a transaction is open in {}/{}".format(*partition.target))
+        for start in dict.fromkeys(max(bounds.start_offset, end - size) for size in TAILS):
+            tail_range = LogRange(*partition.target, start, end)
+            tail, oldest_ms = await self._tail(tail_range, has_times=True)
+            if not tail:
+                continue  # it holds only markers and aborted records
+            first = 0
+            if oldest_ms > 0:
+                (first,) = await self._inspector.offsets_at(region, *partition.tp, [oldest_ms])
+            source_range = LogRange(*partition.tp, first)
+            records = await self._around(region, source_range, tail, MATCH_SEARCHED_MAX)
+            with contextlib.suppress(AmbiguousError):
+                return Match(find_resume_offset(records, tail, None, is_compacted=is_compacted))
+            break
+        return None
 
     async def stored_offset(self, topic: MirroredTopic, partition: int) -> int | None:
         """Return the source offset at which MirrorMaker itself would continue."""
@@ -110,6 +139,17 @@ class Takeover:
                 offsets = await self._read_offsets(rule.mm2_offsets)
                 self._cache[rule.mm2_offsets] = (now_s(), offsets)
             return offsets
+
+    async def _try_match(self, partition: Partition, bounds: PartitionOffsets) -> Match | None:
+        """An error that lasts must not keep the operator from choosing another start."""
+        tries = self._failures.pop(partition, 0) + 1
+        try:
+            return await self.match(partition, bounds)
+        except LogError:
+            if tries >= MATCH_TRIES:
+                return None
+            self._failures[partition] = tries
+            raise
 
     async def _names(self, topic: MirroredTopic) -> bool:
         """Tell whether MirrorMaker has stored an offset for any partition of a topic."""
@@ -172,7 +212,7 @@ class Takeover:
                 (start,) = await self._inspector.offsets_at(region, *partition.tp, [oldest_ms])
             start = max(start, (stored or 0) - 4 * max(len(tail), TAILS[0]))
             source_range = LogRange(*partition.tp, start, source.last_stable_offset)
-            if records := await self._around(region, source_range, tail):
+            if records := await self._around(region, source_range, tail, SEARCHED_MAX):
                 break
         if not records and stored == source.start_offset:
             return stored  # retention has removed exactly what was mirrored
@@ -199,13 +239,15 @@ class Takeover:
                 await asyncio.sleep(0)  # hashing must not hold up heartbeats
         return digests, min(times_ms, default=0)
 
-    async def _around(self, region: str, range_: LogRange, tail: Sequence[Digest]) -> list[Digest]:
+    async def _around(
+        self, region: str, range_: LogRange, tail: Sequence[Digest], searched_max: int
+    ) -> list[Digest]:
         """Return source records from the first that the tail holds until well after the last."""
         contents = {record.content for record in tail}
         margin = max(len(tail), TAILS[0])
         records: list[Digest] = []
         searched = since_match = 0
-        while searched < SEARCHED_MAX and since_match < margin and len(records) < 4 * margin:
+        while searched < searched_max and since_match < margin and len(records) < 4 * margin:
             page = await self._inspector.window(region, range_, min(margin, PAGE))
             for record in page.records:
                 if records or record.content in contents:
@@ -231,7 +273,7 @@ class Takeover:
         return read_offsets(records) if existing else None
 
 
-def _without_offsets(partition: Partition, outcome: Outcome) -> Outcome:
+def _without_offsets(partition: Partition, outcome: Seam | Problem | None) -> Seam | Problem | None:
     """Judge a search in a topic for which MirrorMaker has stored no offset.
 
     Equal records show that a prefixed topic is a copy. A same-named one may be the original.

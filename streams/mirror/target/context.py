@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from connectors.log import Log, PartitionOffsets
 from streams.mirror.inspection.inspector import Inspector
@@ -16,7 +17,14 @@ from streams.mirror.target.partition import Partition
 from streams.mirror.topics.acl_store import AclStore
 from streams.mirror.topics.mark_store import MarkStore
 
-Outcome = Seam | Problem | None
+
+class Match(NamedTuple):
+    """A partition ends as its source does before `offset`, but nothing says who has copied it."""
+
+    offset: int
+
+
+Outcome = Seam | Match | Problem | None
 """Of a search for a partition's start. None: it is an ordinary partition after all."""
 FindTakeover = Callable[[Partition, PartitionOffsets, Callable[[], bool]], Awaitable[Outcome]]
 """Searches a mirror topic that has held records, given the bounds and `is_old_source`."""

@@ -185,6 +185,22 @@ def bad_record(part: Range, written: Written) -> Problem | None:
     return Problem(Cause.RECORD_TOO_LARGE, text, part.to_offset + 1)
 
 
+def unplaced(topic: MirroredTopic, number: int, matched_offset: int | None) -> Problem:
+    """Return why a partition without a position does not start."""
+    text = (
+        f"{topic.target_name} holds records, or has held some, and it is not known which of the "
+        "source they are"
+    )
+    if matched_offset is not None:
+        text = (
+            f"{topic.target_name}/{number} has no stored position, but its last records equal "
+            f"those before offset {matched_offset} of the source"
+        )
+    if (origin := topic.marked_for) is not None:
+        text += f"; it is the mirror topic of {origin[1]} from {origin[0]}"
+    return Problem(Cause.UNKNOWN_POSITION, text, matched_offset)
+
+
 def rollback(before: Position, now: Position) -> Problem | None:
     """No writer moves the target's end back, except under the new leader that truncated it.
 

@@ -5,7 +5,7 @@ from             to                    when
 ===============  ====================  =======================================================
 IDLE             COPYING               `start`: the mirror topic and the position were checked
 IDLE             FINDING_START         `find_start`: it may not begin at the earliest record
-FINDING_START    IDLE                  `begin_at`, `continue_at`: the search has ended
+FINDING_START    IDLE                  `begin_at`, `continue_at`, `note_match`: a search ended
 COPYING          WAITING_FOR_REGISTRY  `wait_for_registry`: a range cannot be translated
 all but STOPPED  IDLE                  `rewind`: its route or rule changed, the registry is back
 all but STOPPED  IDLE                  `fail`: it is retried, or passes an overrun (`overruns`),
@@ -99,6 +99,7 @@ class Partition:
         # The position, and what is to be stored with the next one.
         self.position: Position | None = None
         self.decision: Decision | None = None
+        self._matched_offset: int | None = None
         self.warnings: tuple[str, ...] = ()
         self._caught_up_ms = 0  # all that the source had at this time is copied
         self._next_target = 0  # where the mirror partition ends, as far as we know
@@ -214,6 +215,14 @@ class Partition:
         self.restart(now_s)
         topic_id, self._caught_up_ms = self.topic.source.info.topic_id, 0
         self.decision = Decision(seam.source, topic_id, accepts_any_end=True, seam=seam)
+
+    def note_match(self, offset: int) -> None:
+        """End a search that has found its mirror partition's last records before this offset."""
+        self.phase, self._matched_offset = Phase.IDLE, offset
+
+    def stop_unplaced(self, now_s: float) -> None:
+        """Stop because its mirror topic has held records, and no position says which."""
+        self.fail(evidence.unplaced(self.topic, self.number, self._matched_offset), now_s)
 
     def continue_at(self, decision: Decision) -> None:
         """Take what a search has found: records that are copied already, or a topic id."""
@@ -483,6 +492,6 @@ class Partition:
         return position.seam if self.queue[0].from_offset >= position.seam.source else None
 
     def _enter(self, phase: Phase) -> None:
-        self.phase, self.request, self._goal = phase, None, None
+        self.phase, self.request, self._goal, self._matched_offset = phase, None, None, None
         self._queue.clear()
         self.request_id = self._transitions.note(self)

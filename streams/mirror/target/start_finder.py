@@ -28,7 +28,7 @@ from streams.mirror.positions.decision import Decision
 from streams.mirror.positions.records import Position, due_reversal
 from streams.mirror.rules.fields import start_time_ms
 from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST
-from streams.mirror.target.context import Outcome, TaskContext
+from streams.mirror.target.context import Match, Outcome, TaskContext
 from streams.mirror.target.evidence import foreign_records
 from streams.mirror.target.partition import Partition
 
@@ -64,17 +64,24 @@ class StartFinder:
         self._searches: asyncio.Queue[tuple[Partition, int, PartitionOffsets]] = asyncio.Queue()
         self._ordinary: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()  # for a request
         self._likely_offsets: WeakKeyDictionary[Partition, int | None] = WeakKeyDictionary()
+        self._matched_ends: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()
 
     def defers(self, partition: Partition, bounds: PartitionOffsets) -> bool:
         """Begin a search if a due partition needs one, given the bounds of its mirror partition."""
+        if self._ordinary.get(partition) == partition.request_id:
+            return False
         likely_offset = self._likely_offsets.pop(partition, None)
+        matched_end = self._matched_ends.pop(partition, bounds.high_watermark)
         if partition.decision and partition.decision.offset == likely_offset:
             # The operator has accepted it. Offsets before a seam are translated by content.
             seam = Seam(Before.MIRRORMAKER, partition.decision.offset, bounds.high_watermark)
-            partition.begin_at(seam, now_s())
+            if matched_end == bounds.high_watermark:
+                partition.begin_at(seam, now_s())
+            else:  # another replicator may have copied more since: search again
+                partition.restart(now_s())
             self._on_done(partition)
             return True
-        if partition.decision or self._ordinary.get(partition) == partition.request_id:
+        if partition.decision:
             return False
         topic = partition.topic
         if partition.valid_position is None and not (topic.is_ours or topic.has_records):
@@ -109,18 +116,26 @@ class StartFinder:
             partition, request_id, bounds = await self._searches.get()
             if partition.request_id != request_id:
                 continue
+            reversal = self._due_reversal(partition)
             try:
                 outcome = await self._find(partition, bounds)
             except LogError as error:
                 outcome = Problem(Cause.FINDING_START, str(Problem.of(error)))
             if partition.request_id != request_id:
                 continue
-            if isinstance(outcome, Seam):
+            if self._due_reversal(partition) != reversal:  # `reverse` came during the search
+                partition.rewind()
+            elif isinstance(outcome, Seam):
                 log.info("mirror.begins", partition=partition.target, **outcome._asdict())
                 partition.begin_at(outcome, now_s())
             elif isinstance(outcome, Decision):
                 log.info("mirror.continues", partition=partition.target, offset=outcome.offset)
                 partition.continue_at(outcome)
+            elif isinstance(outcome, Match):
+                self._ordinary[partition] = request_id
+                self._likely_offsets[partition] = outcome.offset
+                self._matched_ends[partition] = bounds.high_watermark
+                partition.note_match(outcome.offset)
             elif outcome is None:
                 self._ordinary[partition] = request_id
                 partition.begin_at(None, now_s())
