@@ -182,10 +182,11 @@ def _summary(partitions: Mapping[str, Row]) -> Row:
     }
 
 
-def _severity(entry: Row) -> tuple[int, bool]:
+def _severity(entry: Row) -> tuple[int, bool, bool]:
     """Sort the worst first; a state that only a later release knows counts as the worst."""
     rank = STATES.index(entry["state"]) if entry["state"] in STATES else 0
-    return rank, not entry.get("cause")
+    # Advice to resume at `earliest` would also move the partitions that have an exact offset.
+    return rank, not entry.get("cause"), entry.get("resume_offset") is None
 
 
 def _evidence_age(entry: Row) -> float:

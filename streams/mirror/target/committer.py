@@ -15,7 +15,6 @@ import structlog
 from connectors.log import TopicPartition
 from schemas.errors import LogError, WriterFencedError
 from streams.mirror.model.pacing import commit_intervals
-from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.positions.slot_contents import PendingWrite, SlotContents
 from streams.mirror.positions.store import PositionStore
@@ -321,13 +320,7 @@ class Committer:
         occupied = await self._checks.start(due, self._router.flush) if due else []
         self._schedule_writing(due)
         for partition in occupied:
-            text = (
-                f"{partition.topic.target_name} holds records, or has held some, and it is not "
-                "known which of the source they are"
-            )
-            if (origin := partition.topic.marked_for) is not None:
-                text += f"; it is the mirror topic of {origin[1]} from {origin[0]}"
-            partition.fail(Problem(Cause.UNKNOWN_POSITION, text), now_s())
+            partition.stop_unplaced(now_s())
         if occupied:
             slot.doubt()
 
