@@ -127,15 +127,20 @@ async def create_and_check(cluster: Cluster, specs: Sequence[TopicSpec]) -> list
 
 
 async def create_each(
-    cluster: Cluster, specs: Sequence[TopicSpec], *, are_own: bool = False
+    cluster: Cluster,
+    specs: Sequence[TopicSpec],
+    *,
+    are_own: bool = False,
+    validate_only: bool = False,
 ) -> dict[str, RefusedSettings | DwcpError]:
     """See `Log`; none of DWCP's own topics is created without a setting that it needs."""
     metadata = await cluster.refresh(spec.name for spec in specs)
     missing = {spec.name: spec for spec in specs if metadata[spec.name].error_code}
     results: dict[str, RefusedSettings | DwcpError] = {spec.name: {} for spec in specs}
     negotiated: dict[Hashable, _Terms] = {}
+    create = partial(_create, cluster, validate_only=validate_only)
     for chunk in _chunks(missing.values()):
-        failures = await _create(cluster, [(spec, spec.settings) for spec in chunk])
+        failures = await create([(spec, spec.settings) for spec in chunk])
         again = []
         for spec in [s for s in chunk if failures.get(s.name, (0,))[0] in SETTINGS_REFUSED]:
             key = (spec.replication_factor, frozenset(spec.settings.items()))
@@ -149,9 +154,10 @@ async def create_each(
             if error is None:
                 again.append((replace(spec, replication_factor=copies), accepted))
         if again:
-            failures |= await _create(cluster, again)
+            failures |= await create(again)
         results |= {name: _creation_error(missing[name], *why) for name, why in failures.items()}
-    await _when_known(cluster, [n for n in missing if not isinstance(results[n], DwcpError)])
+    if not validate_only:
+        await _when_known(cluster, [n for n in missing if not isinstance(results[n], DwcpError)])
     return results
 
 
