@@ -17,6 +17,7 @@ from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
 from connectors.regions import region_of
 from dwcp.config.region import KafkaConfig, RegionConfig, parse_config
 from dwcp.mirrormaker.runner import node_contents
+from dwcp.mirrormaker.start_checks import check_coordinators, check_creation, check_own_topics
 from dwcp.mirrormaker.translation import Translation
 from dwcp.node.access import kafka_client
 from dwcp.node.mirror import make_mirror
@@ -129,10 +130,13 @@ class Doctor:
             if access.kind != "transactional-id" or any(rule.transactions for rule in rules)
         )
         factor = await self._plan_own_topics(config, target)
-        has_transactions = (await target.cluster.capabilities()).has_transactions
-        if not has_transactions and any(rule.transactions for rule in rules):
-            text = "it has no transactions: set dwcp.topics.without.transactions = .*"
+        uses_transactions = any(rule.transactions for rule in rules)
+        obstacles, doubts = await check_coordinators(
+            target.cluster, config.group, uses_transactions=uses_transactions
+        )
+        for text in obstacles:
             self._add(target.alias, Problem(Cause.REFUSED, text))
+        self._report.notes += (f"{target.alias}: {text}" for text in doubts)
         first_topic = len(self._report.topics)
         for region, section in config.mirror.sources.items():
             kafka = KafkaConfig(bootstrap=section.bootstrap, client=section.client)
@@ -158,7 +162,14 @@ class Doctor:
             if owner not in ("", config.region):
                 text = f"it belongs to region {owner}: add --region {target.alias}={owner}"
                 self._add(target.alias, Problem(Cause.REFUSED, text))
-        return specs[0].replication_factor
+        with contextlib.suppress(KafkaAccessError):
+            for text in await check_own_topics(config, target.log, specs, existing):
+                self._add(target.alias, Problem(Cause.TOPIC_MISMATCH, text))
+        factor = specs[0].replication_factor
+        if not self._is_read_only and factor <= len(target.cluster.brokers):
+            for text in await check_creation(target.cluster, specs):
+                self._add(target.alias, Problem(Cause.TOPIC_MISMATCH, text))
+        return factor
 
     async def _examine_flow(self, flow: Flow, source: _Login, target: _Login) -> None:
         name, examination = f"{source.alias}->{target.alias}", Examination(flow, self._window)
