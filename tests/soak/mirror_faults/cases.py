@@ -271,6 +271,36 @@ def refused_record_is_skipped_on_request(regions, topic):
 
 
 @case
+def refused_record_is_copied_once_the_limit_is_raised(regions, topic):
+    kafka, oracle = regions.target.kafka, Oracle(regions.source, regions.target, topic)
+    kafka.create(oracle.copy, 1, {"max.message.bytes": "1000"})
+    mirrored(regions, topic, [b"before"])
+    regions.source.kafka.write(topic, [bytes(2_000), b"after"])
+    assert "raise max.message.bytes" in until_state(regions, topic, "stopped")["reason"]
+    kafka.alter(oracle.copy, {"max.message.bytes": "3000"})
+    oracle.until_equal()
+
+
+@case
+def reversed_topic_is_deleted_in_both_regions(regions, topic):
+    both, name = (regions.source, regions.target), f"{topic}-1"
+    regions.source.kafka.create(name)
+    regions.source.kafka.write(name, [b"a"])
+    regions.mirror("add", f"{topic}-*", same_name=True)
+    Oracle(*both, name, name).until_equal()
+    promote(regions.target, name)
+    assert regions.source.mirror("reverse", name)["reversed"]
+    for region in reversed(both):
+        region.kafka.delete(name)
+
+    def is_forgotten(region):
+        rows = (*region.ask("/mirror")["topics"], *region.ask("/mirror/rules")["rules"])
+        return name not in {*region.kafka.topics(), *(row["topic"] for row in rows)}
+
+    eventually(lambda: all(map(is_forgotten, both)), "no topic, rule or row")
+
+
+@case
 def open_transaction_is_named(regions, topic):
     oracle = mirrored(regions, topic, [b"first"])
     with regions.source.kafka.transaction(topic, [b"open"], commit=False):
