@@ -9,7 +9,7 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import access_options, region_url, region_url_option
-from dwcp.cli.literal import styled
+from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import post_json
 
@@ -128,7 +128,7 @@ def _finish(report: Report, outcome: str, options: Mapping[str, Any]) -> None:
         for problem in report["problems"]:
             console.print(problem)
         for warning in report["warnings"]:
-            console.print(styled("warning:", "yellow"), warning)
+            console.print(styled("warning:", "yellow"), visible(warning))
         for note in report.get("notes", ()):
             console.print(styled("note:", "yellow"), note)
         console.print(f"{', '.join(report['topics'])}: {outcome}")

@@ -9,11 +9,13 @@ from connectors.log import TopicPartition
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.cutover.commit_markers import promotion_notes
 from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
+from streams.mirror.cutover.report import KEYS_NAMED
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
-from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.model.copy_status import CATCHING_UP, UP, Row
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.timing import now_s
+from streams.mirror.model.retention import policies
+from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import Rule
@@ -142,11 +144,16 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
     problems = [text for plan in pending for text in plan.problems]
     warnings = [f"{name} is mirrored from {source} already" for name in done]
     if pending and order.goes_ahead(problems):
+        # A rule that was added earlier has stopped, because the topic holds records.
         await store.save(
-            (plan.rule for plan in pending),
+            (replace(plan.rule, resume_at="again", resumed_ms=wall_ms()) for plan in pending),
             {plan.rule.key: plan.reversal for plan in pending if plan.reversal},
         )
     held_up = await _await_begin(source, topics, status) if order.goes_ahead(problems) else []
+    if order.goes_ahead(problems) and not held_up:
+        await store.return_to_patterns(source, topics)
+    for plan in (*done.values(), *pending):
+        warnings += await _table_warnings(reverser.inspector, plan)
     unreplicated = [
         {
             "topic": plan.rule.topic,
@@ -157,7 +164,7 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
         }
         for plan in (*done.values(), *pending)
         for number, partition in enumerate(plan.reversal.partitions if plan.reversal else ())
-        if partition.unreplicated
+        if partition.unreplicated and not partition.is_reconciled
     ]
     return {
         "topics": topics,
@@ -192,6 +199,29 @@ async def stored_reversals(
             unplaced.add(row["topic"])
     plans = {name: reverser.stored(source, name) for name in topics if name not in unplaced}
     return {name: plan for name, plan in plans.items() if plan}
+
+
+async def _table_warnings(inspector: Inspector, plan: ReversalPlan) -> list[str]:
+    """Name the first stranded keys of a compacted topic."""
+    region, topic, keys = inspector.region, plan.rule.topic, set[bytes]()
+    ranges = [
+        LogRange(topic, number, partition.target, partition.target_end)
+        for number, partition in enumerate(plan.reversal.partitions if plan.reversal else ())
+        if partition.unreplicated and not partition.is_reconciled
+    ]
+    if not ranges or "compact" not in policies(
+        (await inspector.describe(region, topic))["settings"]
+    ):
+        return []
+    for range_ in ranges[:KEYS_NAMED]:
+        page = await inspector.page(region, range_)
+        keys.update(record.key or b"" for records in page.records() for record in records)
+    names = b", ".join(sorted(keys)[:KEYS_NAMED]).decode(errors="backslashreplace")
+    text = (
+        f"{topic} is compacted, so its two tables may differ in keys such as {names}: "
+        "`dwcp mirror cutover --stranded` makes them equal"
+    )
+    return [text]
 
 
 async def _await_begin(source: str, topics: Collection[str], status: Status) -> list[str]:

@@ -155,7 +155,7 @@ class Failback:
         name = planned.rule.topic
         for text in planned.problems:
             plan.add_risk(name, Cause.RECORDS_SKIPPED, text)
-        if planned.reversal is None:
+        if planned.reversal is None or not planned.reversal.partitions:
             plan.notes.append(f"{name} is empty or missing in {plan.target}, and is copied whole")
             return {}
         return {name: planned.reversal}

@@ -54,7 +54,8 @@ class Planner:
         for row in topics:
             self._plan_topic(row)
         consumers = await self._clusters.consumers(self._source, self._topics)
-        await self._plan_groups(consumers, groups)
+        await self._plan_strays(groups)
+        self._plan_groups(consumers, groups)
         source, target = await self.policy(self._source), await self.policy(self._region)
         self._plan_fence(source)
         shortfall = self._shortfall(source, target, consumers)
@@ -105,7 +106,7 @@ class Planner:
             states = {row["topic"]: row["state"] for row in topics}
             plan.lagging = [
                 f"{name} is {states.get(name, 'not mirrored back yet')}"
-                for name in plan.failback
+                for name in plan.topics
                 if states.get(name) != UP
             ]
         stranded = {divergence.topic for divergence in plan.divergences if divergence.records}
@@ -160,12 +161,14 @@ class Planner:
             if plan.reverse and cause == Cause.FOREIGN_RECORDS:
                 plan.notes.append(_needs_force(name))
 
-    async def _plan_groups(self, consumers: Mapping[str, Consumer], rows: Sequence[Row]) -> None:
+    async def _plan_strays(self, groups: Sequence[Row]) -> None:
+        same_named = [{"topic": name, "target": name} for name in self.plan.topics]
+        for stray in await self._node.stray_groups.find(self._source, same_named, groups):
+            if stray["group"] not in self.plan.moved:
+                self.plan.problems += group_verdict(stray, self._region).obstacles
+
+    def _plan_groups(self, consumers: Mapping[str, Consumer], rows: Sequence[Row]) -> None:
         plan, source, homes = self.plan, self._source, self._node.homes
-        same_named = [{"topic": name, "target": name} for name in plan.topics]
-        for stray in await self._node.stray_groups.find(source, same_named, rows):
-            if stray["group"] not in plan.moved:
-                plan.problems += group_verdict(stray, self._region).obstacles
         for name, consumer in consumers.items():
             if homes.of(name) is None:
                 plan.notes.append(f"no rule syncs the group {name}, so it does not move")

@@ -12,43 +12,25 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import read_header
-from connectors.errors import LogDivergedError
-from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
+from connectors.log import EpochOffset, TopicDescription, TopicPartition
 from connectors.topic_ids import may_be_same
-from schemas.errors import InvalidChangeError, ResidencyError
+from schemas.errors import InvalidChangeError
+from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
 from streams.mirror.inspection.inspector import LogRange
-from streams.mirror.model.origin import Origin
-from streams.mirror.model.retention import may_have_lost_tombstones
-from streams.mirror.model.seams import Before, Reversal, ReversedPartition
+from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.positions.reader import SlotReader
-from streams.mirror.positions.records import Position, due_reversal, is_position_key
-from streams.mirror.positions.slot_contents import SlotContents
+from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json
-from streams.mirror.protocol.units import NO_EPOCH
 from streams.mirror.rules.fields import make_rule
-from streams.mirror.rules.naming import RESERVED
 from streams.mirror.rules.rule import AT_EARLIEST, Rule
-from streams.mirror.rules.rules import Rules, match_rules, rule_for, selection
+from streams.mirror.rules.rules import rule_for
 from streams.mirror.translation.translator import (
-    Copy,
-    NothingMirroredError,
-    NotTranslatableError,
-    Translator,
     described,
     is_compacted,
 )
 
 REACHES: Final = (100, 50_000)  # offsets before a position in which both logs are compared
 CONCURRENCY: Final = 4
-_KEPT_OPTIONS: Final = (
-    "priority",
-    "limit_mib_s",
-    "schema_ids",
-    "keep_retention",
-    "on_overrun",
-    "transactions",
-)
 # These change the target's topic, so they hold only for the direction that they were given for.
 _DIRECTED_OPTIONS: Final = (
     "follow_settings",
@@ -60,32 +42,8 @@ _DIRECTED_OPTIONS: Final = (
 )
 
 
-class Handover(NamedTuple):
-    """The last position of a promoted partition.
-
-    Attributes:
-        promoted_end: Offset after the last mirrored record, in the promoted topic.
-        home_end: The same at home, in the topic `home_id`, with the epoch of its last batch.
-        foreign: First offset before `promoted_end` that another producer may have written.
-        ends_differ: The last records are MirrorMaker's, which may be duplicates of earlier ones, or
-            stranded ones that a failback has skipped.
-    """
-
-    promoted_end: int
-    home_end: int = 0
-    leader_epoch: int = -1
-    home_id: str = ""
-    foreign: int | None = None
-    ends_differ: bool = False
-
-    @property
-    def identity(self) -> tuple[int, int]:
-        """See `ReversedPartition.handover`."""
-        return self.home_end, self.leader_epoch
-
-
 class ReversalPlan(NamedTuple):
-    """The rule to add; `reversal` is None if the topic here is gone or empty.
+    """The rule to add; `reversal` has no partitions if the topic here is gone or empty.
 
     Attributes:
         problems: Records of the promoted topic that would not come home.
@@ -96,43 +54,8 @@ class ReversalPlan(NamedTuple):
     problems: list[str]
 
 
-class Reverser:
-    """Plans at home, and answers in the promoted region. All coroutines raise `LogError`."""
-
-    def __init__(self, log_: Log, rules: Rules, translator: Translator) -> None:
-        self._log = log_
-        self._rules = rules
-        self._translator = translator
-        self.inspector = translator.inspector
-        self.inspector.queries.handlers |= {
-            "promoted": self._answer_promoted,
-            "handover": self._answer_handover,
-            "reversal": self._answer_reversal,
-        }
-
-    async def same_named(self, source: str, text: str) -> list[str]:
-        """Return the topics of a name, glob or rule that were mirrored here under their names."""
-        selected = selection(self._rules.of(source), text)
-        marks = (mark.partition("/") for mark in self._rules.same_named)
-        names = {name for region, _, name in marks if region == source and selected.matches(name)}
-        return sorted(names.intersection(await self._log.list_topics()))
-
-    async def positions(self, source: str) -> dict[TopicPartition, Position]:
-        """Return what this region has stored about the topics of another."""
-        return SlotContents(source, await SlotReader(self._log, is_position_key).read()).positions
-
-    async def mirrored_ms(self, source: str, topics: Collection[str]) -> dict[str, int]:
-        """Return when each topic was last mirrored from a region.
-
-        If both regions have promoted a topic, the one with the later time has done so last. A
-        reversal begins after the other region's time, so the order does not depend on clocks.
-        """
-        rules = match_rules(self._rules.of(source), topics)
-        times_ms = {name: rules[name].resumed_ms if name in rules else 0 for name in topics}
-        for (name, _), position in (await self.positions(source) if topics else {}).items():
-            if name in times_ms:
-                times_ms[name] = max(times_ms[name], position.caught_up_ms)
-        return times_ms
+class Reverser(Handovers):
+    """Plans at home, besides answering for the topics promoted here. It raises `LogError`."""
 
     async def doubts(self, source: str, at_source: Sequence[Json]) -> dict[TopicPartition, str]:
         """Check stored positions against both logs, given the source's `Inspector.partitions`."""
@@ -183,13 +106,11 @@ class Reverser:
             InvalidChangeError: The two topics do not share the past that the positions claim.
         """
         reply = await self.inspector.queries.ask(source, "handover", {"topic": topic})
-        # A rule that was added earlier has stopped, because the topic holds records.
-        resumed_ms = max(wall_ms(), reply.get("mirrored_ms", 0) + 1)  # see `mirrored_ms`
         rule = self._rule(source, topic, reply["options"])
-        rule = replace(rule, resume_at="again", resumed_ms=resumed_ms)
+        planned_ms = max(wall_ms(), reply.get("mirrored_ms", 0) + 1)
         descriptions = await self._log.inspect_topics([topic])
         if not descriptions or not any((await self._log.end_offsets(topic)).values()):
-            return ReversalPlan(rule, None, [])
+            return ReversalPlan(rule, Reversal(reply["topic_id"], "", [], planned_ms), [])
         home = described(descriptions, topic)
         handovers = [Handover(*row) for row in reply["partitions"]]
         home_ids = {handover.home_id for handover in handovers} - {""}
@@ -229,7 +150,7 @@ class Reverser:
             for number, partition in enumerate(partitions)
             if partition.first_skipped is not None
         ]
-        reversal = Reversal(*ids, partitions)
+        reversal = Reversal(*ids, partitions, planned_ms)
         return ReversalPlan(rule, reversal, problems)
 
     def _rule(self, source: str, topic: str, old_options: Json) -> Rule:
@@ -239,7 +160,7 @@ class Reverser:
             return replace(
                 in_file, topic=topic, regex=False, exclude=(), at=AT_EARLIEST, paused=False
             )
-        options = {name: old_options[name] for name in old_options.keys() & _KEPT_OPTIONS}
+        options = {name: old_options[name] for name in old_options.keys() & KEPT_OPTIONS}
         earlier = rule_for(self._rules.of(source), topic)
         if earlier is not None and earlier.same_name:
             options |= {name: getattr(earlier, name) for name in _DIRECTED_OPTIONS}
@@ -268,13 +189,6 @@ class Reverser:
         # A takeover or an older release has placed it, or it is from before the topic last left.
         is_intact = await self._diverged_at(tp, position.target_end) is None
         return is_intact and position.target_end.offset > handover.home_end
-
-    async def _diverged_at(self, tp: TopicPartition, end: EpochOffset) -> int | None:
-        """Return where a log of ours was truncated; None if it still holds all before `end`."""
-        error = (await self._log.check_positions({tp: end})).get(tp)
-        if error is not None and not isinstance(error, LogDivergedError):
-            raise error
-        return None if error is None else error.diverged_at
 
     async def _plan_partition(
         self, source: str, home: TopicDescription, number: int, handover: Handover
@@ -329,110 +243,6 @@ class Reverser:
                 return offsets[shared.content] + 1, shared.offset + 1
         text = f"partition {number} has lost records, and its last one is not found in {source}"
         raise _unrelated(tp[0], text)
-
-    async def _answer_promoted(self, peer: str, query: Json) -> Json:
-        text, rules = str(query["pattern"]), self._rules.of(peer)
-        topics = await self.same_named(peer, text)
-        reply: Json = {"topics": topics, "mirrored": [*filter(self._rules.source_of, topics)]}
-        if query.get("for_failback"):
-            selects, existing = selection(rules, text).matches, await self._log.list_topics()
-            promoted = {rule.topic for rule in rules if rule.promoted and selects(rule.topic)}
-            reply["promoted_ms"] = await self.mirrored_ms(peer, promoted.intersection(topics))
-            reply["deleted"] = sorted(promoted.difference(existing))
-            reply["others"] = [
-                name
-                for name in match_rules(rules, sorted({*filter(selects, existing)} - {*topics}))
-                if not (name.startswith(RESERVED) or self.inspector.refusal(name, peer))
-            ]
-        return reply
-
-    async def _answer_reversal(self, peer: str, query: Json) -> Json:
-        reversal = self._rules.reversals.get(f"{peer}/{query['topic']}")
-        return {"reversal": reversal and reversal.to_json()}
-
-    async def _answer_handover(self, peer: str, query: Json) -> Json:
-        name = str(query["topic"])
-        if refusal := self.inspector.refusal(name, peer):
-            raise ResidencyError(refusal)
-        topic = described(await self._log.inspect_topics([name]), name)
-        rule = rule_for(self._rules.of(peer), name) or Rule(peer, name)
-        origins = [Origin(peer, name, number) for number in range(topic.info.partition_count)]
-        copies = {origin: await self._copy(origin, topic) for origin in origins}
-        mirrored = [copy for copy in copies.values() if copy is not None]
-        return {
-            "mirrored_ms": max([rule.resumed_ms, *(c.position.caught_up_ms for c in mirrored)]),
-            "tables_in_doubt": [
-                copy.origin.partition for copy in mirrored if await self._is_in_doubt(copy, topic)
-            ],
-            "topic_id": topic.info.topic_id,
-            "options": {option: getattr(rule, option) for option in _KEPT_OPTIONS},
-            "partitions": [
-                await self._handover(origin, topic, copies[origin]) for origin in origins
-            ],
-        }
-
-    async def _copy(self, origin: Origin, topic: TopicDescription) -> Copy | None:
-        try:
-            return await self._translator.copy(origin, topic)
-        except NothingMirroredError:
-            return None
-
-    async def _is_in_doubt(self, copy: Copy, topic: TopicDescription) -> bool:
-        """Tell whether a key may have been deleted here without the other region learning of it."""
-        if copy.reversal is not None and copy.reversal.tables_in_doubt:
-            return True
-        age_ms = wall_ms() - copy.position.caught_up_ms
-        if not may_have_lost_tombstones(topic.effective_settings, age_ms):
-            return False
-        bounds = await self.inspector.bounds(self.inspector.region, *copy.origin[1:])
-        begin = copy.position.seam.target if copy.position.seam else 0
-        has_marker = copy.end is not None and not copy.position.is_at_least_once
-        return bounds.high_watermark > max(copy.end or 0, begin, copy.reconciled_end) + has_marker
-
-    def _unbegun(
-        self, origin: Origin, topic: TopicDescription, position: Position | None
-    ) -> Handover | None:
-        """Answer for a partition that was promoted again before its reversal had begun."""
-        if (reversal := self._rules.reversals.get(f"{origin.region}/{origin.topic}")) is None:
-            return None
-        ids = (reversal.topic_id, topic.info.topic_id)
-        planned = due_reversal(reversal, ids, origin.partition, position)
-        return planned and Handover(
-            planned.target, planned.source, NO_EPOCH, reversal.topic_id, None, planned.ends_differ
-        )
-
-    async def _handover(
-        self, origin: Origin, topic: TopicDescription, copy: Copy | None
-    ) -> Handover:
-        start = (await self.inspector.bounds(self.inspector.region, *origin[1:])).start_offset
-        if planned := self._unbegun(origin, topic, copy and copy.position):
-            return planned
-        if copy is None:  # a partition that was added after the promotion
-            return Handover(start)
-        position, end = copy.position, copy.end
-        ends_differ = False
-        if end is None and position.caught_up_ms:  # no record was ever written with it
-            end = position.seam.target if position.seam else copy.map.to_target(position.offset)
-            if reversal := copy.reversal:
-                ends_differ = reversal.ends_differ or copy.reconciled_end > end
-                end = max(end, copy.reconciled_end)
-        if end is None:
-            raise NotTranslatableError(f"the end of what was mirrored to {copy.name} is not stored")
-        home_end = EpochOffset(position.offset, position.leader_epoch)
-        if position.target_end is not None:
-            diverged_at = await self._diverged_at(origin[1:], position.target_end)
-            if diverged_at is not None:  # other records may have taken these offsets
-                end = min(end, diverged_at)
-                home_end = EpochOffset(copy.map.to_source(end), NO_EPOCH)
-        # `ForeignRecords` usually means the records after the promotion, which do come home.
-        unwarned = copy._replace(position=position._replace(warnings=()))
-        foreign = await self._translator.first_foreign(unwarned, start, end)
-        has_marker = position.next_target != end
-        if has_marker and position.target_end and position.target_end.offset == end == start - 1:
-            end = start  # retention has removed our commit marker, which is no loss
-        seam = position.seam
-        is_taken_over = seam is not None and (seam.before, seam.target) == (Before.MIRRORMAKER, end)
-        return Handover(end, *home_end, position.topic_id, foreign, is_taken_over or ends_differ)
 
 
 def _unrelated(topic: str, cause: str) -> InvalidChangeError:

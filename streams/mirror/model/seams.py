@@ -96,11 +96,16 @@ _RELEASED_FIELDS: Final = 5  # release 0.2.0 refuses a partition that has more
 
 
 class Reversal(NamedTuple):
-    """What `dwcp mirror reverse` found. It holds only for the topics with these ids."""
+    """What `dwcp mirror reverse` found. It holds only for the topics with these ids.
+
+    Attributes:
+        planned_ms: Later than the opposite direction was last mirrored, whatever the clocks say.
+    """
 
     topic_id: str
     target_id: str
     partitions: list[ReversedPartition]
+    planned_ms: int = 0
 
     def partition(self, ids: tuple[str, str], number: int) -> ReversedPartition | None:
         """Return what it says about a partition of the topics with these ids."""

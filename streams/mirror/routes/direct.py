@@ -17,7 +17,7 @@ from connectors.regions import visible_partition_count
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError
 from streams import topics
-from streams.mirror.cutover.reversal import Reverser
+from streams.mirror.cutover.handover import Handovers
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
@@ -110,7 +110,7 @@ class DirectSource:
             reversals=self._source_rules.reversals,
         )
         self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
-        self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
+        self._handovers = Handovers(source_log, self._source_rules, translator)
         self._all_groups = self._queries.handlers["groups"]
         self._queries.handlers["groups"] = self._answer_groups
         self._all_promoted = self._queries.handlers["promoted"]

@@ -13,7 +13,7 @@ from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.model.seams import Reversal
 from streams.mirror.rules.overrides import Override, file_rule, find_overrides
 from streams.mirror.rules.rule import Rule
-from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.rules import Rules, rule_for
 from streams.mirror.rules.stored import REVERSED, RULES, stored_rule
 from streams.settings_topic import SettingsView, save_setting, save_settings
 
@@ -82,6 +82,17 @@ class RuleStore:
     async def save_reversals(self, reversals: Mapping[str, Reversal]) -> None:
         """Replace reversals, given by the keys of their rules."""
         await self._view.save({REVERSED + key: new.to_json() for key, new in reversals.items()})
+
+    async def return_to_patterns(self, source: str, topics: Iterable[str]) -> None:
+        """Remove the rules that a round trip has left, where a pattern says the same."""
+        patterns = [rule for rule in self.rules.of(source) if not rule.pattern.is_name]
+        for topic in topics:
+            own, wider = self.rules.find(source, topic), rule_for(patterns, topic)
+            if own is None or wider is None or own.paused or wider.paused:
+                continue
+            if own.is_implicit and replace(own, at=wider.at).options() == wider.options():
+                await self._write(source, topic, None)
+        await self._read_back()
 
     async def remove(self, source: str, topic: str) -> None:
         """Remove a rule; raises InvalidChangeError if the topic is mirrored without one."""

@@ -34,8 +34,11 @@ def command(regions, *, is_direct=False, back=False, dies=lambda _path: False, *
         return answer
 
     source, target = (regions.target, regions.source) if back else (regions.source, regions.target)
+    path = fields.pop("stranded_file", None)
     fields = {"from": source.inspector.region, "topic": "t"} | fields
-    return Cutover(partial(post, target), None if is_direct else partial(post, source), fields)
+    return Cutover(
+        partial(post, target), None if is_direct else partial(post, source), fields, path
+    )
 
 
 async def cut_over(regions, wait_s=30, **options):

@@ -20,6 +20,7 @@ from dwcp.cli.output import console, emit_json, json_option
 from tests.harness.mutants.mutants import MUTANTS, Control, Verdict, control_of, hunt, record_seeds
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport
+from tests.harness.simulated.lost_region import run_round_trips
 from tests.harness.simulated.mirror import MirrorReport, run_mirror
 
 T = TypeVar("T")
@@ -33,6 +34,7 @@ R = TypeVar("R")
 @click.option("--mutants", is_flag=True, help="Break the cores; every mutant has to be noticed.")
 @click.option("--record", is_flag=True, help="With --mutants: keep the seeds, to be tried first.")
 @click.option("--mirror", is_flag=True, help="Copies of topics instead, without the network.")
+@click.option("--round-trips", is_flag=True, help="Lose a region and fail back instead.")
 @json_option
 def main(  # noqa: PLR0913 - one a command-line option
     *,
@@ -42,11 +44,12 @@ def main(  # noqa: PLR0913 - one a command-line option
     mutants: bool,
     record: bool,
     mirror: bool,
+    round_trips: bool,
     as_json: bool,
 ) -> None:
     """Run federations of three or five regions on a virtual network, each from one seed."""
     seeds = range(seed, seed + schedules)
-    check = check_mirror if mirror else check_schedules
+    check = check_round_trips if round_trips else check_mirror if mirror else check_schedules
     verdict = check_mutants(seeds, jobs, record=record) if mutants else check(seeds, jobs)
     if as_json:
         emit_json(verdict)
@@ -100,6 +103,18 @@ def check_mirror(seeds: range, jobs: int) -> dict[str, Any]:
     for one in failures:
         console.print(f"seed {one['seed']}: {one['what']}", markup=False, style="red")
     return found | {"failures": failures}
+
+
+def check_round_trips(seeds: range, jobs: int) -> dict[str, Any]:
+    """Lose a region and fail back, twice for each seed, and report."""
+    results = tracked("round trips", run_round_trips, seeds, jobs)
+    failures = sorted(text for _, text in results if text)
+    totals = {"schedules": len(seeds), "violations": len(failures)}
+    totals |= sorted(sum((outcomes for outcomes, _ in results), Counter()).items())
+    console.print(", ".join(f"{name} {value:,}" for name, value in totals.items()))
+    for text in failures:
+        console.print(text, markup=False, style="red")
+    return totals | {"failures": failures}
 
 
 def check_mutants(seeds: range, jobs: int, *, record: bool) -> dict[str, Any]:

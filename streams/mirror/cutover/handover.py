@@ -1,0 +1,213 @@
+"""What a region that has promoted a topic tells the old source, so that it can mirror back."""
+
+from collections.abc import Collection
+from typing import Final, NamedTuple
+
+from connectors.errors import LogDivergedError
+from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
+from schemas.errors import ResidencyError
+from streams.mirror.model.origin import Origin
+from streams.mirror.model.retention import may_have_lost_tombstones
+from streams.mirror.model.seams import Before
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.positions.reader import SlotReader
+from streams.mirror.positions.records import Position, due_reversal, is_position_key
+from streams.mirror.positions.slot_contents import SlotContents
+from streams.mirror.protocol.queries import Json
+from streams.mirror.protocol.units import NO_EPOCH
+from streams.mirror.rules.naming import RESERVED
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import Rules, match_rules, rule_for, selection
+from streams.mirror.translation.translator import (
+    Copy,
+    NothingMirroredError,
+    NotTranslatableError,
+    Translator,
+    described,
+)
+
+KEPT_OPTIONS: Final = (
+    "priority",
+    "limit_mib_s",
+    "schema_ids",
+    "keep_retention",
+    "on_overrun",
+    "transactions",
+)
+
+
+class Handover(NamedTuple):
+    """The last position of a promoted partition.
+
+    Attributes:
+        promoted_end: Offset after the last mirrored record, in the promoted topic.
+        home_end: The same at home, in the topic `home_id`, with the epoch of its last batch.
+        foreign: First offset before `promoted_end` that another producer may have written.
+        ends_differ: The last records are MirrorMaker's, which may be duplicates of earlier ones, or
+            stranded ones that a failback has skipped.
+    """
+
+    promoted_end: int
+    home_end: int = 0
+    leader_epoch: int = -1
+    home_id: str = ""
+    foreign: int | None = None
+    ends_differ: bool = False
+
+    @property
+    def identity(self) -> tuple[int, int]:
+        """See `ReversedPartition.handover`."""
+        return self.home_end, self.leader_epoch
+
+
+class Handovers:
+    """Answers the queries of `Reverser`. All coroutines raise `LogError`."""
+
+    def __init__(self, log_: Log, rules: Rules, translator: Translator) -> None:
+        self._log = log_
+        self._rules = rules
+        self._translator = translator
+        self.inspector = translator.inspector
+        self.inspector.queries.handlers |= {
+            "promoted": self._answer_promoted,
+            "handover": self._answer_handover,
+            "reversal": self._answer_reversal,
+        }
+
+    async def same_named(self, source: str, text: str) -> list[str]:
+        """Return the topics of a name, glob or rule that were mirrored here under their names."""
+        selected = selection(self._rules.of(source), text)
+        marks = (mark.partition("/") for mark in self._rules.same_named)
+        names = {name for region, _, name in marks if region == source and selected.matches(name)}
+        return sorted(names.intersection(await self._log.list_topics()))
+
+    async def positions(self, source: str) -> dict[TopicPartition, Position]:
+        """Return what this region has stored about the topics of another."""
+        return SlotContents(source, await SlotReader(self._log, is_position_key).read()).positions
+
+    async def mirrored_ms(self, source: str, topics: Collection[str]) -> dict[str, int]:
+        """Return when each topic was last mirrored from a region.
+
+        If both regions have promoted a topic, the one with the later time has done so last.
+        """
+        times_ms = {name: self._planned_ms(source, name) for name in topics}
+        for (name, _), position in (await self.positions(source) if topics else {}).items():
+            if name in times_ms:
+                times_ms[name] = max(times_ms[name], position.caught_up_ms)
+        return times_ms
+
+    def _planned_ms(self, source: str, topic: str) -> int:
+        reversal = self._rules.reversals.get(f"{source}/{topic}")
+        return reversal.planned_ms if reversal else 0
+
+    async def _diverged_at(self, tp: TopicPartition, end: EpochOffset) -> int | None:
+        """Return where a log of ours was truncated; None if it still holds all before `end`."""
+        error = (await self._log.check_positions({tp: end})).get(tp)
+        if error is not None and not isinstance(error, LogDivergedError):
+            raise error
+        return None if error is None else error.diverged_at
+
+    async def _answer_promoted(self, peer: str, query: Json) -> Json:
+        text, rules = str(query["pattern"]), self._rules.of(peer)
+        topics = await self.same_named(peer, text)
+        reply: Json = {"topics": topics, "mirrored": [*filter(self._rules.source_of, topics)]}
+        if query.get("for_failback"):
+            selects, existing = selection(rules, text).matches, await self._log.list_topics()
+            promoted = {rule.topic for rule in rules if rule.promoted and selects(rule.topic)}
+            reply["promoted_ms"] = await self.mirrored_ms(peer, promoted.intersection(topics))
+            reply["deleted"] = sorted(promoted.difference(existing))
+            reply["others"] = [
+                name
+                for name in match_rules(rules, sorted({*filter(selects, existing)} - {*topics}))
+                if not (name.startswith(RESERVED) or self.inspector.refusal(name, peer))
+            ]
+        return reply
+
+    async def _answer_reversal(self, peer: str, query: Json) -> Json:
+        reversal = self._rules.reversals.get(f"{peer}/{query['topic']}")
+        return {"reversal": reversal and reversal.to_json()}
+
+    async def _answer_handover(self, peer: str, query: Json) -> Json:
+        name = str(query["topic"])
+        if refusal := self.inspector.refusal(name, peer):
+            raise ResidencyError(refusal)
+        topic = described(await self._log.inspect_topics([name]), name)
+        rule = rule_for(self._rules.of(peer), name) or Rule(peer, name)
+        origins = [Origin(peer, name, number) for number in range(topic.info.partition_count)]
+        copies = {origin: await self._copy(origin, topic) for origin in origins}
+        mirrored = [copy for copy in copies.values() if copy is not None]
+        caught_up_ms = (copy.position.caught_up_ms for copy in mirrored)
+        return {
+            "mirrored_ms": max([self._planned_ms(peer, name), *caught_up_ms]),
+            "tables_in_doubt": [
+                copy.origin.partition for copy in mirrored if await self._is_in_doubt(copy, topic)
+            ],
+            "topic_id": topic.info.topic_id,
+            "options": {option: getattr(rule, option) for option in KEPT_OPTIONS},
+            "partitions": [
+                await self._handover(origin, topic, copies[origin]) for origin in origins
+            ],
+        }
+
+    async def _copy(self, origin: Origin, topic: TopicDescription) -> Copy | None:
+        try:
+            return await self._translator.copy(origin, topic)
+        except NothingMirroredError:
+            return None
+
+    async def _is_in_doubt(self, copy: Copy, topic: TopicDescription) -> bool:
+        """Tell whether a key may have been deleted here without the other region learning of it."""
+        if copy.reversal is not None and copy.reversal.tables_in_doubt:
+            return True
+        age_ms = wall_ms() - copy.position.caught_up_ms
+        if not may_have_lost_tombstones(topic.effective_settings, age_ms):
+            return False
+        bounds = await self.inspector.bounds(self.inspector.region, *copy.origin[1:])
+        begin = copy.position.seam.target if copy.position.seam else 0
+        has_marker = copy.end is not None and not copy.position.is_at_least_once
+        return bounds.high_watermark > max(copy.end or 0, begin, copy.reconciled_end) + has_marker
+
+    def _unbegun(
+        self, origin: Origin, topic: TopicDescription, position: Position | None
+    ) -> Handover | None:
+        """Answer for a partition that was promoted again before its reversal had begun."""
+        if (reversal := self._rules.reversals.get(f"{origin.region}/{origin.topic}")) is None:
+            return None
+        ids = (reversal.topic_id, topic.info.topic_id)
+        planned = due_reversal(reversal, ids, origin.partition, position)
+        return planned and Handover(
+            planned.target, planned.source, NO_EPOCH, reversal.topic_id, None, planned.ends_differ
+        )
+
+    async def _handover(
+        self, origin: Origin, topic: TopicDescription, copy: Copy | None
+    ) -> Handover:
+        start = (await self.inspector.bounds(self.inspector.region, *origin[1:])).start_offset
+        if planned := self._unbegun(origin, topic, copy and copy.position):
+            return planned
+        if copy is None:  # a partition that was added after the promotion
+            return Handover(start)
+        position, end = copy.position, copy.end
+        if end is None and position.caught_up_ms:  # no record was ever written with it
+            end = position.seam.target if position.seam else copy.map.to_target(position.offset)
+        if end is None:
+            raise NotTranslatableError(f"the end of what was mirrored to {copy.name} is not stored")
+        ends_differ = False
+        if position.target_end is None and (reversal := copy.reversal):
+            has_skipped = reversal.is_reconciled and reversal.unreplicated > 0
+            end, ends_differ = max(end, copy.reconciled_end), reversal.ends_differ or has_skipped
+        home_end = EpochOffset(position.offset, position.leader_epoch)
+        if position.target_end is not None:
+            diverged_at = await self._diverged_at(origin[1:], position.target_end)
+            if diverged_at is not None:  # other records may have taken these offsets
+                end = min(end, diverged_at)
+                home_end = EpochOffset(copy.map.to_source(end), NO_EPOCH)
+        # `ForeignRecords` usually means the records after the promotion, which do come home.
+        unwarned = copy._replace(position=position._replace(warnings=()))
+        foreign = await self._translator.first_foreign(unwarned, start, end)
+        has_marker = position.next_target != end
+        if has_marker and position.target_end and position.target_end.offset == end == start - 1:
+            end = start  # retention has removed our commit marker, which is no loss
+        seam = position.seam
+        is_taken_over = seam is not None and (seam.before, seam.target) == (Before.MIRRORMAKER, end)
+        return Handover(end, *home_end, position.topic_id, foreign, is_taken_over or ends_differ)

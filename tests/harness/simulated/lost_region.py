@@ -1,0 +1,158 @@
+"""East is lost and comes back, between linked nodes or with a flow for each direction."""
+
+import contextlib
+import random
+from collections import Counter
+
+from structlog.testing import capture_logs
+
+from connectors.log import NewRecord, TopicSpec
+from connectors.memory import MemoryLog
+from schemas.errors import DwcpError, NodeError
+from streams.mirror.groups.homes import Home
+from streams.mirror.model.timing import wall_ms
+from streams.mirror.rules.rule import Rule
+from tests.harness.oracles.round_trip import RoundTrip
+from tests.harness.simulated.mirror_regions import Regions, direct_source
+from tests.harness.simulated.planned_move import readiness
+from tests.harness.stock import Content
+from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
+
+
+class MemoryKafka:
+    """A cluster in memory, with those methods of `StockKafka` that a `RoundTrip` uses."""
+
+    def __init__(self, cluster):
+        self._cluster = cluster
+
+    def create(self, topic, partitions, settings):
+        self._cluster.create(TopicSpec(topic, partitions, settings=settings))
+
+    def write(self, topic, records, partition=0, *, is_aborted=False):
+        for key, value in records:
+            record = NewRecord(key, value, (), wall_ms())
+            self._cluster.append(topic, partition, record, is_aborted=is_aborted)
+        self._cluster.appended.set()
+
+    @contextlib.contextmanager
+    def transaction(self, topic, records, partition=0, *, commit=True):
+        self.write(topic, records, partition, is_aborted=not commit)
+        yield
+        self.write(topic, [(None, None)], partition, is_aborted=True)
+
+    def read(self, topic):
+        return {
+            partition: {
+                r.offset: Content(r.key, r.value, r.record_time_ms, r.headers)
+                for r in self._cluster.records(topic, partition)
+            }
+            for partition in range(len(self._cluster.offsets(topic)))
+        }
+
+    def commit(self, group, topic, offset, partition=0):
+        self._cluster.group_offsets.setdefault(group, {})[topic, partition] = offset
+
+    def unread(self, group, topic):
+        offsets = self._cluster.group_offsets.get(group, {})
+        return {
+            partition: {
+                at: r for at, r in records.items() if at >= offsets.get((topic, partition), 0)
+            }
+            for partition, records in self.read(topic).items()
+        }
+
+
+class Flows:
+    """The two nodes of `Regions`. With `is_direct`, each reads the other cluster by a file."""
+
+    def __init__(self, regions, *, is_direct):
+        self.regions, self.is_direct = regions, is_direct
+        self.kafka = {name: MemoryKafka(cluster) for name, cluster in regions.kafka.items()}
+        self._patterns = None
+
+    async def protect(self, topics="*", groups="*"):
+        """Make west the standby."""
+        self._patterns = topics, groups
+        await self.restart(has_opposite=False)
+        if not self.is_direct:
+            await self.post("west", "/mirror", {"from": "east", "topic": topics, "same_name": True})
+            await self.post("east", "/mirror/groups", {"group": groups, "home": "east"})
+
+    async def restart(self, *, has_opposite=True):
+        regions = self.regions
+        await self._kill()
+        regions.target = self._start("west", "east")
+        regions.source = self._start("east", "west") if has_opposite or not self.is_direct else None
+        if not self.is_direct:
+            regions.connect()
+        for node, source in ((regions.target, "east"), (regions.source, "west")):
+            if node and self.is_direct:
+                regions.run(direct_source(node, source, regions.kafka[source]).run(), node)
+        await pause_s(8)
+
+    @contextlib.asynccontextmanager
+    async def outage(self):
+        """Leave east only its Kafka, which nothing in west can reach."""
+        await self._kill()
+        self.regions.source, self.regions.target = None, self._start("west", "east")
+        await pause_s(5)
+        yield
+        await self.restart()
+
+    async def fail_over(self, topics="*", _groups="*"):
+        """Follow "Lose a region" of the runbook."""
+        forced = {"from": "east", "force": True}
+        await self.post("west", "/mirror/promote", forced | {"topic": topics})
+        selection = await self.post("west", "/mirror/failover?dry_run=true", forced | {"all": True})
+        for batch in (*({"only": names} for names in selection["batches"]), {}):
+            await self.post("west", "/mirror/failover", forced | {"all": True} | batch)
+
+    async def post(self, region, path, body=None):
+        node = self.regions.source if region == "east" else self.regions.target
+        try:
+            return await self.regions.ask(node, path, body)
+        except DwcpError as error:
+            raise NodeError(str(error)) from error
+
+    async def readiness(self):
+        return await readiness(*filter(None, (self.regions.source, self.regions.target)))
+
+    async def acls(self, region):
+        return {*(await MemoryLog(self.regions.kafka[region]).authorizer()).acls}
+
+    async def add_acls(self, region, acls):
+        self.regions.kafka[region].has_authorizer = True
+        await MemoryLog(self.regions.kafka[region]).change_acls([*acls], [])
+
+    def compact(self, region, topic, partition):
+        self.regions.kafka[region].compact((topic, partition))
+
+    def between_steps(self):
+        """It shares its regions with nobody."""
+
+    async def _kill(self):
+        for node in filter(None, (self.regions.source, self.regions.target)):
+            await self.regions.kill(node)
+
+    def _start(self, region, source):
+        topics, groups = self._patterns
+        file = [Rule(source, topics, same_name=True)], [Home(groups, source)]
+        return self.regions.start(region, *(file if self.is_direct else ()))
+
+
+def run_round_trips(seed):
+    """Return what has happened, and the promise that was broken, if any. Odd seeds are direct."""
+
+    async def simulate():
+        regions = Regions()
+        try:
+            return await RoundTrip(Flows(regions, is_direct=seed % 2), "app", seed).run(), ""
+        except (AssertionError, NodeError) as error:
+            return Counter(), f"seed {seed}: {error}"
+        finally:
+            await regions.stop()
+
+    random.seed(seed)
+    with capture_logs():
+        return run(simulate())
