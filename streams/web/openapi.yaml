@@ -395,6 +395,17 @@ paths:
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: eu-west, topics: [orders], lift: false}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/stranded:
+    post:
+      summary: A page of the records that never reached the region which has promoted a topic
+      requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topic: orders, partition: 0, offset: 0}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/reconcile:
+    post:
+      summary: In the surviving region, replay or skip the stranded records of a cutover plan's divergences
+      parameters: [{name: dry_run, in: query, description: Say what each choice would do, schema: {type: boolean}}]
+      requestBody: {content: {application/json: {schema: {type: object}, example: {home: eu-west, choices: [skip], partitions: []}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/settled:
     get:
       summary: Answers once this node can commit nothing that the rules forbid; nodes ask each other

@@ -5,10 +5,19 @@ import itertools
 import pytest
 
 from schemas.errors import NodeError
+from streams.mirror.cutover.journal import AbortedError, Journal
 from streams.mirror.groups.homes import Home
 from tests.harness.acls import APPLICATIONS, acls, enforce, stored
 from tests.harness.simulated.mirror_regions import SOURCE
-from tests.harness.simulated.planned_move import abort, add, cut_over, drill, linked, locked
+from tests.harness.simulated.planned_move import (
+    KilledError,
+    abort,
+    add,
+    cut_over,
+    drill,
+    linked,
+    locked,
+)
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
@@ -155,3 +164,53 @@ async def test_a_pattern_without_groups_comes_home_only_with_the_last_topic(link
     for topic, home in (("u", "east"), ("t", "west")):
         assert (await cut_over(linked, topic=topic))["ok"]
         assert linked.target.homes.region_of("reports-1") == home
+
+
+@either_route
+@pytest.mark.parametrize("route", ["/mirror/fence?c", "/mirror/failover?c", "/mirror/promote?c"])
+@pytest.mark.parametrize("checks", [0, 1])
+async def test_the_node_lets_an_abort_win_if_the_command_is_killed(
+    locked, monkeypatch, is_direct, route, checks
+):
+    ask, confirm, count = locked.ask, Journal.confirm, itertools.count()
+    checks = 0 if "promote" in route else checks  # no abort is accepted after its one check
+
+    async def confirm_after_an_abort(*arguments):
+        is_due = next(count) == 0
+        if checks:
+            await confirm(*arguments)
+        if is_due:
+            await pause_s(61)
+            await abort(locked, is_direct=is_direct)
+        if not checks:
+            await confirm(*arguments)
+
+    async def ask_and_die(node, path, body):
+        if not path.startswith(route):
+            return await ask(node, path, body)
+        monkeypatch.setattr(Journal, "confirm", confirm_after_an_abort)
+        with pytest.raises(AbortedError):
+            await ask(node, path, body)
+        raise KilledError
+
+    async with syncing(locked, is_direct=is_direct, same_name=True):
+        await pause_s(15)
+        locked.ask = ask_and_die
+        with pytest.raises(KilledError):
+            await cut_over(locked, is_direct=is_direct)
+
+    assert await stored(locked.east) == acls(*APPLICATIONS)
+    assert locked.target.homes.region_of("billing") == locked.target.rules.source_of("t") == "east"
+
+
+async def test_a_step_that_another_node_stores_after_an_abort_does_not_undo_it(linked):
+    linked.east.groups_with_members.add("billing")
+    await cut_over(linked, 3)
+    journal = linked.target.journal
+    read_earlier = journal.cutovers("east")["t"]
+    await abort(linked)
+    with pytest.raises(AbortedError):
+        await journal.save_cutover(read_earlier)
+
+    linked.east.groups_with_members.clear()
+    assert (await cut_over(linked))["ok"]

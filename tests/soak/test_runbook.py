@@ -16,6 +16,7 @@ from connectors.kafka.admin.access import Access
 from tests.harness.acl_table import documented_access
 from tests.harness.markdown import fenced
 from tests.harness.mirror_run import WAIT_S, TwoClusters
+from tests.harness.oracles.round_trip import saved_records
 from tests.harness.polling import eventually
 from tests.harness.repository import ROOT
 from tests.harness.secured_kafka import NODE, NODE_PASSWORD, PLAIN, PLAIN_PASSWORD, secured_kafka
@@ -25,14 +26,14 @@ from tests.harness.stock import StockKafka
 RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
 (FLOW,) = fenced(RUNBOOK, "properties")
 QUICK_FLUSH = "B.offset.flush.interval.ms = 1000"
-TOPICS, GROUP = ("orders", "payments"), "billing"
+TOPICS, TABLE, GROUP = ("orders", "payments"), "accounts", "billing"
 PARTITIONS = [*itertools.product(TOPICS, range(2))]
 
 
 def dwcp_access(role, source_alias):
     resources = {
-        "mirrored topics": "topic `orders` `payments`",
-        "mirror topics": "topic `orders` `payments`",
+        "mirrored topics": "topic `orders` `payments` `accounts`",
+        "mirror topics": "topic `orders` `payments` `accounts`",
         "synced groups": "group `billing` `billing-new`",
         "MirrorMaker's offset topic": f"topic `mm2-offsets.{source_alias}.internal`",
         "heartbeat and checkpoint topics": (
@@ -115,6 +116,9 @@ class Application:
         for topic, partition in PARTITIONS:
             self._kafka.write(topic, [value], partition)
 
+    def update(self, **values):
+        self._kafka.write(TABLE, [(key.encode(), value) for key, value in values.items()])
+
     def consume(self):
         """Return the values that the group had not read, which all partitions must agree on."""
         values, ended = dict.fromkeys(PARTITIONS, ()), set()
@@ -148,7 +152,7 @@ def secured(tmp_path):
     with secured_kafka(tmp_path / "a") as a, secured_kafka(tmp_path / "b") as b:
         call(a.allow(dwcp_access("source", "A")))
         call(b.allow(dwcp_access("target", "A")))
-        topics = [Access("topic", topic, ("READ", "WRITE")) for topic in TOPICS]
+        topics = [Access("topic", topic, ("READ", "WRITE")) for topic in (*TOPICS, TABLE)]
         call(a.allow([*topics, Access("group", GROUP, ("READ",))], PLAIN))
         yield a, b
 
@@ -160,11 +164,13 @@ def test_the_runbook_works_as_written(secured, tmp_path):
     in_a, in_b = Application(a), Application(b)
     for topic in TOPICS:
         clusters.a.create(topic, 2)
+    clusters.a.create(TABLE, 1, {"cleanup.policy": "compact"})
+    in_a.update(x=b"old", y=b"old", z=b"old")
     services = contextlib.ExitStack()
     operator = Operator(clusters, login("A", a) + login("B", b), services)
     in_a.produce(b"old")
     with clusters.mirror_maker(clusters.properties(FLOW + QUICK_FLUSH), "--clusters", "B"):
-        eventually(lambda: mirrormaker_offset_count(clusters.b) == len(PARTITIONS), "MirrorMaker")
+        eventually(lambda: mirrormaker_offset_count(clusters.b) > len(PARTITIONS), "MirrorMaker")
         operator.types("Go live")
 
     with services:
@@ -180,23 +186,26 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         call(a.broker.stop())
         operator.types("Lose a region")
         in_b.produce(b"away")
+        in_b.update(z=b"away")
         assert in_b.consume() == [b"unread", b"away"]
 
         call(a.broker.start())
         in_a.produce(b"stranded")  # as if it had been written just before the loss
+        in_a.update(x=b"lost", y=None, z=b"lost", w=b"lost")
         call(a.add(dwcp_access("target", "B")))
         call(b.add(dwcp_access("source", "B")))
         operator.starts("Come back")
-        assert "never reached" in operator.types("Come back")
-        until_holds(clusters.a, [b"old", b"read", b"unread", b"stranded", b"away"])
-        for topic, partition in PARTITIONS:  # the reset that skips the stranded record
-            clusters.a.commit(GROUP, topic, 4, partition)
-        operator.types("Come back")
-        operator.repeats("Come back")
-        operator.types("Come back")
+        assert "the tables differ in 3 keys (w, x, y)" in operator.types("Come back")
+        assert len(saved_records(tmp_path / "stranded.jsonl")) == len(PARTITIONS) + 4
+        assert "Cut over" in operator.types("Come back")
         in_a.produce(b"home")
-        assert in_a.consume() == [b"home"]
-        until_holds(clusters.b, [b"old", b"read", b"unread", b"away", b"home"])
+        assert in_a.consume() == [b"stranded", b"home"]
+        until_holds(
+            clusters.b, history := [b"old", b"read", b"unread", b"away", b"stranded", b"home"]
+        )
+        for kafka in (clusters.a, clusters.b):
+            table = {record.key: record.value for record in kafka.records(TABLE)[0]}
+            assert table == {b"w": b"lost", b"x": b"lost", b"y": None, b"z": b"away"}
         operator.repeats("Come back")
         clusters.a.commit("billing-new", "orders", 1)
         eventually(lambda: clusters.b.committed("billing-new", "orders"), "the new group's sync")
@@ -205,5 +214,5 @@ def test_the_runbook_works_as_written(secured, tmp_path):
     in_a.produce(b"last")
     operator.types("Return to MirrorMaker")
     with clusters.mirror_maker(clusters.properties(FLOW), "--clusters", "B"):
-        until_holds(clusters.b, [b"old", b"read", b"unread", b"away", b"home", b"last"])
+        until_holds(clusters.b, [*history, b"last"])
     assert operator.blocks == []

@@ -112,3 +112,5 @@ def _show_stranded(plan: Report, stranded: Stranded) -> None:
         if len(groups) > SHOWN:
             console.print(f"  and {len(groups) - SHOWN:,} more: --json lists all")
         show_list(" ", unequal_tables(choice, stranded.partitions).values())
+        if stranded.choice is None:
+            show_list("  problem:", totals.problems, "red")

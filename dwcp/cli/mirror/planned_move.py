@@ -144,6 +144,9 @@ def _prepare(command: Cutover, options: Mapping[str, Any], *, may_ask: bool) -> 
     if may_ask and command.report.problems == [CHOOSE]:
         answer = click.prompt("Replay or skip the stranded records?", type=_CHOICES, err=True)
         asyncio.run(command.prepare(Choice(answer)))
+    elif options["dry_run"] and command.report.problems == [CHOOSE]:  # it is there to show both
+        show_list("note:", [command.report.problems.pop()], "yellow")
+        command.report.ok = True
 
 
 @contextlib.contextmanager

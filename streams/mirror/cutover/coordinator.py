@@ -142,7 +142,8 @@ class Coordinator:
         reversals = await self._node.failback.reversals(self._source, standbys)
         differing = {n for n in reversals if any(p.may_differ for p in reversals[n].partitions)}
         is_by_hand = not (record.failback or record.unreversed)
-        record.failback = sorted({*record.failback, *record.unreversed, *differing})
+        if differing or record.stranded or not is_by_hand:
+            record.failback = sorted({*record.failback, *record.unreversed, *reversals})
         rows = [row for row in self._rows if row["topic"] in record.topics]
         warnings = {accepted_key(row["topic"], text) for row in rows for text in risks(row)}
         stranded = {accepted_key(name, Cause.UNREPLICATED_RECORDS) for name in record.failback}

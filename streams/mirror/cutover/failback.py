@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import Log
 from schemas.errors import InvalidChangeError
-from streams.mirror.cutover.commands import QUIET_S, stored_reversals
+from streams.mirror.cutover.commands import QUIET_S, Status, stored_reversals
 from streams.mirror.cutover.plan import Plan
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.groups.commits import committed_offsets
@@ -18,12 +18,14 @@ from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import policies
 from streams.mirror.model.seams import Reversal
+from streams.mirror.model.timing import now_s
 from streams.mirror.positions.records import begun_reversal, due_reversal
 from streams.mirror.protocol.queries import Json, QueryError
-from streams.mirror.rules.rule import SAFEGUARDS
+from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.stranded.model import Divergence
 
+PAGED_S: Final = 10.0  # for which the pages of a topic share one plan
 TOPICS_AT_ONCE: Final = 8
 
 
@@ -51,7 +53,7 @@ class Failback:
         self._reverser = reverser
         self._inspector = reverser.inspector
         self._store = store
-        self._planned: dict[str, Reversal] = {}  # by the last plan, for `page`
+        self._paged: tuple[tuple[str, str], float, Reversal] | None = None  # and until when
 
     async def returning(self, source: str, text: str, rows: Sequence[Row]) -> Returning:
         """Ask the source, given the status of its topics here."""
@@ -108,7 +110,7 @@ class Failback:
 
         await asyncio.gather(*map(add_topic, plan.failback))
         plan.divergences.sort(key=lambda divergence: divergence.tp)
-        self._planned = {f"{source}/{name}": reversal for name, reversal in reversals.items()}
+        self._paged = None
         if is_first:
             plan.problems += await self._still_written(plan)
             await self._add_commits(plan)
@@ -126,12 +128,10 @@ class Failback:
             )
         return reversals
 
-    async def page(self, source: str, range_: LogRange) -> Page:
+    async def page(self, source: str, range_: LogRange, rows: Status) -> Page:
         """Return the stranded records from an offset on; raises InvalidChangeError without any."""
         topic, number, start, _ = range_
-        if (reversal := self._planned.get(f"{source}/{topic}")) is None:
-            remedy = "ask this node for the plan of its failback first"
-            raise InvalidChangeError("topic", topic, remedy)
+        reversal = await self._paged_reversal(source, topic, rows)
         if not 0 <= number < len(reversal.partitions):
             raise InvalidChangeError("partition", number, "name one that the plan lists")
         partition = reversal.partitions[number]
@@ -149,6 +149,18 @@ class Failback:
             if not all(partition.is_reconciled for partition in reversal.partitions):
                 changed[f"{source}/{name}"] = reversal._replace(partitions=partitions)
         await self._store.save_reversals(changed)
+
+    async def _paged_reversal(self, source: str, topic: str, rows: Status) -> Reversal:
+        """Find the stranded offsets ourselves: a request must not be able to read any others."""
+        if self._paged is None or self._paged[0] != (source, topic) or self._paged[1] < now_s():
+            reversal = (await self.reversals(source, [topic])).get(topic)
+            if topic in (await self.returning(source, topic, await rows())).unreversed:
+                positions = await self._reverser.positions(source)
+                reversal = (await self._reverser.plan(source, topic, positions)).reversal
+            if reversal is None:
+                raise InvalidChangeError("topic", topic, f"name one that {source} has promoted")
+            self._paged = (source, topic), now_s() + PAGED_S, reversal
+        return self._paged[2]
 
     @staticmethod
     def _with_reversal(plan: Plan, planned: ReversalPlan) -> dict[str, Reversal]:
@@ -235,7 +247,8 @@ def _topic_differences(plan: Plan, name: str, home: Json, survivor: Json) -> Ite
     ours: Mapping[str, str] = home["settings"]
     theirs: Mapping[str, str] = survivor["settings"]
     for setting in sorted(ours.keys() & theirs.keys() - SAFEGUARDS.keys()):
-        if ours[setting] != theirs[setting]:
+        is_our_limit = (setting, theirs[setting]) == ("max.message.bytes", str(BATCH_BYTES_MAX))
+        if ours[setting] != theirs[setting] and not is_our_limit:
             values = f"{ours[setting]} in {plan.target}, and {theirs[setting]} in {plan.source}"
             yield f"{name} has {setting}={values}"
 

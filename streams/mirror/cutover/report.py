@@ -27,6 +27,7 @@ class Totals(BaseModel):
     appends: int
     unknown_keys: int
     groups: dict[str, GroupEffect]
+    problems: list[str] = []
 
 
 class Stranded(BaseModel):
@@ -92,8 +93,10 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
             choice: _totals([finding.outcomes[choice] for finding in findings])
             for choice in findings[0].outcomes
         }
+        for choice, totals in self.stranded.choices.items():
+            totals.problems = [*_problems(plan, choice, findings)]
         if plan.choice is not None:
-            self.problems += _problems(plan, plan.choice, findings)
+            self.problems += self.stranded.choices[plan.choice].problems
 
 
 def unequal_tables(choice: Choice, findings: Iterable[Finding]) -> dict[str, str]:

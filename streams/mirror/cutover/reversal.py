@@ -109,12 +109,17 @@ class Reverser(Handovers):
         rule = self._rule(source, topic, reply["options"])
         planned_ms = max(wall_ms(), reply.get("mirrored_ms", 0) + 1)
         descriptions = await self._log.inspect_topics([topic])
-        if not descriptions or not any((await self._log.end_offsets(topic)).values()):
-            return ReversalPlan(rule, Reversal(reply["topic_id"], "", [], planned_ms), [])
+        from_start = ReversalPlan(rule, Reversal(reply["topic_id"], "", [], planned_ms), [])
+        if not descriptions:
+            return from_start
         home = described(descriptions, topic)
         handovers = [Handover(*row) for row in reply["partitions"]]
         home_ids = {handover.home_id for handover in handovers} - {""}
-        if {may_be_same(home_id, home.info.topic_id) for home_id in home_ids} != {True}:
+        is_related = {may_be_same(home_id, home.info.topic_id) for home_id in home_ids} == {True}
+        has_skipped = is_related and any(h.ends_differ and not h.home_end for h in handovers)
+        if not (has_skipped or any((await self._log.end_offsets(topic)).values())):
+            return from_start
+        if not is_related:
             raise _unrelated(
                 topic, f"{source} has no position for it: one of the two was recreated"
             )

@@ -207,7 +207,7 @@ class GroupCarrier:
             copy, home.offset, in_copy=False, is_final=is_final
         )
         is_old = carried.commit is not None and 0 < carried.commit.offset <= copy.reconciled_end
-        carried.may_rewind = is_old and (is_exact or not home.offset)
+        carried.may_rewind = is_old and (is_exact or home.committed is None)
         if home.offset >= copy.position.offset:  # the map may have lost its end in a restart
             offset = max(offset, copy.end or 0)
         carried.translated = max(start, offset)

@@ -169,6 +169,8 @@ class Reconciler:
                 at_home = LogRange(*tp, home_offset, divergence.from_offset)
                 rewound = unread - await self._count(request.home, at_home)
                 reader = reader._replace(rewound=max(0, rewound))
+                if group in moving and not unread:  # only commit markers are left
+                    reader = reader._replace(survivor_offset=divergence.promoted_at)
             elif offset is not None and may_stay and home_offset <= divergence.to_offset:
                 read = LogRange(*tp, divergence.promoted_at, offset)
                 reader = reader._replace(outage_read=await self._count(region, read))

@@ -72,6 +72,14 @@ class Copy(NamedTuple):
     def here(self, hole: Hole) -> LogRange:
         """Return our side of a hole."""
         end = self.end if hole.target_end is None else hole.target_end
+        spans = self.map.spans
+        if (
+            end is None
+            and self.position.caught_up_ms
+            and len(spans) == 1
+            and not spans[0].record_count
+        ):
+            end = hole.target  # nothing was mirrored, so later records are other producers'
         return LogRange(self.name, self.origin.partition, hole.target, end)
 
     def at_source(self, hole: Hole) -> LogRange:
@@ -175,8 +183,7 @@ class Translator:
             ):
                 if not is_final:
                     return Located(0, is_exact=False)
-                aligned = await self._before_seam(copy, seam, offset, in_copy=in_copy)
-                return Located(aligned, is_exact=bool(aligned))
+                return await self._before_seam(copy, seam, offset, in_copy=in_copy)
             begin = max(seam.target, copy.reconciled_end)
             this, other = (begin, seam.source) if in_copy else (seam.source, begin)
             coarse = max(coarse, other)
@@ -235,7 +242,7 @@ class Translator:
         records = await self._remembered(copy, offset, count) if is_worth_reading else None
         return seam.source - offset if records is None else records
 
-    async def _before_seam(self, copy: Copy, seam: Seam, offset: int, *, in_copy: bool) -> int:
+    async def _before_seam(self, copy: Copy, seam: Seam, offset: int, *, in_copy: bool) -> Located:
         """Translate by content where no map exists; 0, which skips nothing, if that fails."""
         # The other side may need more offsets for the same records: markers, or repeats.
         distance = (seam.target if in_copy else seam.source) - offset
@@ -248,7 +255,18 @@ class Translator:
                     return aligned
             return None
 
-        return await self._remembered(copy, (seam, offset, in_copy), by_content) or 0
+        async def at_either_end() -> int | None:  # with only commit markers in between
+            for start, end, result in ((offset, seam.source, copy.reconciled_end), (0, offset, 0)):
+                between = LogRange(*copy.origin[1:], start, end)
+                if not (await self.inspector.window(copy.origin.region, between, 1)).records:
+                    return result
+            return None
+
+        question, edge = (seam, offset, in_copy), None
+        if copy.reconciled_end and not in_copy:
+            edge = await self._remembered(copy, question, at_either_end)
+        aligned = edge or await self._remembered(copy, question, by_content)
+        return Located(aligned or 0, is_exact=bool(aligned) or edge is not None)
 
     async def first_foreign(self, copy: Copy, start: int, end: int) -> int | None:
         """Return the first offset in [start, end) whose record other producers may have written.

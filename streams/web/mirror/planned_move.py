@@ -63,7 +63,7 @@ def add_planned_move_routes(
 
     app.router.add_post("/mirror/cutover", on_cutover)
     app.router.add_post("/mirror/fence", partial(_fence, mirror))
-    app.router.add_post("/mirror/stranded", partial(_stranded, mirror))
+    app.router.add_post("/mirror/stranded", partial(_stranded, mirror, survey))
     app.router.add_post("/mirror/reconcile", partial(_reconcile, mirror))
 
 
@@ -87,11 +87,14 @@ async def _fence(mirror: Mirror, request: web.Request) -> web.Response:
     return web.json_response({"acls": acl_rows(acls)})
 
 
-async def _stranded(mirror: Mirror, request: web.Request) -> web.Response:
+async def _stranded(
+    mirror: Mirror, survey: Callable[[web.Request], Survey], request: web.Request
+) -> web.Response:
     defaults = {"from": "", "topic": "", "partition": 0, "offset": 0}
     fields = await read_options(request, mirror, defaults)
     tp = fields["topic"], fields["partition"]
-    page = await mirror.failback.page(fields["from"], LogRange(*tp, fields["offset"]))
+    rest = LogRange(*tp, fields["offset"])
+    page = await mirror.failback.page(fields["from"], rest, survey(request).topics)
     records = [record_json(tp, record) for records in page.records() for record in records]
     next_offset = None if page.is_last else page.next_offset
     return web.json_response({"records": records, "next_offset": next_offset})

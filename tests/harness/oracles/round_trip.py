@@ -229,7 +229,7 @@ class RoundTrip:
                 self._requests_left = requests
                 try:
                     await command.run(PATIENCE_S)
-                    assert command.report.ok, command.report
+                    assert command.report.ok, (command.report.waiting, command.report.problems)
                 except KilledError:
                     await self._after_kill(command, choice, path)
             saved = [r["value"].encode() for r in saved_records(path) if r["topic"] == self.events]

@@ -17,6 +17,7 @@ from tests.harness.mirror_regions import RegionPair
 from tests.harness.oracles.mirror import SilentDifferenceError
 from tests.harness.regions import running_regions
 from tests.soak.mirror_faults.cases import CASES, make_broker
+from tests.soak.mirror_faults.round_trips import make_broker_with_acls, submit_round_trips
 from tests.soak.mirror_faults.run import submit_all
 
 
@@ -27,21 +28,27 @@ from tests.soak.mirror_faults.run import submit_all
 @click.option("--jobs", default=28, help="How many run at once; a node takes 32 requests.")
 @click.option("--release", help="Run the nodes from this commit instead of the working tree.")
 @click.option("--source-kafka", help="Run the source on this Kafka with ZooKeeper, such as 2.8.2.")
+@click.option("--round-trips", is_flag=True, help="Only lose a region and fail back, with ACLs.")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
-def main(sequences, seed, cases, jobs, as_json, **versions):
+def main(sequences, seed, cases, jobs, as_json, **options):
     """Check that each copy equals its source, or that status says why not. Exit code 1 if not."""
     folder, began = Path(tempfile.mkdtemp(prefix="dwcp-faults-")), time.monotonic()
     case_names = [name for name in CASES if fnmatchcase(name, cases)]
     outcomes, failed = Counter(silent_differences=0), []
     click.echo(f"logs: {folder} (kept if anything fails)", err=True)
-    brokers = partial(make_broker, source_version=versions["source_kafka"])
-    release = versions["release"]
+    brokers = partial(make_broker, source_version=options["source_kafka"])
+    if options["round_trips"]:
+        brokers, case_names = make_broker_with_acls, []
+    release, seeds = options["release"], range(seed, seed + sequences)
     with (
         running_regions(folder, node_count=2, make_broker=brokers, release=release) as cluster,
         ThreadPoolExecutor(jobs) as pool,
     ):
         regions = RegionPair(cluster)
-        futures = submit_all(pool, regions, case_names, range(seed, seed + sequences))
+        if options["round_trips"]:
+            futures = submit_round_trips(pool, regions, seeds)
+        else:
+            futures = submit_all(pool, regions, case_names, seeds)
         names = {future: name for name, future in futures.items()}
         for number, future in enumerate(as_completed(names), start=1):
             verdict = "ok"

@@ -1,0 +1,384 @@
+"""One cutover brings the applications back to a region that was lost, in virtual time."""
+
+import stat
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryWriter
+from dwcp.client.cutover import Cutover
+from schemas.errors import ConfigError, NodeError, OutcomeUnknownError
+from streams.security.residency import Residency
+from tests.harness.oracles.round_trip import saved_records
+from tests.harness.simulated.lost_region import Flows, run_round_trips
+from tests.harness.simulated.synced_group import either_route
+from tests.harness.waiting import pause_s
+
+COMPACTED = {"cleanup.policy": "compact"}
+SHORT_LIVED = COMPACTED | {"delete.retention.ms": "3000"}
+either_choice = pytest.mark.parametrize("choice", ["replay", "skip"])
+
+
+class Loss(Flows):
+    """Of the topic `t`. Records are written as `key=value`, and tombstones as `key=`."""
+
+    async def begin(self, shared, settings=None, **commits):
+        self.kafka["east"].create("t", 1, {"retention.ms": "-1"} | (settings or {}))
+        self.write("east", shared, **commits)
+        await self.protect()
+        await pause_s(8)
+
+    async def lose(self, stranded, away="", *, read_in_east=(), read_in_west=(), meanwhile=None):
+        async with self.outage():
+            self.write("east", stranded)
+            await self.fail_over()
+            self.write("west", away)
+            for region, groups in (("east", read_in_east), ("west", read_in_west)):
+                end = self.regions.kafka[region].offsets("t")[0][1]
+                self.write(region, "", **dict.fromkeys(groups, end))
+            if meanwhile:
+                meanwhile()
+
+    def write(self, region, words, partition=0, **commits):
+        pairs = (word.encode().split(b"=") for word in words.split())
+        self.kafka[region].write("t", [(p[0], p[-1] or None) for p in pairs], partition)
+        for group, offset in commits.items():
+            self.kafka[region].commit(group, "t", offset)
+
+    def read(self, region, group=None):
+        records = self.kafka[region].unread(group, "t")[0].values()
+        words = (r.key if r.key == r.value else b"%b=%b" % (r.key, r.value or b"") for r in records)
+        return b" ".join(words).decode()
+
+    def table(self, region):
+        last = dict(word.split("=") for word in self.read(region).split())
+        return " ".join(f"{key}={value}" for key, value in sorted(last.items()) if value)
+
+    def clean(self, region):
+        """Compact, and let the tombstones expire."""
+        self.compact(region, "t", 0)
+        log = self.regions.kafka[region]._partition("t", 0)
+        log.records = [record for record in log.records if record.value is not None]
+
+    async def planned(self, path=None, **fields):
+        posts = partial(self.post, "east"), partial(self.post, "west")
+        await (command := Cutover(*posts, {"from": "west", "topic": "*"} | fields, path)).prepare()
+        return command
+
+    async def come_back(self, wait_s=60, **fields):
+        command = await self.planned(**fields)
+        assert command.report.problems == []
+        await command.run(wait_s)
+        return command.report
+
+    async def verdict(self):
+        await pause_s(15)
+        return (await self.readiness())["verdict"]
+
+
+@pytest.fixture
+def is_direct():
+    return False
+
+
+@pytest.fixture
+def loss(mirrors, is_direct):
+    return Loss(mirrors, is_direct=is_direct)
+
+
+def effects(report, choice):
+    groups = report.stranded.choices[choice].groups
+    return {name: (effect.would_repeat, effect.would_skip) for name, effect in groups.items()}
+
+
+@pytest.mark.parametrize("seed", [5, 10, 12, 26, 34, 45])
+def test_random_round_trips_keep_their_promises(seed):
+    assert run_round_trips(seed)[1] == ""
+
+
+@either_route
+@pytest.mark.parametrize(
+    ("choice", "table"), [("replay", "w=lost x=lost z=away"), ("skip", "x=old y=old z=away")]
+)
+async def test_the_tables_end_equal_and_no_older_value_wins(loss, choice, table):
+    await loss.begin("x=old y=old z=old", COMPACTED)
+    await loss.lose("x=first x=lost y= z=lost w=lost", "z=away")
+
+    report = await loss.come_back(stranded=choice)
+
+    assert report.ok
+    assert report.stranded.partitions[0].differing_keys.first == ["w", "x", "y"]
+    assert await loss.verdict() == "ready"
+    assert loss.table("east") == loss.table("west") == table
+    assert not [row for row in loss.regions.source.to_json() if row.get("warnings")]
+    (audited,) = (c for c in await loss.regions.west.audited() if c["change"] == "stranded")
+    assert f"append {report.stranded.appended} records" in audited["new"]
+
+
+@either_route
+@either_choice
+async def test_groups_read_what_the_plan_says_and_not_the_outage(loss, choice):
+    await loss.begin("a b", billing=2, audit=2, batch=1)
+    groups = {"read_in_east": ["billing", "batch"], "read_in_west": ["billing", "audit", "new"]}
+    await loss.lose("S T", "c d e", **groups)
+    plan = (await loss.planned()).report
+
+    assert (await loss.come_back(stranded=choice)).ok
+
+    replayed = " S T" * (choice == "replay")
+    assert loss.read("west") == "a b c d e" + replayed
+    assert {loss.read("east", group) for group in groups["read_in_west"]} == {replayed.strip()}
+    assert loss.read("east", "batch") == "b S T c d e" + replayed
+    assert effects(plan, "replay") == {
+        "audit": (0, 0),
+        "billing": (2, 0),
+        "new": (0, 0),
+        "batch": (5, 0),
+    }
+    assert effects(plan, "skip") == {
+        "audit": (0, 2),
+        "billing": (0, 0),
+        "new": (0, 2),
+        "batch": (3, 0),
+    }
+
+
+async def test_without_a_choice_it_saves_the_records_and_changes_nothing(loss, tmp_path):
+    await loss.begin("a")
+    odd = NewRecord(None, b"\xff", (("trace", b"7"),), 1234)
+    await loss.lose("S", "b", meanwhile=partial(loss.regions.east.append, "t", 0, odd))
+    (path := tmp_path / "saved.jsonl").write_text("of an earlier loss")
+
+    for _ in range(2):
+        report = (await loss.planned(path)).report
+
+    assert "--stranded replay" in report.problems[0]
+    assert (loss.read("west"), loss.regions.source.rules.all()) == ("a b", [])
+    assert path.read_text() == "of an earlier loss"
+    assert report.stranded.file == str(saved := tmp_path / "saved-2.jsonl")
+    assert stat.S_IMODE(saved.stat().st_mode) == 0o600
+    assert [*saved_records(saved)[1].values()] == [
+        "t",
+        0,
+        2,
+        1234,
+        None,
+        {"base64": "/w=="},
+        [["trace", "7"]],
+    ]
+    with pytest.raises(ConfigError, match="--stranded-file"):
+        await loss.planned(tmp_path / "missing" / "saved.jsonl")
+
+    await loss.come_back(stranded="replay")
+    assert loss.regions.west.records("t")[-1][1:] == (1234, *odd[:3])
+
+
+@either_route
+async def test_without_stranded_records_it_asks_for_nothing(loss):
+    await loss.begin("a b", billing=1)
+    await loss.lose("", "c", read_in_east=["billing"])
+    assert (await loss.come_back()).ok
+    assert loss.read("east", "billing") == "b c"
+
+
+async def test_it_appends_nothing_before_the_consumers_have_stopped(loss):
+    await loss.begin("x=old", COMPACTED, billing=1)
+    await loss.lose("x=lost y=lost")
+    loss.regions.west.groups_with_members.add("billing")
+    assert (await loss.come_back(10, stranded="replay")).step == "consumers"
+    assert loss.read("west") == "x=old"
+    assert await loss.verdict() == "at risk"
+
+    loss.write("west", "x=late")
+    loss.regions.west.groups_with_members.clear()
+    assert (await loss.come_back()).ok
+    assert loss.table("east") == loss.table("west") == "x=late y=lost"
+
+
+def around_appends(monkeypatch, before=lambda: None, after=lambda: None):
+    append_some = MemoryWriter.append_some
+
+    async def watched(writer, *arguments):
+        is_failback = "failback" in writer._name
+        _ = is_failback and before()
+        written = await append_some(writer, *arguments)
+        _ = is_failback and after()
+        return written
+
+    monkeypatch.setattr(MemoryWriter, "append_some", watched)
+
+
+@pytest.mark.parametrize(
+    ("choice", "appended"), [("replay", "x=1 y=1 x=2 w=1"), ("skip", "w= x=old y=old")]
+)
+async def test_each_record_is_appended_once_if_no_commit_is_answered(
+    loss, monkeypatch, choice, appended
+):
+    def lose_answer():
+        raise OutcomeUnknownError("no answer")
+
+    await loss.begin("x=old y=old", SHORT_LIVED)
+    await loss.lose("x=1 y=1 x=2 w=1")
+    monkeypatch.setattr("streams.mirror.inspection.inspector.PAGE_BYTES", 1)
+    monkeypatch.setattr("streams.mirror.stranded.reconciler.REQUEST_S", 0)
+    around_appends(monkeypatch, after=lose_answer)
+    for _ in appended.split():
+        with pytest.raises(NodeError, match="no answer"):
+            await loss.come_back(stranded=choice, accept_warnings=True)  # a restart outlasts 3 s
+        await loss.restart()
+    other = "skip" if choice == "replay" else "replay"
+    assert "finish with that" in (await loss.planned(stranded=other)).report.problems[0]
+
+    assert (await loss.come_back()).ok
+    assert loss.read("west") == f"x=old y=old {appended}"
+
+
+@either_choice
+async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatch, choice):
+    await loss.begin("x=old", COMPACTED)
+    await loss.lose("x=lost")
+    around_appends(monkeypatch, before=partial(loss.write, "west", "x=newest"))
+    with pytest.raises(NodeError, match="passed the fence"):
+        await loss.come_back(stranded=choice)
+
+    assert (await loss.come_back()).ok
+    assert loss.table("east") == loss.table("west") == "x=newest"
+
+
+@either_route
+@pytest.mark.parametrize(
+    ("choice", "unknown", "appended"), [("replay", "uvy", "x=lost"), ("skip", "uv", "y= x=old")]
+)
+async def test_after_expired_tombstones_it_lists_keys_and_writes_nothing_for_them(
+    loss, choice, unknown, appended
+):
+    await loss.begin("u=old v=old x=old y=old", SHORT_LIVED)
+    await loss.lose(
+        "u= x=lost y=lost", "v= y= z=away", meanwhile=lambda: [*map(loss.clean, loss.kafka)]
+    )
+
+    report = await loss.come_back(stranded=choice)
+
+    assert report.ok, report.waiting
+    assert report.stranded.partitions[0].outcomes[choice].unknown_keys.first == [*unknown]
+    assert any(", ".join(unknown) in text for text in report.warnings)
+    assert loss.read("west") == f"u=old x=old z=away {appended}"
+    assert await loss.verdict() == "at risk"
+
+
+@either_route
+async def test_records_that_have_expired_in_the_survivor_need_the_operators_word(loss):
+    await loss.begin("x=old", {"cleanup.policy": "compact,delete"})
+    trim = partial(loss.regions.west.truncate, "t", 0, 3)
+    await loss.lose("x=lost", "x=away z=away", meanwhile=trim)
+    assert "have expired in west" in (await loss.planned(stranded="replay")).report.problems[0]
+
+    report = await loss.come_back(stranded="replay", accept_warnings=True)
+
+    assert report.ok, report.waiting
+    assert report.stranded.choices["replay"].unknown_keys == 1
+    assert (loss.read("west"), loss.read("east")) == ("z=away", "x=old x=lost z=away")
+
+
+async def test_a_key_that_has_moved_to_a_new_partition_is_not_replayed(loss):
+    def grow():
+        loss.regions.west.grow("t", 2)
+        loss.write("west", "x=away", partition=1)
+
+    await loss.begin("x=old", COMPACTED)
+    await loss.lose("x=lost y=lost", meanwhile=grow)
+
+    report = await loss.come_back(stranded="replay")
+
+    assert report.ok
+    assert "t has 2 partitions in west" in report.notes[0]
+    assert loss.read("west") == "x=old y=lost"
+
+
+async def test_the_plan_lists_other_topics_and_settings(loss):
+    def change():
+        loss.regions.west.delete("gone")
+        loss.kafka["west"].create("new", 1, {})
+        loss.regions.west.set_settings("t", {"retention.ms": "9000000"})
+
+    loss.kafka["east"].create("gone", 1, {})
+    await loss.begin("a")
+    await loss.lose("", meanwhile=change)
+
+    notes = "\n".join((await loss.planned()).report.notes)
+
+    for text in ("gone is only in east", "new is only in west", "-1 in east, and 9000000 in west"):
+        assert text in notes
+
+
+async def keep_writing(loss):
+    while True:
+        loss.write("east", "again")
+        await pause_s(1)
+
+
+OBSTACLES = {
+    "producers write to t in east": lambda loss: loss.regions.run(keep_writing(loss)),
+    "has consumers in east": lambda loss: loss.regions.east.groups_with_members.add("billing"),
+    "add the others there": lambda loss: loss.regions.east.grow("t", 2),
+    "is too large": lambda loss: loss.regions.west.set_settings("t", {"max.message.bytes": "9"}),
+    "need transactions": lambda loss: setattr(loss.regions.west, "has_transactions", False),
+    "a transaction is open": lambda loss: loss.regions.east.open_transactions.update({("t", 0): 1}),
+}
+
+
+@either_route
+@pytest.mark.parametrize("obstacle", OBSTACLES)
+async def test_what_would_stop_it_later_is_in_the_plan(loss, obstacle):
+    await loss.begin("a", billing=1)
+    await loss.lose("S")
+    OBSTACLES[obstacle](loss)
+    assert obstacle in "\n".join((await loss.planned(stranded="replay")).report.problems)
+
+
+async def test_after_reverse_and_resume_no_group_or_table_suffers_unasked(loss):
+    await loss.begin("x=old", COMPACTED, audit=1)
+    await loss.lose("x=lost", "y=1 y=2", read_in_west=["audit"])
+    order = {"from": "west", "topic": "t"}
+    assert "keys such as x" in (await loss.post("east", "/mirror/reverse", order))["warnings"][0]
+    await loss.post("east", "/mirror/resume", order)
+    await pause_s(10)
+
+    tables, group = (await loss.planned()).report.problems
+    assert "differ in 1 key (x)" in tables
+    assert "audit would read 2 records of the outage again" in group
+    assert (await loss.planned(accept_warnings=True)).report.ok
+
+    loss.write("west", "x=old")
+    loss.write("east", "", audit=2)
+    await pause_s(15)
+    assert (await loss.come_back(reverse=False)).ok
+    assert loss.read("east", "audit") == "x=old"
+
+
+async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
+    await loss.begin("a")
+    await loss.lose("S")
+    order = {"from": "west", "topic": "t"}
+    await loss.post("east", "/mirror/reverse", order)
+    (divergence,) = (await loss.planned())._plan.to_json()["divergences"]
+    request = {"home": "east", "choices": ["replay"], "partitions": [divergence]}
+
+    page = await loss.post("east", "/mirror/stranded", order | {"offset": 0})
+    assert [record["value"] for record in page["records"]] == ["S"]
+    for path, body, field in (
+        ("stranded", order | {"topic": "dwcp.settings"}, "topic"),
+        ("stranded", order | {"partition": -1}, "partition"),
+        ("reconcile", request | {"partitions": [divergence | {"from_offset": 0}]}, "partitions"),
+        ("reconcile", request | {"choices": ["keep"]}, "choices"),
+        ("reconcile", request | {"partitions": [{}]}, "partitions.0.topic"),
+    ):
+        with pytest.raises(NodeError, match=f"^{field} = "):
+            await loss.post("east" if path == "stranded" else "west", f"/mirror/{path}", body)
+    source = loss.regions.source
+    source.settings = replace(source.settings, residency=Residency({"t": []}))
+    with pytest.raises(NodeError, match="never leaves"):
+        await loss.post("west", "/mirror/reconcile", request)
+    assert loss.read("west") == "a"

@@ -1,0 +1,119 @@
+"""Runs `RoundTrip` between real regions. The sequences share each loss of east."""
+
+import asyncio
+import contextlib
+
+from confluent_kafka.admin import (
+    AclBinding,
+    AclBindingFilter,
+    AclOperation,
+    AclPermissionType,
+    ResourcePatternType,
+    ResourceType,
+)
+
+from connectors.acls import Acl, Resource
+from schemas.errors import NodeError
+from streams.mirror.status.readiness import readiness
+from tests.harness.mirror_regions import RefusedError
+from tests.harness.oracles.round_trip import RoundTrip
+from tests.harness.polling import eventually
+from tests.harness.regions import new_broker
+from tests.harness.stock import TIMEOUT_S
+from tests.soak.mirror_faults.cases import EAGER_CLEANER
+from tests.soak.mirror_faults.outages import Outages
+
+AUTHORIZER = {
+    "authorizer.class.name": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+    "super.users": "User:ANONYMOUS",
+}
+
+
+def make_broker_with_acls(region):
+    return new_broker(region.folder / "kafka", EAGER_CLEANER | AUTHORIZER)
+
+
+def submit_round_trips(pool, regions, seeds):
+    """Return a future for each seed, by its application's name."""
+    outages = Outages(regions.lose_source_and_restart_target, regions.bring_source_back)
+
+    def run(seed):
+        trip = RoundTrip(RealRegions(regions, outages), f"seed-{seed}", seed)
+        return outages.run(lambda: asyncio.run(trip.run(trips=1)))
+
+    return {f"seed-{seed}": pool.submit(run, seed) for seed in seeds}
+
+
+class RealRegions:
+    """As `lost_region.Flows`. Its calls block, so each sequence needs a thread."""
+
+    def __init__(self, regions, outages):
+        self._regions = {region.name: region for region in (regions.source, regions.target)}
+        self._outages = outages
+        self.kafka = {name: region.kafka for name, region in self._regions.items()}
+        self.between_steps = outages.between_steps
+
+    async def protect(self, topics, groups):
+        await self.post("west", "/mirror", {"from": "east", "topic": topics, "same_name": True})
+        await self.post("east", "/mirror/groups", {"group": groups, "home": "east"})
+
+    @contextlib.asynccontextmanager
+    async def outage(self):
+        with self._outages.shared():
+            yield
+
+    async def fail_over(self, topics, groups):
+        await self.post("west", "/mirror/promote", {"from": "east", "topic": topics, "force": True})
+        await self.post("west", "/mirror/failover", {"group": groups, "force": True})
+
+    async def post(self, region, path, body=None):
+        try:
+            return self._regions[region].ask(path, body)
+        except RefusedError as error:
+            raise NodeError(f"{path}: {error}") from None
+
+    async def readiness(self):
+        path = "/mirror/readiness?scope=region"
+        return readiness([region.ask(path) for region in self._regions.values()])
+
+    async def acls(self, region):
+        return self._acls(region)
+
+    async def add_acls(self, region, acls):
+        bindings = [
+            AclBinding(
+                ResourceType[acl.resource.name],
+                acl.name,
+                ResourcePatternType.LITERAL,
+                acl.principal,
+                acl.host,
+                AclOperation[acl.operation],
+                AclPermissionType.ALLOW,
+            )
+            for acl in acls
+        ]
+        for future in self.kafka[region].admin.create_acls(bindings).values():
+            future.result(TIMEOUT_S)
+        eventually(lambda: acls <= self._acls(region), "the new ACLs")
+
+    async def restart(self):
+        """Other sequences are using the nodes, so they restart only in an outage."""
+
+    def compact(self, *_):
+        """Kafka's cleaner runs by itself."""
+
+    def _acls(self, region):
+        anything = (ResourceType.ANY, None, ResourcePatternType.LITERAL, None, None)
+        wanted = AclBindingFilter(*anything, AclOperation.ANY, AclPermissionType.ANY)
+        return {
+            Acl(
+                Resource[binding.restype.name],
+                binding.name,
+                is_prefix=False,
+                principal=binding.principal,
+                host=binding.host,
+                operation=binding.operation.name,
+                is_allowed=binding.permission_type == AclPermissionType.ALLOW,
+            )
+            for binding in self.kafka[region].admin.describe_acls(wanted).result(TIMEOUT_S)
+        }
