@@ -27,6 +27,7 @@ from streams.mirror.stranded.model import Divergence
 
 PAGED_S: Final = 10.0  # for which the pages of a topic share one plan
 TOPICS_AT_ONCE: Final = 8
+_MIRRORMAKERS: Final = ("heartbeats", ".internal")  # end the names of its own topics
 
 
 class Returning(NamedTuple):
@@ -124,7 +125,7 @@ class Failback:
             plan.notes += (
                 f"{name} is only in {source}: to take it along, mirror it with --same-name first"
                 for name in returning.others
-                if name not in local and name not in plan.topics
+                if not (name in local or name in plan.topics or name.endswith(_MIRRORMAKERS))
             )
         return reversals
 

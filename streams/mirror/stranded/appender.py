@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import json
 from bisect import bisect_left
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from typing import Final
 
 from connectors.batches.record_batch import read_header, rebuilt
@@ -28,7 +28,6 @@ from streams import topics
 from streams.mirror.inspection.inspector import Inspector, LogRange, Page
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.reader import SlotReader
-from streams.mirror.rules.rule import Rule
 from streams.mirror.stranded.comparison import Comparison
 from streams.mirror.stranded.model import Choice, Progress
 from streams.security.kafka_access import group_of
@@ -36,9 +35,6 @@ from streams.security.kafka_access import group_of
 MARKER_POLL_S: Final = 0.05
 MARKER_POLLS: Final = 200
 _SLOT: Final = (topics.MIRROR, 0)
-
-Translate = Callable[[Rule, str, Sequence[bytes]], Awaitable[list[bytes]]]
-"""See `SchemaTranslator.translated`."""
 
 
 async def read_progress(
@@ -82,14 +78,12 @@ class Appender:
         self,
         inspector: Inspector,
         writer: AtomicWriter,
-        translate: Translate,
         comparison: Comparison,
         progress: Progress,
     ) -> None:
         self.progress = progress
         self._inspector = inspector
         self._writer = writer
-        self._translate = translate
         self._comparison = comparison
         self._divergence = comparison.divergence
 
@@ -108,11 +102,9 @@ class Appender:
         offset = self.progress.next_offsets.get(rule.source, divergence.from_offset)
         while offset < divergence.to_offset and survivor not in self.progress.next_offsets:
             rest = LogRange(*divergence.tp, offset, divergence.to_offset)
-            page = await self._inspector.page(rule.source, rest)
+            page = await self._comparison.page(rule.source, rest)
             offset = divergence.to_offset if page.is_last else page.next_offset
             if batches := _selected(page, lambda r: difference.for_stranded(choice, r, wall_ms())):
-                if rule.schema_ids:
-                    batches = await self._translate(rule, divergence.topic, batches)
                 yield rule.source, batches, offset
         restored = difference.restored_offsets() if choice is Choice.SKIP else []
         offset = self.progress.next_offsets.get(survivor, 0)

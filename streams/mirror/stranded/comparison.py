@@ -6,8 +6,8 @@ also keeps the fence short: the plan has read the table, and only its newest rec
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import pieces, read_header
 from connectors.log import LogRecord, TopicDescription
@@ -23,8 +23,24 @@ from streams.mirror.stranded.model import Divergence, Progress
 KEPT_S: Final = 600.0
 
 
+Translate = Callable[[Rule, str, Sequence[bytes]], Awaitable[list[bytes]]]
+"""See `SchemaTranslator.translated`."""
+
+
+class Promoted(NamedTuple):
+    """A partition's topic in the survivor, with the rule and last position of its old mirror."""
+
+    topic: TopicDescription
+    rule: Rule
+    position: Position | None
+
+
 class Comparison:
-    """Of one partition; `rule` and `position` are those of the mirror that was promoted.
+    """Of one partition.
+
+    Args:
+        translate: Gives the home's records our schema ids. A plan must register no schema, so it
+            goes without, and compares keys without their ids.
 
     Attributes:
         end: How far the survivor's log has been read.
@@ -35,10 +51,11 @@ class Comparison:
         self,
         inspector: Inspector,
         divergence: Divergence,
-        rule: Rule,
-        topic: TopicDescription,
-        position: Position | None,
+        promoted: Promoted,
+        translate: Translate | None,
     ) -> None:
+        topic, rule, position = promoted
+        self._translate = translate if rule.schema_ids else None
         self.divergence = divergence
         self.rule = rule
         self.end = 0
@@ -49,17 +66,27 @@ class Comparison:
         self._settings = settings = topic.effective_settings
         expires = "retention.ms" in limits_in_force(settings)
         expired_ms = wall_ms() - limit(settings, "retention.ms") if expires else -math.inf
-        key_of = without_id if rule.schema_ids else bytes
+        key_of = without_id if rule.schema_ids and translate is None else bytes
         self.difference = Difference(divergence, key_of, expired_ms)
         self._next_offsets: dict[tuple[str, LogRange], int] = {}
         self._outage_records = 0
         self._expires_s = now_s() + KEPT_S
 
-    def serves(self, divergence: Divergence, topic: TopicDescription) -> bool:
+    def serves(
+        self, divergence: Divergence, topic: TopicDescription, translate: Translate | None
+    ) -> bool:
         """Tell whether what was read for an earlier request still holds."""
         asked = divergence.model_copy(update={"commits": self.divergence.commits})
         is_unchanged = asked == self.divergence and topic.effective_settings == self._settings
-        return is_unchanged and now_s() <= self._expires_s
+        has_same_keys = not self.rule.schema_ids or translate == self._translate
+        return is_unchanged and has_same_keys and now_s() <= self._expires_s
+
+    async def page(self, region: str, range_: LogRange) -> Page:
+        """Read records of either region; raises LogError or SchemaRegistryError."""
+        page = await self._inspector.page(region, range_)
+        if self._translate is None or region != self.rule.source:
+            return page
+        return page._replace(batches=await self._translate(self.rule, range_.topic, page.batches))
 
     async def advance(self, progress: Progress | None, deadline_s: float) -> bool:
         """Read until the survivor's present end; False if time has run out. Raises LogError."""
@@ -105,7 +132,7 @@ class Comparison:
     ) -> bool:
         offset = self._next_offsets.get((region, range_), range_.start)
         while range_.end is None or offset < range_.end:
-            page = await self._inspector.page(region, range_._replace(start=offset))
+            page = await self.page(region, range_._replace(start=offset))
             if range_ == self._stranded:
                 self._check_sizes(page)
             for records in page.records():

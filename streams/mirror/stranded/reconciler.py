@@ -17,12 +17,11 @@ from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.stranded.appender import (
     Appender,
-    Translate,
     check_transactions,
     failback_writer,
     read_progress,
 )
-from streams.mirror.stranded.comparison import KEPT_S, Comparison
+from streams.mirror.stranded.comparison import KEPT_S, Comparison, Promoted, Translate
 from streams.mirror.stranded.difference import MEMORY_BYTES_MAX, Reader
 from streams.mirror.stranded.model import (
     Choice,
@@ -67,7 +66,7 @@ class Reconciler:
             deadline_s, findings = now_s() + REQUEST_S, list[Finding]()
             for divergence in request.partitions:
                 progress = _progress_of(divergence, stored)
-                comparison = await self._comparison(request.home, divergence, positions)
+                comparison = await self._comparison(request.home, divergence, positions, None)
                 if not await comparison.advance(progress, deadline_s):
                     break
                 readers = await self._readers(request, divergence, commits)
@@ -95,13 +94,13 @@ class Reconciler:
                 progress = _progress_of(divergence, stored)
                 if conflict := _conflict(progress, choice):
                     raise InvalidChangeError("stranded", choice.value, conflict)
-                comparison = await self._comparison(home, divergence, positions)
+                comparison = await self._comparison(home, divergence, positions, self._translate)
                 if not await comparison.advance(progress, deadline_s):
                     break
                 if count := comparison.difference.append_count(choice):
                     progress = progress or await self._begin(home, divergence, choice, count)
-                    parts = (self._inspector, writer, self._translate, comparison)
-                    if not await (appender := Appender(*parts, progress)).run(deadline_s):
+                    appender = Appender(self._inspector, writer, comparison, progress)
+                    if not await appender.run(deadline_s):
                         break
                     progress = appender.progress
                 findings.append(_finding(comparison, [choice], progress, {}))
@@ -132,7 +131,11 @@ class Reconciler:
         return read_positions(home, await SlotReader(self._log, is_position_key).read())[0]
 
     async def _comparison(
-        self, home: str, divergence: Divergence, positions: Mapping[TopicPartition, Position]
+        self,
+        home: str,
+        divergence: Divergence,
+        positions: Mapping[TopicPartition, Position],
+        translate: Translate | None,
     ) -> Comparison:
         name, kept = divergence.topic, self._comparisons
         if f"{home}/{name}" not in self._rules.same_named or self._rules.source_of(name):
@@ -141,10 +144,10 @@ class Reconciler:
         if not may_be_same(divergence.survivor_id, topic.info.topic_id):
             raise InvalidChangeError("topic", name, "it was recreated: see `dwcp mirror status`")
         comparison = kept.pop(divergence.tp, None)
-        if comparison is None or not comparison.serves(divergence, topic):
+        if comparison is None or not comparison.serves(divergence, topic, translate):
             rule = self._rules.rule_of(home, name) or Rule(home, name)
-            position = positions.get(divergence.tp)
-            comparison = Comparison(self._inspector, divergence, rule, topic, position)
+            promoted = Promoted(topic, rule, positions.get(divergence.tp))
+            comparison = Comparison(self._inspector, divergence, promoted, translate)
         while sum(other.difference.size_bytes for other in kept.values()) > MEMORY_BYTES_MAX // 2:
             del kept[next(iter(kept))]
         if divergence.may_differ:

@@ -3,6 +3,7 @@
 import asyncio
 import io
 import json
+import os
 import struct
 from dataclasses import replace
 from typing import Any, Final
@@ -26,6 +27,8 @@ from dwcp.cli import main
 from dwcp.client.http import post_json
 from tests.harness.faults.signals import paused
 from tests.harness.mirror_regions import RegionPair, until_copied, until_state, until_status
+from tests.harness.oracles.round_trip import saved_records
+from tests.harness.polling import eventually
 from tests.harness.regions import Regions, new_broker, running
 from tests.harness.schema_registry import SchemaRegistry, unpack_registry
 from tests.harness.stock import StockKafka
@@ -190,3 +193,39 @@ async def test_records_are_read_with_the_registry_of_their_region(sites):
     command += ["--url", cluster.urls["west"], "--source-url", cluster.urls["east"]]
     verified = json.loads((await asyncio.to_thread(CliRunner().invoke, main, command)).stdout)
     assert (verified["records"], verified["different"]) == (350, [])
+
+
+@pytest.mark.parametrize("choice", ["replay", "skip"])
+async def test_a_failback_appends_with_the_survivors_schema_ids(sites, tmp_path, choice):
+    regions, here, there = sites
+    urls, east, west = regions.cluster.urls, regions.source.kafka, regions.target.kafka
+    topic, path = f"accounts-{choice}", tmp_path / "stranded.jsonl"
+    await register(there, "unrelated", f"shifts_ids_{choice}")
+    east_id = struct.pack(">xi", await register(here, topic, choice))
+    # Without their "ids", these keys would be equal. Their values take several transactions.
+    keys = [struct.pack(">q", number << 24) for number in range(300)]
+    lost = {key: os.urandom(5_000) for key in keys}
+    east.create(topic, 1, {"cleanup.policy": "compact"})
+    east.write(topic, [(key, east_id + b"old") for key in keys[:100]])
+    regions.mirror("add", topic, same_name=True, schema_ids=True)
+    west_id = eventually(lambda: west.values(topic)[99:], "the copy")[0][:5]
+    regions.mirror("promote", topic, force=True)
+    east.write(topic, [(key, east_id + value) for key, value in lost.items()])
+    west.write(topic, [(keys[0], west_id + b"away")])
+
+    command = ["mirror", "cutover", topic, "--from", "west", "--to", "east", "--json"]
+    command += ["--url", urls["east"], "--source-url", urls["west"]]
+    command += ["--stranded", choice, "--stranded-file", str(path)]
+    done = await asyncio.to_thread(CliRunner().invoke, main, command)
+
+    assert done.exit_code == 0, done.output
+    assert (len(saved_records(path)), len(west.values(topic))) == (300, 100 + 1 + 299)
+    expected = (lost if choice == "replay" else dict.fromkeys(keys[:100], b"old")) | {
+        keys[0]: b"away"
+    }
+    assert east_id != west_id
+    for kafka, schema_id in ((east, east_id), (west, west_id)):
+        table = {record.key: record.value for record in kafka.records(topic)[0]}
+        assert {key: value for key, value in table.items() if value} == {
+            key: schema_id + value for key, value in expected.items()
+        }
