@@ -313,7 +313,11 @@ class MirrorSource:
                 self._send(answer(lag=changes, kafka_error=self._catalog.error))
 
     async def _describe_schema(self, asked: Record) -> None:
-        if text := self._problem(asked["topic"]).text:
+        settings, topic = self._settings, asked["topic"]
+        text = self._problem(topic).text
+        if settings.marks.rules.source_of(topic) == self._target and not settings.transit:
+            text = settings.residency.refusal(topic, self._target)  # for its stranded records
+        if text:
             schema = {**asked, "versions": [], "error": text}
         else:
             schema = await describe_schema(self._settings.registry, asked)

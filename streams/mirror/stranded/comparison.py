@@ -15,7 +15,6 @@ from streams.mirror.inspection.inspector import Inspector, LogRange, Page
 from streams.mirror.model.retention import limit, limits_in_force, may_have_lost_tombstones
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
-from streams.mirror.registry.schema_ids import without_id
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, Rule
 from streams.mirror.stranded.difference import Difference
 from streams.mirror.stranded.model import Divergence, Progress
@@ -39,8 +38,7 @@ class Comparison:
     """Of one partition.
 
     Args:
-        translate: Gives the home's records our schema ids. A plan must register no schema, so it
-            goes without, and compares keys without their ids.
+        translate: Gives the home's records our schema ids. Only then can keys be compared.
 
     Attributes:
         end: How far the survivor's log has been read.
@@ -52,10 +50,10 @@ class Comparison:
         inspector: Inspector,
         divergence: Divergence,
         promoted: Promoted,
-        translate: Translate | None,
+        translate: Translate,
     ) -> None:
         topic, rule, position = promoted
-        self._translate = translate if rule.schema_ids else None
+        self._translate = translate
         self.divergence = divergence
         self.rule = rule
         self.end = 0
@@ -66,25 +64,21 @@ class Comparison:
         self._settings = settings = topic.effective_settings
         expires = "retention.ms" in limits_in_force(settings)
         expired_ms = wall_ms() - limit(settings, "retention.ms") if expires else -math.inf
-        key_of = without_id if rule.schema_ids and translate is None else bytes
-        self.difference = Difference(divergence, key_of, expired_ms)
+        self.difference = Difference(divergence, expired_ms)
         self._next_offsets: dict[tuple[str, LogRange], int] = {}
         self._outage_records = 0
         self._expires_s = now_s() + KEPT_S
 
-    def serves(
-        self, divergence: Divergence, topic: TopicDescription, translate: Translate | None
-    ) -> bool:
+    def serves(self, divergence: Divergence, topic: TopicDescription) -> bool:
         """Tell whether what was read for an earlier request still holds."""
         asked = divergence.model_copy(update={"commits": self.divergence.commits})
         is_unchanged = asked == self.divergence and topic.effective_settings == self._settings
-        has_same_keys = not self.rule.schema_ids or translate == self._translate
-        return is_unchanged and has_same_keys and now_s() <= self._expires_s
+        return is_unchanged and now_s() <= self._expires_s
 
     async def page(self, region: str, range_: LogRange) -> Page:
         """Read records of either region; raises LogError or SchemaRegistryError."""
         page = await self._inspector.page(region, range_)
-        if self._translate is None or region != self.rule.source:
+        if not self.rule.schema_ids or region != self.rule.source:
             return page
         return page._replace(batches=await self._translate(self.rule, range_.topic, page.batches))
 

@@ -61,7 +61,6 @@ class Difference:
     """Give it the stranded records first, then the home's others, then the survivor's.
 
     Args:
-        key_of: Returns what identifies a key in both regions.
         expired_ms: Older records are past retention, so either log may have dropped them.
 
     Attributes:
@@ -69,13 +68,10 @@ class Difference:
         is_partial: Keys that are not stranded did not fit into memory.
     """
 
-    def __init__(
-        self, divergence: Divergence, key_of: Callable[[bytes], bytes], expired_ms: float
-    ) -> None:
+    def __init__(self, divergence: Divergence, expired_ms: float) -> None:
         self.may_lack_writes = self.is_partial = False
         self.size_bytes = 0
         self._divergence = divergence
-        self._key_of = key_of
         self._expired_ms = expired_ms
         self._keys: dict[bytes, _Key] = {}
         self._unkeyed: list[range] = []  # stranded offsets to which compaction does not apply
@@ -200,9 +196,8 @@ class Difference:
         return not self.is_partial
 
     def _key(self, record: LogRecord, *, may_add: bool = False) -> _Key | None:
-        if record.key is None or not self._divergence.is_compacted:
+        if (name := record.key) is None or not self._divergence.is_compacted:
             return None
-        name = self._key_of(record.key)
         if may_add and name not in self._keys:
             self._keys[name] = _Key()
             self.size_bytes += _KEY_BYTES + len(name)

@@ -66,7 +66,7 @@ class Reconciler:
             deadline_s, findings = now_s() + REQUEST_S, list[Finding]()
             for divergence in request.partitions:
                 progress = _progress_of(divergence, stored)
-                comparison = await self._comparison(request.home, divergence, positions, None)
+                comparison = await self._comparison(request.home, divergence, positions)
                 if not await comparison.advance(progress, deadline_s):
                     break
                 readers = await self._readers(request, divergence, commits)
@@ -94,7 +94,7 @@ class Reconciler:
                 progress = _progress_of(divergence, stored)
                 if conflict := _conflict(progress, choice):
                     raise InvalidChangeError("stranded", choice.value, conflict)
-                comparison = await self._comparison(home, divergence, positions, self._translate)
+                comparison = await self._comparison(home, divergence, positions)
                 if not await comparison.advance(progress, deadline_s):
                     break
                 if count := comparison.difference.append_count(choice):
@@ -131,11 +131,7 @@ class Reconciler:
         return read_positions(home, await SlotReader(self._log, is_position_key).read())[0]
 
     async def _comparison(
-        self,
-        home: str,
-        divergence: Divergence,
-        positions: Mapping[TopicPartition, Position],
-        translate: Translate | None,
+        self, home: str, divergence: Divergence, positions: Mapping[TopicPartition, Position]
     ) -> Comparison:
         name, kept = divergence.topic, self._comparisons
         if f"{home}/{name}" not in self._rules.same_named or self._rules.source_of(name):
@@ -144,10 +140,10 @@ class Reconciler:
         if not may_be_same(divergence.survivor_id, topic.info.topic_id):
             raise InvalidChangeError("topic", name, "it was recreated: see `dwcp mirror status`")
         comparison = kept.pop(divergence.tp, None)
-        if comparison is None or not comparison.serves(divergence, topic, translate):
+        if comparison is None or not comparison.serves(divergence, topic):
             rule = self._rules.rule_of(home, name) or Rule(home, name)
             promoted = Promoted(topic, rule, positions.get(divergence.tp))
-            comparison = Comparison(self._inspector, divergence, promoted, translate)
+            comparison = Comparison(self._inspector, divergence, promoted, self._translate)
         while sum(other.difference.size_bytes for other in kept.values()) > MEMORY_BYTES_MAX // 2:
             del kept[next(iter(kept))]
         if divergence.may_differ:
