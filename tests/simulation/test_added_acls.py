@@ -10,7 +10,15 @@ from streams.mirror.rights.ledger import ADDED_ACLS
 from streams.settings_topic import save_settings
 from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
 from tests.harness.simulated.mirror_regions import reading
-from tests.harness.simulated.planned_move import abort, cut_over, drill, linked, locked, readiness
+from tests.harness.simulated.planned_move import (
+    abort,
+    command,
+    cut_over,
+    drill,
+    linked,
+    locked,
+    readiness,
+)
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
@@ -134,8 +142,10 @@ async def test_unreadable_entries_do_not_stop_the_watch(linked):
 async def test_under_strimzi_grant_and_fence_come_with_a_warning(locked):
     await locked.restart(west={"strimzi": True})
     async with syncing(locked, is_direct=True, same_name=True):
+        await (trial := command(locked, is_direct=True)).prepare()
         own, warning, *users = (await drill(locked, grant=True))["rights_notes"]
-        assert "deletes the fence" in str((await cut_over(locked, is_direct=True))["notes"])
+    assert "deletes the fence" in str(trial.result["notes"])
+    assert {own, warning, *users} < {*trial.result["notes"]}
     assert own == "taken for DWCP in east, so not treated as an application: User:dwcp"
     assert "deletes these grants" in warning
     assert [text.split()[2] for text in users] == ["User:billing:", "User:shop:"]

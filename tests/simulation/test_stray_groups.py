@@ -71,8 +71,7 @@ async def test_it_fails_until_the_group_is_synced(failed_over, consume):
         assert (direction["verdict"], direction["groups"]["inexact"]) == ("at risk", 1)
     (problem,) = (await drill(regions))["problems"]
     assert problem.startswith(f"group {name}: it consumes in east")
-    if consume is not commit_without_joining:
-        assert problem in (await cut_over(regions, is_direct=regions.is_direct))["problems"]
+    assert problem in (await cut_over(regions, is_direct=regions.is_direct))["problems"]
 
     if name == "billing":
         await regions.ask(regions.target, "/mirror/groups/remove", {"group": name})

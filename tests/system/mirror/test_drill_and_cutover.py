@@ -67,7 +67,9 @@ def login(kafka, user):
 
 
 @pytest.fixture
-def clusters(tmp_path):
+def clusters(tmp_path, monkeypatch):
+    for name in ("XDG_DATA_HOME", "XDG_CONFIG_HOME"):  # or commands find the user's own processes
+        monkeypatch.setenv(name, str(tmp_path / "commands"))
     with secured_kafka(tmp_path / "a", is_open=True) as a, secured_kafka(tmp_path / "b") as b:
         clusters = TwoClusters(tmp_path, a.broker.bootstrap, b.broker.bootstrap)
         clusters.secured = {"A": a, "B": b}
