@@ -89,7 +89,7 @@ class RuleStore:
 
     async def forget(self, rules: Iterable[Rule]) -> None:
         """Delete stored rules and their reversals without a trace."""
-        keys = []
+        keys: list[str] = []
         for rule in rules:
             keys += (REVERSED + rule.key, *stored_rule(rule.key, None))
         await self._view.delete(keys)
