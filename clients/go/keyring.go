@@ -72,16 +72,17 @@ func (r *keyring) follow() {
 	ids := map[string][16]byte{keysTopic: {}}
 	for client := r.kafka; client != nil; client = r.replace(client) {
 		ctx, cancel := context.WithCancel(context.Background())
-		var watcher sync.WaitGroup
+		watcherDone := make(chan struct{})
 		updateIDs(ctx, client, ids)
-		watcher.Go(func() {
+		go func() {
+			defer close(watcherDone)
 			awaitRecreation(ctx, client, ids)
 			cancel()
-		})
+		}()
 		for ctx.Err() == nil && r.take(client.PollFetches(ctx)) {
 		}
 		cancel()
-		watcher.Wait()
+		<-watcherDone
 	}
 }
 

@@ -134,7 +134,7 @@ func TestAnErasureArrivesAfterTheKeysTopicWasRecreated(t *testing.T) {
 
 	deletion := kmsg.NewPtrDeleteTopicsRequest()
 	deletion.TopicNames = []string{keysTopic}
-	deletion.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: new(keysTopic)}}
+	deletion.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: kmsg.StringPtr(keysTopic)}}
 	equal(t, must(deletion.RequestWith(ctx, here.kafka)).Topics[0].ErrorCode, 0)
 	advisesRewrap := func() bool {
 		return strings.Contains(fmt.Sprint(must(call[object](ctx, east, "/status", nil))["modules"]), "dwcp keys rewrap")
