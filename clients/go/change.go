@@ -8,7 +8,9 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -16,7 +18,12 @@ const (
 	maxEntityBytes = 1024
 	maxDepth       = 100
 	maxAmount      = 1 << 53
+	maxTTL         = 10 * 365 * 24 * time.Hour
+	ttlPath        = "ttl_s" // of the delta that carries a lifetime; a field's path begins with a slash
 )
+
+// Forever, as a [Change]'s TTL, removes an entity's lifetime.
+const Forever time.Duration = math.MaxInt64
 
 // Change is one change of one entity: a Document, a Delete, or any of the field operations.
 // Fields are named by JSON Pointers such as /status/phase; values are marshalled as JSON.
@@ -34,6 +41,21 @@ type Change struct {
 	// These depend on what was read, so only [Client.Write] takes them.
 	Discard    map[string][]any `json:"discard,omitempty"`
 	Concurrent map[string]any   `json:"concurrent,omitempty"`
+
+	// TTL gives the entity a lifetime, which every later write renews; 0 leaves it as it is.
+	// A change may consist of a TTL alone. It needs merge rules 2.
+	TTL time.Duration `json:"-"`
+}
+
+// ttlJSON is nil if the change leaves the lifetime as it is.
+func (c Change) ttlJSON() json.RawMessage {
+	switch c.TTL {
+	case 0:
+		return nil
+	case Forever:
+		return json.RawMessage("null")
+	}
+	return strconv.AppendFloat(nil, c.TTL.Seconds(), 'f', -1, 64)
 }
 
 // checkID refuses what a URL would turn into the id of another entity.
@@ -51,8 +73,13 @@ func (c Change) check() error {
 	if !utf8.ValidString(c.Type) {
 		return fmt.Errorf("dwcp: Type = %.200q: give UTF-8", c.Type)
 	}
+	if c.TTL < 0 || c.TTL > maxTTL && c.TTL != Forever || c.TTL != 0 && c.Delete {
+		return fmt.Errorf("dwcp: %s: TTL = %v: give up to ten years or Forever, and none with Delete", c.Entity, c.TTL)
+	}
 	hasFields := len(c.Patch)+len(c.Add)+len(c.Insert)+len(c.Remove)+len(c.Discard)+len(c.Concurrent) > 0
-	if hasFields == (c.Document != nil || c.Delete) || c.Document != nil && c.Delete {
+	isWhole := c.Document != nil || c.Delete
+	isEmpty := !hasFields && !isWhole && c.TTL == 0
+	if isEmpty || hasFields && isWhole || c.Document != nil && c.Delete {
 		return fmt.Errorf("dwcp: %s: set one of Document, Delete, or field operations", c.Entity)
 	}
 	if c.Document != nil { // a nil map or pointer is null, which a node would take for a deletion
@@ -81,6 +108,9 @@ func (c Change) event() (e event, err error) {
 	}
 	if err != nil {
 		return e, fmt.Errorf("dwcp: %s: %w", c.Entity, err)
+	}
+	if c.TTL != 0 {
+		e.deltas = append(e.deltas, delta{ttlPath, fieldSet, c.ttlJSON()})
 	}
 	return e, nil
 }
@@ -116,7 +146,7 @@ func (c Change) deltas() (deltas []delta, err error) {
 	for _, path := range c.Remove {
 		add(path, fieldRemove, nil)
 	}
-	if len(deltas) == 0 {
+	if len(deltas) == 0 && c.TTL == 0 {
 		return nil, errors.New("give at least one member to insert")
 	}
 	return deltas, err

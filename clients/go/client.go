@@ -5,34 +5,34 @@
 package dwcp
 
 import (
-	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
-	"strings"
 	"time"
 )
 
-const (
-	maxErrorBytes = 1 << 20
-	busyPause     = 250 * time.Millisecond
-	busyRetries   = 120
-)
-
-// Client calls one node, which answers for its whole region.
+// Client calls the nodes of one region. Any of them answers for the whole region.
 type Client struct {
-	URL        string       // such as http://127.0.0.1:6066
+	// URL is a node's address, such as http://127.0.0.1:6066, or several with commas between them.
+	// All must be of one region: another region has other locks, and would apply a retry again.
+	URL string
+
 	ReadToken  string       // bearer token for reads, if the node wants one; empty means WriteToken
 	WriteToken string       // bearer token for writes; empty means ReadToken
 	HTTP       *http.Client // for TLS settings; nil means http.DefaultClient
+
+	// RetryFor is how long a call is retried where that is safe: a minute by default, and at most
+	// five. If it is negative, nothing is retried and writes get no automatic idempotency key.
+	RetryFor time.Duration
 }
 
 // String returns the URL, so that printing a Client does not show its tokens.
 func (c Client) String() string { return c.URL }
+
+// ErrOutcomeUnknown matches, with [errors.Is], the error of a write that may have been applied.
+var ErrOutcomeUnknown = errors.New("the write may have been applied")
 
 // Error is a node's refusal.
 type Error struct {
@@ -40,9 +40,18 @@ type Error struct {
 	Reason  string `json:"reason"` // one word, such as NotFound or NotYet
 	Message string `json:"message"`
 	body    []byte
+
+	isOutcomeUnknown bool
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("dwcp: %s: %s", e.Reason, e.Message) }
+
+// Is supports [ErrOutcomeUnknown].
+func (e *Error) Is(target error) bool { return target == ErrOutcomeUnknown && e.isOutcomeUnknown }
+
+func tooOld(feature string) *Error {
+	return &Error{Reason: "ModuleOff", Message: "this node cannot " + feature + ": upgrade it"}
+}
 
 // Reason returns the reason of a node's refusal, and "" for any other error.
 func Reason(err error) string {
@@ -56,63 +65,14 @@ func Reason(err error) string {
 type object = map[string]any
 
 // call decodes the answer to a POST or, if body is nil, to a GET.
-func call[T any](ctx context.Context, c *Client, path string, body any) (answer T, err error) {
-	stream, err := c.open(ctx, path, body)
-	if err != nil {
-		return answer, err
-	}
-	defer stream.Close()
-	if err := json.NewDecoder(stream).Decode(&answer); err != nil {
-		return answer, fmt.Errorf("dwcp: answer to %s: %w", path, err)
-	}
-	return answer, nil
+func call[T any](ctx context.Context, c *Client, path string, body any) (T, error) {
+	return ask[T](ctx, c, request{path: path, body: body})
 }
 
-// open repeats a request only while the node is too busy to look at it, which is always safe.
-func (c *Client) open(ctx context.Context, path string, body any) (io.ReadCloser, error) {
-	for attempt := 0; ; attempt++ {
-		stream, err := c.send(ctx, path, body)
-		if Reason(err) != "TooManyRequests" || attempt == busyRetries {
-			return stream, err
-		}
-		if err := sleep(ctx, busyPause); err != nil {
-			return nil, err
-		}
-	}
-}
-
-func (c *Client) send(ctx context.Context, path string, body any) (io.ReadCloser, error) {
-	method, token := http.MethodGet, cmp.Or(c.ReadToken, c.WriteToken)
-	var content bytes.Buffer
-	if body != nil {
-		method, token = http.MethodPost, cmp.Or(c.WriteToken, c.ReadToken)
-		if err := json.NewEncoder(&content).Encode(body); err != nil {
-			return nil, fmt.Errorf("dwcp: %w", err)
-		}
-	}
-	request, err := http.NewRequestWithContext(ctx, method, strings.TrimRight(c.URL, "/")+path, &content)
-	if err != nil {
-		return nil, fmt.Errorf("dwcp: %w", err)
-	}
-	request.Header.Set("Content-Type", "application/json")
-	if token != "" {
-		request.Header.Set("Authorization", "Bearer "+token)
-	}
-	response, err := cmp.Or(c.HTTP, http.DefaultClient).Do(request)
-	if err != nil {
-		return nil, fmt.Errorf("dwcp: %w", err)
-	}
-	if response.StatusCode == http.StatusOK {
-		return response.Body, nil
-	}
-	defer response.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(response.Body, maxErrorBytes))
-	var answer struct{ Error *Error }
-	if err != nil || json.Unmarshal(text, &answer) != nil || answer.Error == nil {
-		answer.Error = &Error{Reason: "BadAnswer", Message: fmt.Sprintf("%s: %.200q", response.Status, text)}
-	}
-	answer.Error.Status, answer.Error.body = response.StatusCode, text
-	return nil, answer.Error
+func ask[T any](ctx context.Context, c *Client, r request) (answer T, err error) {
+	r.read = func(response *http.Response) error { return json.NewDecoder(response.Body).Decode(&answer) }
+	_, err = c.do(ctx, r)
+	return answer, err
 }
 
 func sleep(ctx context.Context, pause time.Duration) error {

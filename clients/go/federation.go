@@ -64,6 +64,13 @@ func (c *Client) Connect(ctx context.Context, region string, addresses ...string
 	return err
 }
 
+// Evict removes a region that is gone for good, so that nothing waits for it. Its name cannot be
+// used again; for a region that may return, use [Client.HandlePartition].
+func (c *Client) Evict(ctx context.Context, region string) error {
+	_, err := call[object](ctx, c, "/federation/evict", object{"region": region})
+	return err
+}
+
 // Sync waits until the regions, or all if none is named, have the newest write of an entity.
 // After wait, at most 50 seconds, it fails with NotYet.
 func (c *Client) Sync(ctx context.Context, id string, wait time.Duration, regions ...string) error {
@@ -71,7 +78,8 @@ func (c *Client) Sync(ctx context.Context, id string, wait time.Duration, region
 		return err
 	}
 	query := url.Values{"regions": {strings.Join(regions, ",")}, "wait_s": {fmt.Sprint(wait.Seconds())}}
-	_, err := call[object](ctx, c, "/federation/sync/"+url.PathEscape(id)+"?"+query.Encode(), nil)
+	path := "/federation/sync/" + url.PathEscape(id) + "?" + query.Encode()
+	_, err := ask[object](ctx, c, request{path: path, timeout: wait + answerTimeout})
 	return err
 }
 
@@ -118,7 +126,7 @@ func (c *Client) waitUntilReached(ctx context.Context, region string) error {
 		if err != nil || federation.reaches(region) {
 			return err
 		}
-		if err := sleep(ctx, busyPause); err != nil {
+		if err := sleep(ctx, 250*time.Millisecond); err != nil {
 			return err
 		}
 	}

@@ -159,6 +159,7 @@ func (p *Producer) Region() string { return p.region }
 
 // Send writes changes in order and waits until they are durable. If one is invalid, none is sent.
 // After an error from Kafka some may be stored, and repeating an Add would count it twice.
+// Until the region follows merge rules 2, a change with a TTL becomes a dead letter.
 func (p *Producer) Send(ctx context.Context, changes ...Change) (Token, error) {
 	records := make([]*kgo.Record, len(changes))
 	for i, change := range changes {
@@ -195,7 +196,7 @@ func (p *Producer) seal(ctx context.Context, e *event) error {
 		e.document = fmt.Appendf(nil, `{"jwe":%q}`, k.encrypt(e.document))
 	}
 	for i, d := range e.deltas {
-		if d.operation == fieldSet {
+		if d.operation == fieldSet && d.path != ttlPath {
 			e.deltas[i].value = fmt.Appendf(nil, "%q", k.encrypt(d.value))
 		}
 	}

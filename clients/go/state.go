@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"time"
 )
@@ -27,12 +28,15 @@ type Entity struct {
 	Type             string          `json:"type"`
 	Document         json.RawMessage `json:"document"`
 	Token            Token           `json:"token"`
-	StalenessSeconds *float64        `json:"staleness_s"` // nil if unknown
-	Version          int64           `json:"-"`           // as in dwcp.merged; only from WatchFrom
-	Position         Position        `json:"-"`           // where WatchFrom continues after it
+	StalenessSeconds *float64        `json:"staleness_s"`             // nil if unknown
+	Version          int64           `json:"-"`                       // as in dwcp.merged; only from WatchFrom
+	Position         Position        `json:"-"`                       // where WatchFrom continues after it
+	ETag             string          `json:"etag,omitempty"`          // for [Unchanged]; only from Get
+	TTLSeconds       float64         `json:"ttl_s,omitempty"`         // its lifetime, if any; not from watches
+	ExpiresMs        int64           `json:"expires_at_ms,omitempty"` // Unix time; only from Get
 }
 
-// Deleted reports whether a watch saw the entity's deletion.
+// Deleted reports whether a watch saw the entity go: deleted, expired, or no longer matching.
 func (e Entity) Deleted() bool { return string(e.Document) == "null" }
 
 // ReadOptions say how fresh a read must be. The zero value takes what the region has.
@@ -42,39 +46,26 @@ type ReadOptions struct {
 	OnStale      string // wait (the default), serve, forward or fail
 }
 
+func (o ReadOptions) values() url.Values {
+	query := url.Values{}
+	if o.Token != "" {
+		query.Set("token", string(o.Token))
+	}
+	if o.MaxStaleness > 0 {
+		query.Set("max_staleness_s", fmt.Sprint(o.MaxStaleness.Seconds()))
+	}
+	if o.OnStale != "" {
+		query.Set("on_stale", o.OnStale)
+	}
+	return query
+}
+
 // Get reads an entity. If there is none, the error's [Reason] is NotFound.
 func (c *Client) Get(ctx context.Context, id string, options ReadOptions) (Entity, error) {
 	if err := checkID(id); err != nil {
 		return Entity{}, err
 	}
-	query := url.Values{}
-	if options.Token != "" {
-		query.Set("token", string(options.Token))
-	}
-	if options.MaxStaleness > 0 {
-		query.Set("max_staleness_s", fmt.Sprint(options.MaxStaleness.Seconds()))
-	}
-	if options.OnStale != "" {
-		query.Set("on_stale", options.OnStale)
-	}
-	return call[Entity](ctx, c, "/state/"+url.PathEscape(id)+"?"+query.Encode(), nil)
-}
-
-// Write stores a change through the node, which encrypts it if its key-space is encrypted.
-// The change wins over all that after covers; after may be empty.
-func (c *Client) Write(ctx context.Context, change Change, after Token) (Token, error) {
-	if err := change.check(); err != nil {
-		return "", err
-	}
-	var body any = struct {
-		Change
-		Token Token `json:"token,omitempty"`
-	}{change, after}
-	if change.Delete {
-		body = object{"entity": change.Entity, "document": nil, "token": after}
-	}
-	answer, err := call[struct{ Token Token }](ctx, c, "/state", body)
-	return answer.Token, err
+	return call[Entity](ctx, c, "/state/"+url.PathEscape(id)+"?"+options.values().Encode(), nil)
 }
 
 // Stream is a sequence of entities. Close it when done.
@@ -108,11 +99,21 @@ func (c *Client) WatchFrom(ctx context.Context, prefix string, from Position) (*
 }
 
 func (c *Client) stream(ctx context.Context, path string, query url.Values) (*Stream, error) {
-	body, err := c.open(ctx, path+"?"+query.Encode(), nil)
+	response, err := c.do(ctx, request{path: path + "?" + query.Encode()})
 	if err != nil {
 		return nil, err
 	}
-	return &Stream{body: body, decoder: json.NewDecoder(body), resumable: query.Has("from")}, nil
+	return newStream(response, query)
+}
+
+func newStream(response *http.Response, query url.Values) (*Stream, error) {
+	// Older nodes ignore these parameters, and would send every entity.
+	isFiltered := query.Has("type") || query.Has("where") || query.Has("limit")
+	if isFiltered && response.Header.Get("Dwcp-Filtered") != "true" {
+		response.Body.Close()
+		return nil, tooOld("answer queries")
+	}
+	return &Stream{body: response.Body, decoder: json.NewDecoder(response.Body), resumable: query.Has("from")}, nil
 }
 
 // Next waits for the next entity. It returns io.EOF at the end of a list.
@@ -131,7 +132,7 @@ func (s *Stream) Next() (Entity, error) {
 		case line.Error != nil:
 			return Entity{}, line.Error
 		case s.resumable && line.Position == "":
-			return Entity{}, &Error{Reason: "ModuleOff", Message: "this node cannot resume a watch: upgrade it"}
+			return Entity{}, tooOld("resume a watch")
 		case line.CaughtUp == nil:
 			line.Entity.Version, line.Entity.Position = line.Version, line.Position
 			return line.Entity, nil

@@ -1,0 +1,140 @@
+package dwcp
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+)
+
+const (
+	defaultLease = 30 * time.Second
+	lockWait     = 20 * time.Second
+)
+
+// ErrLockLost is the cause of a [Lock]'s context when its lease could not be renewed.
+var ErrLockLost = errors.New("dwcp: the lock is lost")
+
+// LockOptions are all optional.
+type LockOptions struct {
+	Holder string        // what [Keys.Leader] shows
+	TTL    time.Duration // how long others wait for a silent holder; default 30 s
+}
+
+// Lock is a held lock, which renews itself until Unlock. It excludes holders in its own region only.
+type Lock struct {
+	// Fence is greater than that of every earlier holder. A paused holder may not know that it
+	// has lost the lock, so the guarded resource should refuse lower ones.
+	Fence int64
+
+	keys *Keys
+	key  string
+	ttl  time.Duration
+	ctx  context.Context
+	end  context.CancelCauseFunc
+}
+
+// Leader is the holder of a lock. Fence is 0 if there is none.
+type Leader struct {
+	Holder string
+	Fence  int64
+}
+
+func lockKey(name string) string {
+	if strings.Contains(name, "/") {
+		return name
+	}
+	return "locks/" + name
+}
+
+// Leader returns who holds a lock now.
+func (k *Keys) Leader(ctx context.Context, name string) (Leader, error) {
+	held, err := k.Get(ctx, lockKey(name))
+	leader := Leader{Fence: held.Version}
+	if err == nil && json.Unmarshal(held.Value, &leader.Holder) != nil {
+		leader.Holder = string(held.Value)
+	}
+	return leader, err
+}
+
+// Lock waits for a lock. To elect a leader, let every candidate call it. ctx bounds only the wait.
+func (k *Keys) Lock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
+	for mayRead := true; ; {
+		lock, version, err := k.take(ctx, lockKey(name), options)
+		if Reason(err) != "Conflict" {
+			return lock, err
+		}
+		if mayRead {
+			path := fmt.Sprintf("/kv/%s?changed_from=%d&wait_s=%g", url.PathEscape(lockKey(name)), version, lockWait.Seconds())
+			_, err = ask[object](ctx, &k.client, request{path: path, timeout: lockWait + keyTimeout})
+			// With only a write token we poll. Nodes count refusals, so we provoke no more.
+			mayRead = Reason(err) != "Forbidden" && Reason(err) != "Unauthorized"
+		}
+		pause := firstPause // a node that lags behind the leader answers at once
+		if err != nil {
+			pause = maxPause
+		}
+		if err := sleep(ctx, pause); err != nil {
+			return nil, fmt.Errorf("dwcp: waiting for %s: %w", lockKey(name), err)
+		}
+	}
+}
+
+// TryLock is Lock without the wait. If the lock is held, the error's [Reason] is Conflict.
+func (k *Keys) TryLock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
+	lock, _, err := k.take(ctx, lockKey(name), options)
+	return lock, err
+}
+
+func (k *Keys) take(ctx context.Context, key string, options LockOptions) (*Lock, int64, error) {
+	ttl, leaseStart := cmp.Or(options.TTL, defaultLease), time.Now()
+	if ttl < time.Second {
+		return nil, 0, fmt.Errorf("dwcp: LockOptions.TTL = %v: give at least a second", ttl)
+	}
+	taken, err := k.CompareAndSwap(ctx, key, 0, options.Holder, ttl)
+	for err == nil && time.Since(leaseStart) > ttl/3 { // a late answer: the lease may be over
+		leaseStart = time.Now()
+		err = k.Renew(ctx, key, taken.Version, ttl)
+	}
+	if err != nil {
+		return nil, taken.Version, err
+	}
+	lock := &Lock{Fence: taken.Version, keys: k, key: key, ttl: ttl}
+	lock.ctx, lock.end = context.WithCancelCause(context.WithoutCancel(ctx))
+	go func() { lock.end(fmt.Errorf("%w: %w", ErrLockLost, lock.renew(leaseStart))) }()
+	return lock, taken.Version, nil
+}
+
+// renew counts a lease from before its request, so it ends here before it ends at the node.
+func (l *Lock) renew(leaseStart time.Time) error {
+	for {
+		if err := sleep(l.ctx, time.Until(leaseStart.Add(l.ttl/6))); err != nil {
+			return err
+		}
+		ctx, cancel := context.WithDeadline(l.ctx, leaseStart.Add(l.ttl/3*2))
+		leaseStart = time.Now()
+		err := l.keys.Renew(ctx, l.key, l.Fence, l.ttl)
+		cancel()
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// Context ends with Unlock, or with [ErrLockLost] while a third of the lease is left to stop in.
+func (l *Lock) Context() context.Context { return l.ctx }
+
+// Unlock releases the lock, unless it has already passed on. After an error the lease runs out.
+func (l *Lock) Unlock(ctx context.Context) error {
+	l.end(nil)
+	ctx, cancel := context.WithTimeout(ctx, l.ttl)
+	defer cancel()
+	if _, err := l.keys.CompareAndSwap(ctx, l.key, l.Fence, nil, 0); Reason(err) != "Conflict" {
+		return err
+	}
+	return nil
+}

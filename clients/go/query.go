@@ -1,0 +1,196 @@
+package dwcp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	defaultPageSize = 1000
+	pageTimeout     = 30 * time.Second // a field without an index is scanned
+	watchSilence    = 45 * time.Second // a node sends a line about every 15 s
+)
+
+// Filter selects the entities that match all of its parts. The zero value selects every entity.
+type Filter struct {
+	Type   string
+	Prefix string         // of the id
+	Where  map[string]any // the values that fields must equal, by JSON Pointer
+}
+
+func (f Filter) values() (url.Values, error) {
+	query := url.Values{"prefix": {f.Prefix}}
+	if f.Type != "" {
+		query.Set("type", f.Type)
+	}
+	for _, path := range slices.Sorted(maps.Keys(f.Where)) {
+		if !strings.HasPrefix(path, "/") || strings.Contains(path, "=") {
+			return nil, fmt.Errorf("dwcp: Where has %.200q: give a JSON Pointer without =, such as /host", path)
+		}
+		value, err := marshal(f.Where[path])
+		if err != nil {
+			return nil, fmt.Errorf("dwcp: Where[%.200q]: %w", path, err)
+		}
+		query.Add("where", path+"="+string(value))
+	}
+	return query, nil
+}
+
+// QueryOptions are all optional.
+type QueryOptions struct {
+	ReadOptions
+	After    string // begin after this id
+	PageSize int    // entities per request; default 1,000, at most 10,000
+}
+
+// Query yields the matching entities in the order of their ids, and ends after an error. It
+// fetches a page when the loop needs it, so the result is not a snapshot.
+func (c *Client) Query(ctx context.Context, filter Filter, options QueryOptions) iter.Seq2[Entity, error] {
+	options.PageSize = cmp.Or(options.PageSize, defaultPageSize)
+	return func(yield func(Entity, error) bool) {
+		for next := options; ; {
+			page, err := c.page(ctx, filter, next)
+			if err != nil {
+				yield(Entity{}, err)
+				return
+			}
+			for _, entity := range page {
+				if !yield(entity, nil) {
+					return
+				}
+				next.After = entity.ID
+			}
+			if len(page) < next.PageSize {
+				return
+			}
+		}
+	}
+}
+
+func (c *Client) page(ctx context.Context, filter Filter, options QueryOptions) (page []Entity, err error) {
+	query, err := filter.values()
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(query, options.values())
+	query.Set("limit", strconv.Itoa(options.PageSize))
+	query.Set("after", options.After)
+	read := func(response *http.Response) error {
+		stream, err := newStream(response, query)
+		if err != nil {
+			return err
+		}
+		for page = nil; ; {
+			entity, err := stream.Next()
+			if err == io.EOF {
+				return nil
+			} else if err != nil {
+				return err
+			}
+			page = append(page, entity)
+		}
+	}
+	_, err = c.do(ctx, request{path: "/state?" + query.Encode(), timeout: pageTimeout, read: read})
+	return page, err
+}
+
+// WatchQuery is [Client.WatchFrom] with a filter. An entity that stops matching arrives as
+// [Entity.Deleted], and so may one that never matched. A position is valid only with its filter.
+func (c *Client) WatchQuery(ctx context.Context, filter Filter, from Position) (*Stream, error) {
+	query, err := filter.values()
+	if err != nil {
+		return nil, err
+	}
+	query.Set("from", string(from))
+	return c.stream(ctx, "/watch", query)
+}
+
+// Follow keeps a table of the matching entities by id. It calls onChange when the table has
+// caught up with the region, and after each later change. onChange must not modify or keep the map.
+//
+// A broken watch is resumed, at another node if there is one. Follow returns when ctx ends, when
+// the query is refused, or when no node has served it for [Client.RetryFor].
+func (c *Client) Follow(ctx context.Context, filter Filter, onChange func(map[string]Entity)) error {
+	if _, err := filter.values(); err != nil {
+		return err
+	}
+	live := liveQuery{filter, onChange, map[string]Entity{}, FromStart}
+	for retries := c.newBackoff(); ; {
+		hasAdvanced, err := live.watch(ctx, c)
+		var refusal *Error
+		if Reason(err) == "PositionExpired" {
+			clear(live.table)
+			live.position = FromStart
+		} else if errors.As(err, &refusal) && !refusal.isTransient(false) {
+			return err
+		}
+		if hasAdvanced {
+			retries = c.newBackoff()
+		}
+		if err := retries.wait(ctx, err); err != nil {
+			return err
+		}
+	}
+}
+
+type liveQuery struct {
+	filter   Filter
+	onChange func(map[string]Entity)
+	table    map[string]Entity
+	position Position
+}
+
+// watch applies the lines of one connection until it fails.
+func (q *liveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	silence := time.AfterFunc(watchSilence, func() { cancel(errSilent) })
+	defer silence.Stop()
+	stream, err := c.WatchQuery(ctx, q.filter, q.position)
+	if err != nil {
+		return false, err
+	}
+	defer stream.Close()
+	isCaughtUp := false
+	stream.OnProgress = func(position Position, caughtUp bool) {
+		silence.Reset(watchSilence)
+		q.position = position
+		if caughtUp && !isCaughtUp {
+			isCaughtUp, hasAdvanced = true, true
+			q.onChange(q.table)
+		}
+	}
+	for {
+		entity, err := stream.Next()
+		if err != nil {
+			return hasAdvanced, err
+		}
+		silence.Reset(watchSilence)
+		hasAdvanced = true
+		if q.apply(entity) && isCaughtUp {
+			q.onChange(q.table)
+		}
+	}
+}
+
+func (q *liveQuery) apply(entity Entity) (isChanged bool) {
+	q.position, entity.Position = entity.Position, ""
+	if entity.Deleted() {
+		_, isChanged = q.table[entity.ID]
+		delete(q.table, entity.ID)
+		return isChanged
+	}
+	q.table[entity.ID] = entity
+	return true
+}

@@ -1,0 +1,122 @@
+package dwcp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	answerTimeout = 10 * time.Second
+	defaultRetry  = time.Minute
+	maxRetry      = 5 * time.Minute // half the time for which a region remembers an idempotency key
+	firstPause    = 50 * time.Millisecond
+	maxPause      = time.Second
+)
+
+// firstNodes maps a list of URLs to the index of the node to ask first. It is not a field of
+// Client, which callers may copy.
+var firstNodes sync.Map
+
+type request struct {
+	path   string
+	body   any // nil makes it a GET
+	header http.Header
+
+	isIdempotent bool                       // retry it even if a node may have applied it
+	timeout      time.Duration              // of the first attempt, if another may follow
+	read         func(*http.Response) error // if nil, the caller reads and closes the response
+}
+
+func (c *Client) urls() []string {
+	urls := strings.Split(c.URL, ",")
+	for i, url := range urls {
+		urls[i] = strings.TrimRight(strings.TrimSpace(url), "/")
+	}
+	return urls
+}
+
+// do sends a request to one node after the other, for as long as repeating it is safe.
+func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
+	urls, retries := c.urls(), c.newBackoff()
+	stored, _ := firstNodes.Load(c.URL)
+	node, _ := stored.(int)
+	hasOthers := len(urls) > 1
+	isRepeatable := r.isIdempotent || r.body == nil && hasOthers
+	var timeout time.Duration
+	if isRepeatable && c.RetryFor >= 0 {
+		timeout = cmp.Or(r.timeout, answerTimeout)
+	}
+	mayBeApplied := false
+	for {
+		response, failed := c.attempt(ctx, urls[node], r, timeout)
+		if failed == nil {
+			return response, nil
+		}
+		mayBeApplied = (mayBeApplied || failed.mayBeApplied) && !isVerdict(failed.err)
+		if failed.isTransient && hasOthers {
+			node = (node + 1) % len(urls)
+			firstNodes.Store(c.URL, node)
+		}
+		if errors.Is(failed.err, errSilent) {
+			timeout *= 2 // all nodes may just be slow
+		}
+		isSafe := isRepeatable || hasOthers && failed.isUnsent || Reason(failed.err) == "TooManyRequests"
+		if !failed.isTransient || !isSafe {
+			return nil, withOutcome(failed.err, mayBeApplied)
+		}
+		if err := retries.wait(ctx, failed.err); err != nil {
+			return nil, withOutcome(err, mayBeApplied)
+		}
+	}
+}
+
+// isVerdict reports whether a node refused a write after it had looked for earlier attempts.
+func isVerdict(err error) bool {
+	var refusal *Error
+	return errors.As(err, &refusal) && refusal.Reason != "SessionExpired" &&
+		(refusal.Status == http.StatusConflict || refusal.Status == http.StatusPreconditionFailed)
+}
+
+func withOutcome(err error, mayBeApplied bool) error {
+	if !mayBeApplied {
+		return err
+	}
+	if refusal, ok := err.(*Error); ok { // callers may assert this type
+		refusal.isOutcomeUnknown = true
+		refusal.Message += "; " + ErrOutcomeUnknown.Error()
+		return refusal
+	}
+	return fmt.Errorf("%w; %w", err, ErrOutcomeUnknown)
+}
+
+type backoff struct {
+	pause    time.Duration
+	deadline time.Time
+}
+
+func (c *Client) newBackoff() backoff {
+	return backoff{firstPause, time.Now().Add(min(cmp.Or(c.RetryFor, defaultRetry), maxRetry))}
+}
+
+// wait pauses before a retry. If there is to be none, it returns an error with the last failure.
+func (b *backoff) wait(ctx context.Context, last error) error {
+	if err := sleep(ctx, min(b.pause/2+rand.N(b.pause/2), time.Until(b.deadline))); err != nil {
+		if errors.Is(last, err) {
+			return last
+		}
+		return fmt.Errorf("%w; %w", last, err)
+	}
+	b.pause = min(2*b.pause, maxPause)
+	// Also by the wall clock: the monotonic one stops while a machine is suspended.
+	if now := time.Now(); !now.Before(b.deadline) || now.Round(0).After(b.deadline) {
+		return last
+	}
+	return nil
+}

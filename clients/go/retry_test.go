@@ -1,0 +1,162 @@
+package dwcp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+)
+
+const (
+	hangUp    = "hang up"
+	stall     = "stall"
+	stored    = `200 {"token": "t"}`
+	olderNode = `400 {"error": {"reason": "InvalidChange", "message": "guarded = True: known are entity"}}`
+	noOwner   = `503 {"error": {"reason": "PartitionNotHeld"}}`
+	expired   = `409 {"error": {"reason": "SessionExpired"}}`
+)
+
+var increment = Change{Entity: "vm", Add: map[string]float64{"/n": 1}}
+
+// scripted starts a node that gives these answers in turn, and then repeats the last.
+// The function returns each request's URL, idempotency key and body.
+func scripted(t *testing.T, answers ...string) (*Client, func() []string) {
+	var mutex sync.Mutex
+	var requests []string
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		mutex.Lock()
+		answer := answers[min(len(requests), len(answers)-1)]
+		requests = append(requests, fmt.Sprintf("%s [%s] %s", r.URL, r.Header.Get("Idempotency-Key"), body))
+		mutex.Unlock()
+		switch answer {
+		case hangUp:
+			panic(http.ErrAbortHandler)
+		case stall:
+			<-r.Context().Done()
+		default:
+			w.Header().Set("Dwcp-Filtered", "true")
+			w.WriteHeader(must(strconv.Atoi(answer[:3])))
+			io.WriteString(w, answer[4:])
+		}
+	}))
+	t.Cleanup(node.Close)
+	return &Client{URL: node.URL}, func() []string {
+		mutex.Lock()
+		defer mutex.Unlock()
+		return slices.Clone(requests)
+	}
+}
+
+func goneURL() string {
+	node := httptest.NewServer(nil)
+	node.Close()
+	return node.URL
+}
+
+func TestAWriteIsRetriedUnderOneKey(t *testing.T) {
+	client, requests := scripted(t, hangUp, "502 <html>", noOwner, `200 {"tok`, stored)
+	equal(t, must(client.Write(t.Context(), increment, "")), "t")
+	must(client.Write(t.Context(), increment, ""))
+	equal(t, len(requests()), 6)
+	equal(t, len(slices.Compact(requests())), 2)
+}
+
+func TestAWriteIsNotRepeatedWhereItCouldCountTwice(t *testing.T) {
+	// On a reused connection it is net/http that repeats the request.
+	for _, isReused := range []bool{false, true} {
+		for _, faults := range [][]string{{olderNode, hangUp}, {hangUp, olderNode}} {
+			client, requests := scripted(t, stored, faults[0], faults[1], stored)
+			client.URL += "," + client.URL
+			must(client.Write(t.Context(), increment, ""))
+			if !isReused {
+				http.DefaultClient.CloseIdleConnections()
+			}
+			_, err := client.Write(t.Context(), increment, "")
+			equal(t, errors.Is(err, ErrOutcomeUnknown), true)
+			equal(t, len(requests()), 3)
+		}
+	}
+}
+
+func TestAWriteThatWasNeverTakenIsKnownToBeUnapplied(t *testing.T) {
+	busy, _ := scripted(t, noOwner)
+	for _, url := range []string{busy.URL, goneURL(), "no-scheme"} {
+		_, err := (&Client{URL: url, RetryFor: 100 * time.Millisecond}).Write(t.Context(), increment, "")
+		equal(t, err != nil && !errors.Is(err, ErrOutcomeUnknown), true)
+	}
+}
+
+func TestCallsStayWithTheNodeThatAnswers(t *testing.T) {
+	silent, unanswered := scripted(t, stall)
+	working, _ := scripted(t, "200 {}")
+	client := &Client{URL: silent.URL + ", " + working.URL}
+	check(t, NewKeys(client).Renew(t.Context(), "jobs/a", 1, time.Second))
+	count := len(unanswered())
+	equal(t, must(client.Health(t.Context())).IsHealthy(), false)
+	equal(t, len(unanswered()), count)
+	check(t, (&Client{URL: goneURL() + "," + working.URL}).Evict(t.Context(), "north"))
+}
+
+func TestEveryNodeIsShaped(t *testing.T) {
+	working, requests := scripted(t, "200 {}")
+	gone := goneURL()
+	err := (&Client{URL: gone + "," + working.URL}).ShapeLink(t.Context(), LinkShape{MbitPerSecond: new(float64)})
+	equal(t, strings.HasPrefix(err.Error(), gone), true)
+	equal(t, requests()[0], "/links/shape [] {\"pacing_mbit_s\":0}\n")
+}
+
+func TestAForgottenSessionIsReplacedUnlessAnAnswerWasLost(t *testing.T) {
+	client, requests := scripted(t,
+		`200 {"session": 1}`, `200 {"value": 1}`, expired, `200 {"session": 2}`, `200 {"value": 2}`, hangUp, expired)
+	keys := NewKeys(client)
+	must(keys.Add(t.Context(), "jobs/n", 1))
+	equal(t, must(keys.Add(t.Context(), "jobs/n", 1)), 2)
+	_, err := keys.Add(t.Context(), "jobs/n", 1)
+	equal(t, errors.Is(err, ErrOutcomeUnknown), true)
+	equal(t, len(requests()), 7)
+	equal(t, requests()[5], requests()[6])
+}
+
+func TestALockThatCannotBeRenewedIsLost(t *testing.T) {
+	client, _ := scripted(t, `200 {"session": 1}`, `200 {"version": 2}`, `200 {"version": 2}`, stall)
+	lock := must(NewKeys(client).Lock(t.Context(), "scheduler", LockOptions{TTL: 2 * time.Second}))
+	<-lock.Context().Done()
+	equal(t, errors.Is(context.Cause(lock.Context()), ErrLockLost), true)
+}
+
+func TestAPageThatBreaksOffIsAskedForAgain(t *testing.T) {
+	client, _ := scripted(t, `200 {"entity": "a"} {"error": {"reason": "Node"}}`, `200 {"entity": "a"} {"entity": "b"}`, "200 ")
+	client.URL += "," + client.URL
+	ids := ""
+	for entity, err := range client.Query(t.Context(), Filter{}, QueryOptions{PageSize: 2}) {
+		ids += must(entity, err).ID
+	}
+	equal(t, ids, "ab")
+}
+
+func TestFollowResumesAndStartsOverWhenItMust(t *testing.T) {
+	caughtUpWith := func(id string) string {
+		return fmt.Sprintf(`200 {"entity": %q, "document": {}, "position": "p"} {"caught_up": true, "position": %[1]q}`, id)
+	}
+	client, requests := scripted(t, caughtUpWith("a"), noOwner, caughtUpWith("b"),
+		`410 {"error": {"reason": "PositionExpired"}}`, caughtUpWith("c"), `403 {"error": {"reason": "Forbidden"}}`)
+	var tables [][]string
+	err := client.Follow(t.Context(), Filter{Type: "vm"}, func(table map[string]Entity) {
+		tables = append(tables, slices.Sorted(maps.Keys(table)))
+	})
+	equal(t, Reason(err), "Forbidden")
+	equal(t, fmt.Sprint(tables), "[[a] [a b] [c]]")
+	for i, from := range []string{"start", "a", "a", "b", "start", "c"} {
+		equal(t, requests()[i], "/watch?from="+from+"&prefix=&type=vm [] ")
+	}
+}

@@ -1,0 +1,96 @@
+package dwcp
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"regexp"
+	"strings"
+)
+
+var idempotencyKey = regexp.MustCompile(`^[ -~]{0,255}$`)
+
+// Condition guards a write against the other HTTP writers of the same region. It does not hold
+// against other regions, or against a [Producer]. The zero value is no condition.
+type Condition struct{ header, value string }
+
+// Absent holds if the entity does not exist, was deleted, or has expired.
+func Absent() Condition { return Condition{"If-None-Match", "*"} }
+
+// Unchanged holds if the entity is still as [Client.Get] returned it.
+func Unchanged(entity Entity) Condition { return Condition{"If-Match", entity.ETag} }
+
+// WriteOptions are all optional.
+type WriteOptions struct {
+	After Token     // the change wins over all that it covers
+	If    Condition // if it does not hold, the error's [Reason] is PreconditionFailed
+
+	// IdempotencyKey replaces the automatic key. With it you may repeat the call yourself, in the
+	// same region and within ten minutes.
+	IdempotencyKey string
+}
+
+// Write stores a change through the node, which encrypts it if its key-space is encrypted.
+// The change wins over all that after covers; after may be empty.
+// It is retried under an idempotency key, so it is applied at most once.
+func (c *Client) Write(ctx context.Context, change Change, after Token) (Token, error) {
+	return c.WriteWith(ctx, change, WriteOptions{After: after})
+}
+
+// WriteWith is [Client.Write] with a condition, or with an idempotency key of your own.
+func (c *Client) WriteWith(ctx context.Context, change Change, options WriteOptions) (Token, error) {
+	header, err := options.header()
+	if err := errors.Join(change.check(), err); err != nil {
+		return "", err
+	}
+	isDemanded := len(header) > 0
+	if options.IdempotencyKey == "" && c.RetryFor >= 0 {
+		header.Set("Idempotency-Key", rand.Text())
+	}
+	token, err := c.post(ctx, change, options.After, header)
+	var refusal *Error
+	if !errors.As(err, &refusal) || !strings.HasPrefix(refusal.Message, "guarded = ") {
+		return token, err
+	}
+	if isDemanded || refusal.isOutcomeUnknown {
+		return "", withOutcome(tooOld("keep a condition or an idempotency key"), refusal.isOutcomeUnknown)
+	}
+	return c.post(ctx, change, options.After, nil)
+}
+
+func (o WriteOptions) header() (http.Header, error) {
+	header := http.Header{}
+	if !idempotencyKey.MatchString(o.IdempotencyKey) {
+		return nil, fmt.Errorf("dwcp: IdempotencyKey = %.300q: give up to 255 printable ASCII characters", o.IdempotencyKey)
+	}
+	if o.IdempotencyKey != "" {
+		header.Set("Idempotency-Key", o.IdempotencyKey)
+	}
+	if o.If.header != "" {
+		if o.If.value == "" {
+			return nil, errors.New("dwcp: Unchanged needs an ETag: read the entity with Get, from a node of 0.4.0 or later")
+		}
+		header.Set(o.If.header, o.If.value)
+	}
+	return header, nil
+}
+
+func (c *Client) post(ctx context.Context, change Change, after Token, header http.Header) (Token, error) {
+	if change.Delete {
+		change = Change{Entity: change.Entity, Document: json.RawMessage("null")}
+	}
+	body := struct {
+		Change
+		Token Token           `json:"token,omitempty"`
+		TTL   json.RawMessage `json:"ttl_s,omitempty"`
+		// Older nodes ignore the headers, but refuse a change with this field.
+		Guarded bool `json:"guarded,omitempty"`
+	}{change, after, change.ttlJSON(), len(header) > 0}
+	answer, err := ask[struct{ Token Token }](ctx, c, request{
+		path: "/state", body: body, header: header, isIdempotent: header.Get("Idempotency-Key") != "",
+	})
+	return answer.Token, err
+}
