@@ -1,10 +1,25 @@
 """Read and write state that DWCP replicates between regions.
 
-`Client` talks to a node over HTTP. `FakeClient` has the same methods and keeps everything in
-memory, for tests.
+`Client` talks to a region's nodes over HTTP. `FakeClient` has the same methods for entities and
+keeps them in memory, for tests.
 """
 
-from dwcp_client.client import Client, DwcpError, Entity, LogEntry, Progress
+from dwcp_client._values import DwcpError, Entity, Health, LogEntry, Progress
+from dwcp_client._writes import WriteOptions
+from dwcp_client.client import Client
 from dwcp_client.fake import FakeClient
+from dwcp_client.keys import KeyValue, Leader, Lock
 
-__all__ = ["Client", "DwcpError", "Entity", "FakeClient", "LogEntry", "Progress"]
+__all__ = [
+    "Client",
+    "DwcpError",
+    "Entity",
+    "FakeClient",
+    "Health",
+    "KeyValue",
+    "Leader",
+    "Lock",
+    "LogEntry",
+    "Progress",
+    "WriteOptions",
+]

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
 
-from dwcp_client.client import Document, DwcpError
+from dwcp_client._values import Document, DwcpError
 
 Path = tuple[str, ...]
 
@@ -152,6 +152,26 @@ class LayeredEntity:
 def pointer(path: Path) -> str:
     """Return the JSON Pointer of a path."""
     return "".join("/" + name.replace("~", "~0").replace("/", "~1") for name in path)
+
+
+def has_value(document: Any, path: Path, wanted: Any) -> bool:
+    """Tell whether a field exists and equals a value, as a query compares them."""
+    for name in path:
+        if isinstance(document, list):
+            document = {str(index): element for index, element in enumerate(document)}
+        if not isinstance(document, dict) or name not in document:
+            return False
+        document = document[name]
+    return bool(_comparable(document) == _comparable(wanted))
+
+
+def _comparable(value: Any) -> Any:
+    """Keep true apart from 1, which Python takes for equal."""
+    if isinstance(value, dict):
+        return {name: _comparable(member) for name, member in value.items()}
+    if isinstance(value, list):
+        return list(map(_comparable, value))
+    return (value,) if isinstance(value, bool) else value
 
 
 def _conflict(path: Path, complaint: str) -> DwcpError:

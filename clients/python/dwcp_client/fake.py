@@ -1,23 +1,41 @@
 """A client without a node, for tests of services."""
+# ruff: noqa: A002 - `type` is the field's name
 
 import asyncio
 import copy
 import json
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Final, NamedTuple, Self
 
-from dwcp_client._documents import Delta, LayeredEntity, PlainEntity
-from dwcp_client.client import Document, DwcpError, Entity, OnStale, Progress, member_lists
+from dwcp_client._documents import Delta, LayeredEntity, PlainEntity, has_value
+from dwcp_client._reads import Table, filter_params
+from dwcp_client._values import DwcpError, Entity, OnStale, Progress, invalid
+from dwcp_client._writes import Writes
 
 _ENTITY_ID_BYTES_MAX: Final = 1_024
 _DEPTH_MAX: Final = 100
 _AMOUNT_MAX: Final = 1 << 53
+_TTL_S_MAX: Final = 10 * 365 * 86_400
+_PAGE_SIZE_MAX: Final = 10_000
+_KEY_WINDOW_S: Final = 600
 
 
-class FakeClient:
-    """Has the methods of `Client`, keeps entities in memory, and answers as a lone node does.
+class _Lifetime(NamedTuple):
+    ttl_s: float
+    deadline_s: float
+
+
+class _KeyedWrite(NamedTuple):
+    change: str
+    token: str
+    at_s: float
+
+
+class FakeClient(Writes):
+    """Has `Client`'s methods for entities, keeps them in memory, and answers as a lone node does.
 
     Args:
         merge_rules: The node's `state.merge_rules`.
@@ -34,6 +52,10 @@ class FakeClient:
         self._entities: dict[str, LayeredEntity | PlainEntity] = {}
         self._changes: list[Entity] = []
         self._changed = asyncio.Event()
+        self._now_s: float = int(time.time())
+        self._etags: dict[str, str] = {}
+        self._lifetimes: dict[str, _Lifetime] = {}
+        self._keyed_writes: dict[tuple[str, str], _KeyedWrite] = {}
 
     async def __aenter__(self) -> Self:
         """Do nothing."""
@@ -47,70 +69,12 @@ class FakeClient:
     ) -> None:
         """Do nothing."""
 
-    async def put(
-        self,
-        entity: str,
-        document: Document,
-        *,
-        type: str = "",  # noqa: A002 - the field's name
-        token: str | None = None,
-    ) -> str:
-        """See `Client.put`; a token changes nothing here, for nobody else writes."""
-        del token
-        sent = _as_sent("document", document)
-        if sent is not None and not isinstance(sent, dict):
-            raise _invalid("document", document, "give a JSON object")
-        if not isinstance(_as_sent("type", type), str):
-            raise _invalid("type", type, "give a string")
-        self._entity(entity).put(sent)
-        return self._show(entity, type)
-
-    async def delete(self, entity: str, *, token: str | None = None) -> str:
-        """See `Client.delete`."""
-        del token
-        self._entity(entity).put(None)
-        return self._show(entity)
-
-    async def patch(
-        self,
-        entity: str,
-        fields: Mapping[str, Any],
-        *,
-        remove: Sequence[str] = (),
-        token: str | None = None,
-    ) -> str:
-        """See `Client.patch`."""
-        del token
-        removals = [_delta("remove", path, None) for path in remove]
-        return self._patch(entity, _deltas("set", fields) + removals)
-
-    async def add(
-        self, entity: str, amounts: Mapping[str, float], *, token: str | None = None
-    ) -> str:
-        """See `Client.add`."""
-        del token
-        return self._patch(entity, _deltas("add", amounts))
-
-    async def insert(
-        self, entity: str, members: Mapping[str, Iterable[Any]], *, token: str | None = None
-    ) -> str:
-        """See `Client.insert`."""
-        del token
-        return self._patch(entity, _member_deltas("insert", members))
-
-    async def discard(
-        self, entity: str, members: Mapping[str, Iterable[Any]], *, token: str | None = None
-    ) -> str:
-        """See `Client.discard`."""
-        del token
-        return self._patch(entity, _member_deltas("discard", members))
-
-    async def concurrent(
-        self, entity: str, fields: Mapping[str, Any], *, token: str | None = None
-    ) -> str:
-        """See `Client.concurrent`; there is always one value."""
-        del token
-        return self._patch(entity, _deltas("concurrent", fields))
+    def advance(self, seconds: float) -> None:
+        """Let time pass, so that entities expire. It passes in no other way."""
+        self._now_s += seconds
+        for entity in filter(self._has_expired, self._lifetimes):
+            if self.state[entity].document is not None:
+                self._show(entity)
 
     async def get(
         self,
@@ -126,8 +90,16 @@ class FakeClient:
         found = self.state.get(entity)
         if found is None or found.document is None:
             return None
+        lifetime = self._lifetimes.get(entity)
         return Entity(
-            entity, copy.deepcopy(found.document), found.type, 0.0, str(len(self._changes))
+            entity,
+            copy.deepcopy(found.document),
+            found.type,
+            0.0,
+            str(len(self._changes)),
+            etag=self._etags.get(entity, '"0"'),
+            ttl_s=found.ttl_s,
+            expires_at_ms=round(lifetime.deadline_s * 1_000) if lifetime else None,
         )
 
     async def entities(self, prefix: str = "") -> AsyncIterator[Entity]:
@@ -136,28 +108,78 @@ class FakeClient:
             if name.startswith(prefix) and found.document is not None:
                 yield copy.deepcopy(found)
 
+    async def query(  # noqa: PLR0913 - the parameters of the request
+        self,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        where: Mapping[str, Any] | None = None,
+        after: str = "",
+        page_size: int = 1_000,
+        token: str | None = None,
+        max_staleness_s: float | None = None,
+        on_stale: OnStale = "wait",
+    ) -> AsyncIterator[Entity]:
+        """See `Client.query`."""
+        del token, max_staleness_s, on_stale
+        matches = _matcher(type, where)
+        if not 1 <= page_size <= _PAGE_SIZE_MAX:
+            raise invalid("limit", page_size, f"give 1 to {_PAGE_SIZE_MAX:,}")
+        for entity in [entity async for entity in self.entities(prefix)]:
+            if entity.entity > after and matches(entity):
+                yield entity
+
+    async def follow(
+        self,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        where: Mapping[str, Any] | None = None,
+    ) -> AsyncIterator[Mapping[str, Entity]]:
+        """See `Client.follow`."""
+        table = Table()
+        async for event in self._events(prefix, _matcher(type, where), "start"):
+            if table.apply(event):
+                yield table.view
+
     async def watch(
         self,
         prefix: str = "",
         *,
+        type: str | None = None,
+        where: Mapping[str, Any] | None = None,
         start: str | None = None,
         on_progress: Callable[[Progress], object] | None = None,
     ) -> AsyncIterator[Entity]:
         """See `Client.watch`; positions never expire."""
+        async for event in self._events(prefix, _matcher(type, where), start):
+            if isinstance(event, Entity):
+                yield event
+            elif on_progress is not None and start is not None:
+                on_progress(event)
+
+    async def _events(
+        self, prefix: str, matches: Callable[[Entity], bool], start: str | None
+    ) -> AsyncIterator[Entity | Progress]:
         at = self._changes_before("now" if start is None else start)
-        report = on_progress if on_progress and start is not None else lambda _: None
-        report(Progress(f"fake.{at}", caught_up=False))
+        did_match = {change.entity: matches(change) for change in self._changes[:at]}
+        yield Progress(f"fake.{at}", caught_up=False)
         while True:
             while at < len(self._changes):
                 change, at = self._changes[at], at + 1
+                had_matched = did_match.get(change.entity)
+                is_match = did_match[change.entity] = matches(change)
+                if not is_match:
+                    change = replace(change, document=None)
                 if start is not None:
                     kind = "" if change.document is None else change.type
                     change = replace(change, type=kind, version=at, position=f"fake.{at}")
-                if change.entity.startswith(prefix):
+                if change.entity.startswith(prefix) and (is_match or had_matched):
                     yield copy.deepcopy(change)
-            self._changed.clear()
-            report(Progress(f"fake.{at}", caught_up=True))
-            await self._changed.wait()
+            yield Progress(f"fake.{at}", caught_up=True)
+            if at == len(self._changes):
+                self._changed.clear()
+                await self._changed.wait()
 
     def _changes_before(self, start: str) -> int:
         if start in ("start", "now"):
@@ -167,44 +189,97 @@ class FakeClient:
             raise DwcpError("InvalidChange", f"from = {start!r}: give now, start or a position")
         return int(count)
 
-    def _entity(self, entity: str) -> LayeredEntity | PlainEntity:
+    async def _post_change(self, change: dict[str, Any], headers: dict[str, str]) -> str:
+        change.pop("token", None)  # it changes nothing here, for nobody else writes
+        self._check(change)
+        entity, deltas, text = change["entity"], _deltas_of(change), json.dumps(change)
+        key = headers.get("Idempotency-Key", "")
+        earlier = self._keyed_writes.get((entity, key))
+        if earlier and self._now_s < earlier.at_s + _KEY_WINDOW_S:
+            if earlier.change != text:
+                raise DwcpError("IdempotencyKeyReused", f"{key!r} was for another change", 422)
+            return earlier.token
+        current = await self.get(entity)
+        etags = (None, "*", current.etag) if current else (None,)
+        if headers.get("If-Match") not in etags or (current and "If-None-Match" in headers):
+            raise DwcpError("PreconditionFailed", f"{entity!r} is not as expected", 412)
+        self._apply(entity, change, deltas)
+        token = self._show(entity, change.get("type", ""))
+        if key:
+            self._keyed_writes[entity, key] = _KeyedWrite(text, token, self._now_s)
+        return token
+
+    def _check(self, change: dict[str, Any]) -> None:
+        entity, document, ttl_s = change["entity"], change.get("document", {}), change.get("ttl_s")
         is_text = isinstance(_as_sent("entity", entity), str)
         if not is_text or not 0 < len(entity.encode()) <= _ENTITY_ID_BYTES_MAX:
-            raise _invalid("entity", entity, "give 1 to 1,024 bytes of UTF-8")
-        return self._entities.setdefault(entity, self._new_entity())
+            raise invalid("entity", entity, "give 1 to 1,024 bytes of UTF-8")
+        if not isinstance(_as_sent("document", document), dict | None):
+            raise invalid("document", document, "give a JSON object")
+        if not isinstance(_as_sent("type", change.get("type", "")), str):
+            raise invalid("type", change["type"], "give a string")
+        if "ttl_s" in change and (self._new_entity is LayeredEntity or document is None):
+            raise invalid("ttl_s", ttl_s, "it needs merge rules 2, and a write that is no delete")
+        if ttl_s is not None and (type(ttl_s) not in (int, float) or not 0 < ttl_s <= _TTL_S_MAX):
+            raise invalid("ttl_s", ttl_s, f"give more than 0 and at most {_TTL_S_MAX:,} seconds")
 
-    def _patch(self, entity: str, deltas: Sequence[Delta]) -> str:
-        if not deltas:
-            raise _invalid("patch", {}, "give at least one field to write")
-        self._entity(entity).patch(deltas)
-        return self._show(entity)
+    def _apply(self, entity: str, change: dict[str, Any], deltas: Sequence[Delta]) -> None:
+        stored = self._entities.setdefault(entity, self._new_entity())
+        if "document" in change:
+            if change["document"] is None or self._has_expired(entity):
+                stored.put(None)
+                self._lifetimes.pop(entity, None)
+            stored.put(_as_sent("document", change["document"]))
+        else:
+            stored.patch(deltas)
+        lifetime = self._lifetimes.pop(entity, None)
+        if ttl_s := change.get("ttl_s", lifetime and lifetime.ttl_s):
+            self._lifetimes[entity] = _Lifetime(ttl_s, self._now_s + ttl_s)
+
+    def _has_expired(self, entity: str) -> bool:
+        return entity in self._lifetimes and self._lifetimes[entity].deadline_s <= self._now_s
 
     def _show(self, entity: str, kind: str = "") -> str:
-        known = self.state.get(entity)
-        shown = Entity(entity, self._entities[entity].read(), kind or (known.type if known else ""))
-        self.state[entity] = shown
+        known, lifetime = self.state.get(entity), self._lifetimes.get(entity)
+        document = None if self._has_expired(entity) else self._entities[entity].read()
+        shown = Entity(entity, document, kind or (known.type if known else ""))
+        self.state[entity] = replace(shown, ttl_s=lifetime.ttl_s if lifetime else None)
         self._changes.append(shown)
+        self._etags[entity] = f'"{len(self._changes):x}"'
         self._changed.set()
         return str(len(self._changes))
 
 
-def _deltas(operation: str, values: Mapping[str, Any]) -> list[Delta]:
-    return [_delta(operation, path, value) for path, value in values.items()]
+def _matcher(kind: str | None, where: Mapping[str, Any] | None) -> Callable[[Entity], bool]:
+    filter_params("", kind, where)  # refuses what `Client` refuses
+    conditions = [_delta("set", path, value) for path, value in (where or {}).items()]
+    return lambda entity: (
+        kind in (None, entity.type)
+        and all(has_value(entity.document, path, value) for _, path, value in conditions)
+    )
 
 
-def _member_deltas(operation: str, members: Mapping[str, Iterable[Any]]) -> list[Delta]:
-    lists = member_lists(members)
-    return [_delta(operation, path, member) for path in lists for member in lists[path]]
+def _deltas_of(change: dict[str, Any]) -> list[Delta]:
+    deltas = [_delta("set", *field) for field in change.get("patch", {}).items()]
+    deltas += [_delta("remove", path, None) for path in change.get("remove", ())]
+    for operation in ("add", "concurrent"):
+        deltas += [_delta(operation, *field) for field in change.get(operation, {}).items()]
+    for operation in ("insert", "discard"):
+        for path, members in change.get(operation, {}).items():
+            deltas += [_delta(operation, path, member) for member in members]
+    if not deltas and not change.keys() & {"document", "ttl_s"}:
+        raise invalid("patch", {}, "give at least one field to write")
+    return deltas
 
 
 def _delta(operation: str, path: str, value: Any) -> Delta:
     if not isinstance(_as_sent("path", path), str) or not path.startswith("/"):
-        raise _invalid("path", path, "give a JSON Pointer such as /status/phase")
+        raise invalid("path", path, "give a JSON Pointer such as /status/phase")
     if path.count("/") > _DEPTH_MAX:
-        raise _invalid("path", path, f"nest at most {_DEPTH_MAX} objects")
+        raise invalid("path", path, f"nest at most {_DEPTH_MAX} objects")
     value = _as_sent(path, value)
     if operation == "add" and (type(value) not in (int, float) or abs(value) > _AMOUNT_MAX):
-        raise _invalid(path, value, "add a number between -2^53 and 2^53")
+        raise invalid(path, value, "add a number between -2^53 and 2^53")
     names = (name.replace("~1", "/").replace("~0", "~") for name in path.split("/")[1:])
     return Delta(operation, tuple(names), value)
 
@@ -214,9 +289,9 @@ def _as_sent(field: str, value: Any) -> Any:
     try:
         sent = json.loads(json.dumps(value, ensure_ascii=False, allow_nan=False).encode())
     except ValueError as error:
-        raise _invalid(field, value, f"give a JSON value ({error})") from error
+        raise invalid(field, value, f"give a JSON value ({error})") from error
     if _depth(sent) > _DEPTH_MAX:
-        raise _invalid(field, value, f"nest at most {_DEPTH_MAX} objects and arrays")
+        raise invalid(field, value, f"nest at most {_DEPTH_MAX} objects and arrays")
     return sent
 
 
@@ -224,7 +299,3 @@ def _depth(value: Any) -> int:
     if not isinstance(value, (dict, list)):
         return 0
     return 1 + max(map(_depth, value.values() if isinstance(value, dict) else value), default=0)
-
-
-def _invalid(field: str, value: object, remedy: str) -> DwcpError:
-    return DwcpError("InvalidChange", f"{field} = {value!r:.200}: {remedy}", 400)

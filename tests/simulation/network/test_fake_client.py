@@ -91,8 +91,8 @@ async def test_unusual_input_has_the_same_results(clients):
 async def test_a_conflict_is_raised_after_one_request(clients, monkeypatch):
     real, _ = clients
     await real.put("vm", {"disks": []})
-    ask, requests = real._ask, []
-    monkeypatch.setattr(real, "_ask", lambda *a, **k: requests.append(a) or ask(*a, **k))
+    ask, requests = real._nodes._send, []
+    monkeypatch.setattr(real._nodes, "_send", lambda *a, **k: requests.append(a) or ask(*a, **k))
 
     with pytest.raises(DwcpError, match="names no element") as refused:
         await real.patch("vm", {"/disks/3": 1})

@@ -15,6 +15,7 @@ import click
 import pytest
 from click.testing import CliRunner
 from dwcp_client import Client, DwcpError
+from dwcp_client.keys import Keys as ClientKeys
 
 from dwcp.cli import main
 from dwcp.client.http import NodeAccess
@@ -130,6 +131,15 @@ async def release(client, _):
     assert await client.release(request)
 
 
+async def health(client, _):
+    report = await client.health()
+    assert (report.region, report.modules["encoding"]["health"]) == ("east", "ok")
+
+
+async def link_shapes(client, _):
+    assert (await client.link_shapes())["west"]["pacing_mbit_s"] == 80
+
+
 async def renew(keys, _):
     await keys.renew("jobs/lease", (await keys.put("jobs/lease", 1, ttl_s=600)).version, 600)
 
@@ -151,6 +161,12 @@ CALLS = {
         "get": lambda client, _: client.get("py"),
         "entities": lambda client, _: first(client.entities("tick")),
         "watch": lambda client, _: first(client.watch("tick")),
+        "query": lambda client, _: first(client.query("tick")),
+        "follow": lambda client, _: first(client.follow("tick")),
+        "renew": lambda client, _: client.renew("py", 600),
+        "health": health,
+        "shape_link": lambda client, _: client.shape_link("west", pacing_mbit_s=80),
+        "link_shapes": link_shapes,
         "sync": lambda client, _: client.sync("py", ["west"], wait_s=50),
         "delete": lambda client, _: client.delete("py"),
         "peers": lambda client, _: client.peers(),
@@ -177,6 +193,7 @@ CALLS = {
         "lock": wait_for_lock,
     },
 }
+CALLS[ClientKeys] = CALLS[Keys] | {"leader": lambda keys, _: keys.leader("busy")}
 
 
 def commands_with_url(command=main, words=()):
@@ -208,7 +225,7 @@ def regions(tmp_path):
         (tmp_path / name).write_text(token)
     config = {
         "web": {name: {"file": str(tmp_path / name)} for name in TOKENS},
-        "state": {"partition_count": 1},
+        "state": {"partition_count": 1, "merge_rules": 2},
         "encryption": {
             "keys": str(ROOT / "clients" / "go" / "testdata" / "master-keys.json"),
             "key_spaces": ["patients"],
@@ -307,7 +324,7 @@ async def run_calls(url, address, methods):
         Client(url, **TOKENS, timeout_s=WAIT_S) as client,
         Keys(url, NodeAccess(**TOKENS)) as keys,
     ):
-        for caller in (client, keys):
+        for caller in (client, client.keys, keys):
             for name, call in CALLS[type(caller)].items():
                 methods.clear()
                 await until(partial(succeeds, call, caller, address), WAIT_S, name)

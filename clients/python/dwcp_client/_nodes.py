@@ -1,0 +1,253 @@
+"""Sends a request to one node after the other, for as long as repeating it is safe."""
+
+import asyncio
+import contextlib
+import io
+import json
+import random
+import ssl
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from typing import Any, Final, TypeVar
+from urllib.parse import quote
+
+import aiohttp
+from yarl import URL
+
+from dwcp_client._values import DwcpError
+
+Json = dict[str, Any]
+T = TypeVar("T")
+
+LINE_BYTES_MAX: Final = 16 << 20  # one entity is one line
+RETRY_S_MAX: Final = 300.0  # half the time for which a region remembers an idempotency key
+_ANSWER_S: Final = 10.0
+_SILENCE_S: Final = 60.0
+_FILTERS: Final = frozenset({"type", "where", "limit"})
+_UNSENT: Final = (
+    aiohttp.ClientConnectorError,
+    aiohttp.ConnectionTimeoutError,
+    aiohttp.InvalidURL,
+    aiohttp.NonHttpUrlClientError,
+)
+_MISCONFIGURED: Final = (aiohttp.ClientSSLError, aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError)
+# Reasons of a 503 that a node gives before it writes.
+_BEFORE_WRITING: Final = frozenset(
+    {"ClockTooFar", "NotYet", "PartitionNotHeld", "TooManyConnections", "Unavailable"}
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A POST or, without a body, a GET.
+
+    Attributes:
+        is_idempotent: Retry it even if a node may have applied it.
+        is_stream: Its answer may go on for ever, but not in silence.
+        wait_s: How long the node is asked to wait before it answers.
+        answer_s: When to give up on the first node, if another may be asked.
+    """
+
+    path: str
+    body: Json | None = None
+    params: Mapping[str, Any] = field(default_factory=dict)
+    headers: Mapping[str, str] = field(default_factory=dict)
+    is_idempotent: bool = False
+    is_stream: bool = False
+    wait_s: float = 0.0
+    answer_s: float = _ANSWER_S
+
+
+class Backoff:
+    """The pauses between attempts, for a number of seconds."""
+
+    def __init__(self, retry_s: float) -> None:
+        self._pause_s = 0.05
+        self._deadline_s = time.monotonic() + retry_s
+        # The monotonic clock stops while a machine is suspended.
+        self._wall_deadline_s = time.time() + retry_s
+
+    async def wait(self) -> bool:
+        """Pause, and tell whether there is time for another attempt."""
+        pause_s = self._pause_s * random.uniform(0.5, 1)
+        if time.monotonic() + pause_s >= self._deadline_s:
+            return False
+        await asyncio.sleep(pause_s)
+        self._pause_s = min(2 * self._pause_s, 1.0)
+        return time.monotonic() < self._deadline_s and time.time() < self._wall_deadline_s
+
+
+@dataclass(repr=False)  # it would show the tokens
+class Nodes:
+    """The nodes of one region; see `Client` for the settings."""
+
+    urls: Sequence[str]
+    read_token: str | None
+    write_token: str | None
+    context: ssl.SSLContext | None
+    timeout_s: float
+    retry_s: float
+    session: aiohttp.ClientSession | None = None
+    _first: int = field(default=0, init=False)
+
+    def open(self) -> None:
+        """Get ready; connections are made when they are needed."""
+        self.session = aiohttp.ClientSession(read_bufsize=LINE_BYTES_MAX)
+
+    async def close(self) -> None:
+        """Close all connections."""
+        if self.session is not None:
+            await self.session.close()
+
+    async def ask(self, request: Request) -> Json:
+        """Return an answer that is one object."""
+
+        async def read(response: aiohttp.ClientResponse) -> Json:
+            async with response:
+                answer: Json = json.loads(await response.read())
+                return answer
+
+        return await self._retry(request, read)
+
+    async def page(self, request: Request) -> list[Json]:
+        """Return all lines of an answer; one that breaks off is a failed attempt."""
+
+        async def read(response: aiohttp.ClientResponse) -> list[Json]:
+            return [line async for line in _lines_of(request, response)]
+
+        return await self._retry(request, read)
+
+    async def lines(self, request: Request) -> AsyncGenerator[Json, None]:
+        """Yield the lines of an answer as they come."""
+
+        async def keep(response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
+            return response
+
+        response = await self._retry(replace(request, is_stream=True), keep)
+        with _as_unreachable(str(response.url.origin())):
+            async with contextlib.aclosing(_lines_of(request, response)) as lines:
+                async for line in lines:
+                    yield line
+
+    async def _retry(
+        self, request: Request, read: Callable[[aiohttp.ClientResponse], Awaitable[T]]
+    ) -> T:
+        is_write, has_others = request.body is not None, len(self.urls) > 1
+        is_repeatable = request.is_idempotent or (has_others and not is_write)
+        can_switch = is_repeatable and has_others and self.retry_s > 0
+        answer_s = request.answer_s if can_switch else self.timeout_s
+        # Once: the caller may change its document while we wait.
+        content = json.dumps(request.body).encode() if is_write else None
+        node, backoff, may_be_applied = self._first, Backoff(self.retry_s), False
+        while True:
+            try:
+                with _as_unreachable(self.urls[node]):
+                    async with asyncio.timeout(request.wait_s + min(answer_s, self.timeout_s)):
+                        return await read(await self._send(self.urls[node], request, content))
+            except DwcpError as error:
+                may_be_applied |= is_write and _may_be_applied(error)
+                error.is_outcome_unknown = may_be_applied and not _is_verdict(error)
+                if not is_transient(error, is_write=is_write):
+                    raise
+                node = self._first = (node + 1) % len(self.urls)
+                if isinstance(error.__cause__, TimeoutError):
+                    answer_s *= 2  # all nodes may just be slow
+                is_unsent = has_others and isinstance(error.__cause__, _UNSENT)
+                is_safe = is_repeatable or is_unsent or error.reason == "TooManyRequests"
+                if not is_safe or not await backoff.wait():
+                    raise
+
+    async def _send(
+        self, url: str, request: Request, content: bytes | None
+    ) -> aiohttp.ClientResponse:
+        if self.session is None:
+            raise RuntimeError("use the client in `async with`")
+        headers = {"Content-Type": "application/json", **request.headers}
+        if token := self.read_token if content is None else self.write_token:
+            headers["Authorization"] = f"Bearer {token}"
+        response = await self.session.request(
+            "GET" if content is None else "POST",
+            # As it is: aiohttp would resolve the names `.` and `..`.
+            URL(str(URL(url)).rstrip("/") + request.path, encoded=True),
+            params={name: value for name, value in request.params.items() if value is not None},
+            data=None if content is None else io.BytesIO(content),  # aiohttp warns of large bytes
+            headers=headers,
+            ssl=self.context or True,
+            timeout=aiohttp.ClientTimeout(
+                sock_connect=_ANSWER_S if len(self.urls) > 1 else None,
+                sock_read=_SILENCE_S if request.is_stream else None,
+            ),
+        )
+        if response.ok:
+            return response
+        async with response:
+            raise _refusal(url, response.status, await response.read())
+
+
+def is_transient(error: DwcpError, *, is_write: bool) -> bool:
+    """Tell whether another node, or a later attempt, may succeed."""
+    if error.reason == "NotYet":
+        return is_write  # a reader has said how long to wait
+    if error.reason in ("ClockTooFar", "ModuleOff") or isinstance(error.__cause__, _MISCONFIGURED):
+        return False
+    status = error.status
+    return status in (0, HTTPStatus.TOO_MANY_REQUESTS) or status >= HTTPStatus.BAD_GATEWAY
+
+
+def segment(name: str) -> str:
+    """Return a name as one segment of a path."""
+    try:
+        return quote(name, safe="")
+    except UnicodeEncodeError as error:
+        raise DwcpError("InvalidChange", f"name = {name!r}: give valid Unicode") from error
+
+
+def _may_be_applied(error: DwcpError) -> bool:
+    if not error.status:
+        return not isinstance(error.__cause__, _UNSENT)
+    if "maybe_stored" in error.details:
+        return bool(error.details["maybe_stored"])
+    return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR and error.reason not in _BEFORE_WRITING
+
+
+def _is_verdict(error: DwcpError) -> bool:
+    """Tell whether a node refused a write after it had looked for earlier attempts."""
+    is_refused = error.status in (HTTPStatus.CONFLICT, HTTPStatus.PRECONDITION_FAILED)
+    return is_refused and error.reason != "SessionExpired"
+
+
+def _refusal(url: str, status: int, text: bytes) -> DwcpError:
+    try:
+        answer = json.loads(text)
+        refusal = DwcpError(answer["error"]["reason"], answer["error"]["message"], status)
+    except (ValueError, KeyError, TypeError):  # from a proxy
+        return DwcpError("Unreachable", f"{url}: HTTP {status}: {text[:200]!r}", status)
+    refusal.details = answer
+    return refusal
+
+
+@contextlib.contextmanager
+def _as_unreachable(url: str) -> Iterator[None]:
+    try:
+        yield
+    except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+        raise DwcpError("Unreachable", f"{url}: {str(error) or 'no answer in time'}") from error
+
+
+async def _lines_of(
+    request: Request, response: aiohttp.ClientResponse
+) -> AsyncGenerator[Json, None]:
+    async with response:
+        # Older nodes ignore these parameters, and would send every entity.
+        is_filtered = any(request.params.get(name) is not None for name in _FILTERS)
+        if is_filtered and response.headers.get("Dwcp-Filtered") != "true":
+            text = f"{response.url.origin()} cannot answer queries: upgrade it"
+            raise DwcpError("ModuleOff", text)
+        async for raw in response.content:
+            line = json.loads(raw) if raw.strip() else {}
+            if "error" in line:
+                raise DwcpError(line["error"]["reason"], line["error"]["message"])
+            if line:
+                yield line

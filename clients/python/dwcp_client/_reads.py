@@ -1,0 +1,239 @@
+"""The calls that read entities from a node."""
+# ruff: noqa: A002 - `type` is the field's name
+
+import contextlib
+import json
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from dataclasses import replace
+from types import MappingProxyType
+from typing import Any, Final
+
+from dwcp_client._nodes import Backoff, Json, Nodes, Request, is_transient, segment
+from dwcp_client._values import DwcpError, Entity, OnStale, Progress, invalid
+
+_PAGE_S: Final = 30.0  # a field without an index is scanned
+
+
+class Reads:
+    """A part of `Client`."""
+
+    _nodes: Nodes
+
+    async def get(
+        self,
+        entity: str,
+        *,
+        token: str | None = None,
+        max_staleness_s: float | None = None,
+        on_stale: OnStale = "wait",
+        versions: int = 0,
+    ) -> Entity | None:
+        """Return an entity, or None if there is none.
+
+        Args:
+            entity: Its id.
+            token: Of a write or read whose state the answer has to include, in whatever region.
+            max_staleness_s: How old the answer may be.
+            on_stale: What to do if it is older: serve it, wait, ask another region, or fail.
+            versions: How many of the last writes to return as well, at most 5.
+
+        Raises:
+            DwcpError: The node cannot answer, or not as asked.
+        """
+        query = {"token": token, "max_staleness_s": max_staleness_s, "on_stale": on_stale}
+        query["versions"] = versions or None
+        params = {name: str(value) for name, value in query.items() if value is not None}
+        try:
+            found = await self._nodes.ask(Request(f"/state/{segment(entity)}", params=params))
+        except DwcpError as error:
+            if error.reason == "NotFound":
+                return None
+            raise
+        return Entity(
+            entity,
+            found["document"],
+            found["type"],
+            found["staleness_s"],
+            found["token"],
+            found.get("versions", ()),
+            etag=found.get("etag", ""),
+            ttl_s=found.get("ttl_s"),
+            expires_at_ms=found.get("expires_at_ms"),
+        )
+
+    async def entities(self, prefix: str = "") -> AsyncIterator[Entity]:
+        """Yield all entities whose id begins with a prefix."""
+        request = Request("/state", params={"prefix": prefix})
+        async with contextlib.aclosing(self._nodes.lines(request)) as lines:
+            async for line in lines:
+                yield _entity(line)
+
+    async def query(  # noqa: PLR0913 - the parameters of the request
+        self,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        where: Mapping[str, Any] | None = None,
+        after: str = "",
+        page_size: int = 1_000,
+        token: str | None = None,
+        max_staleness_s: float | None = None,
+        on_stale: OnStale = "wait",
+    ) -> AsyncIterator[Entity]:
+        """Yield the matching entities in the order of their ids.
+
+        A page is fetched when the loop needs it, so the result is not a snapshot.
+
+        Args:
+            prefix: Of their ids.
+            type: Their type.
+            where: The values that fields must equal, by JSON Pointer: `{"/host": "h3"}`.
+            after: Begin after this id.
+            page_size: Entities per request, at most 10,000.
+            token: As in `get`.
+            max_staleness_s: As in `get`.
+            on_stale: As in `get`.
+        """
+        params = filter_params(prefix, type, where) | {"limit": page_size, "token": token}
+        params |= {"max_staleness_s": max_staleness_s, "on_stale": on_stale}
+        while True:
+            request = Request("/state", params=params | {"after": after}, answer_s=_PAGE_S)
+            page = await self._nodes.page(request)
+            for line in page:
+                yield _entity(line)
+            if len(page) < page_size:
+                return
+            after = page[-1]["entity"]
+
+    async def watch(
+        self,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        where: Mapping[str, Any] | None = None,
+        start: str | None = None,
+        on_progress: Callable[[Progress], object] | None = None,
+    ) -> AsyncIterator[Entity]:
+        """Yield entities as they change, until the caller stops.
+
+        Args:
+            prefix: Of their ids.
+            type: As in `query`.
+            where: As in `query`. An entity that stops matching comes without a document, and so
+                may one that never matched.
+            start: `"start"` for all entities first, `"now"`, or the `position` of an earlier watch
+                of this filter. Entities then have a `version` and a `position`.
+            on_progress: With `start`, called at once and about every 15 s. Keep its position too:
+                that of the last entity expires if no other follows for long.
+
+        Raises:
+            DwcpError: `PositionExpired`: discard what you hold, and watch from `"start"`.
+        """
+        params = filter_params(prefix, type, where)
+        async with contextlib.aclosing(self._watch(params, start)) as events:
+            async for event in events:
+                if isinstance(event, Entity):
+                    yield event
+                elif on_progress is not None:
+                    on_progress(event)
+
+    async def follow(
+        self,
+        prefix: str = "",
+        *,
+        type: str | None = None,
+        where: Mapping[str, Any] | None = None,
+    ) -> AsyncIterator[Mapping[str, Entity]]:
+        """Keep a table of the entities that match as in `query`, by id.
+
+        It is yielded when it has caught up with the region, and after each later change. It is
+        always the same mapping. A broken watch is resumed, at another node if there is one.
+
+        Raises:
+            DwcpError: The query is refused, or no node has served it for `retry_s`.
+        """
+        params, table = filter_params(prefix, type, where), Table()
+        backoff = Backoff(self._nodes.retry_s)
+        while True:
+            failure = DwcpError("Unreachable", "the node has ended the watch")
+            table.is_caught_up = has_advanced = False
+            try:
+                async with contextlib.aclosing(self._watch(params, table.position)) as events:
+                    async for event in events:
+                        has_advanced |= isinstance(event, Entity) or event.caught_up
+                        if table.apply(event):
+                            yield table.view
+            except DwcpError as error:
+                if error.reason == "PositionExpired":
+                    table.clear()
+                elif not is_transient(error, is_write=False):
+                    raise
+                failure = error
+            if has_advanced:
+                backoff = Backoff(self._nodes.retry_s)
+            if not await backoff.wait():
+                raise failure
+
+    async def _watch(
+        self, params: Json, start: str | None
+    ) -> AsyncGenerator[Entity | Progress, None]:
+        request = Request("/watch", params=params | {"from": start})
+        async with contextlib.aclosing(self._nodes.lines(request)) as lines:
+            async for line in lines:
+                if start is not None and "position" not in line:
+                    raise DwcpError("ModuleOff", "this node cannot resume a watch: upgrade it")
+                if "entity" in line:
+                    yield _entity(line)
+                else:
+                    yield Progress(line["position"], line["caught_up"])
+
+
+class Table:
+    """The result of a live query, and where its watch continues."""
+
+    def __init__(self) -> None:
+        self._entities: dict[str, Entity] = {}
+        self.view = MappingProxyType(self._entities)
+        self.position = "start"
+        self.is_caught_up = False
+
+    def clear(self) -> None:
+        """Begin again."""
+        self._entities.clear()
+        self.position = "start"
+
+    def apply(self, event: Entity | Progress) -> bool:
+        """Take in a line of the watch, and tell whether the table should be shown."""
+        self.position = event.position
+        if isinstance(event, Progress):
+            is_news = event.caught_up and not self.is_caught_up
+            self.is_caught_up |= event.caught_up
+            return is_news
+        if event.document is None:
+            return self._entities.pop(event.entity, None) is not None and self.is_caught_up
+        self._entities[event.entity] = replace(event, position="")
+        return self.is_caught_up
+
+
+def filter_params(prefix: str, type: str | None, where: Mapping[str, Any] | None) -> Json:
+    """Return a filter as the parameters of a request."""
+    conditions = []
+    for path, value in (where or {}).items():
+        if not path.startswith("/") or "=" in path:
+            raise invalid("where", path, "give a JSON Pointer without =, such as /host")
+        try:
+            conditions.append(f"{path}={json.dumps(value, allow_nan=False)}")
+        except ValueError as error:
+            raise invalid(path, value, "give a JSON value") from error
+    return {"prefix": prefix, "type": type, "where": conditions or None}
+
+
+def _entity(line: Json) -> Entity:
+    return Entity(
+        line["entity"],
+        line["document"],
+        line.get("type", ""),
+        version=line.get("version"),
+        position=line.get("position", ""),
+        ttl_s=line.get("ttl_s"),
+    )

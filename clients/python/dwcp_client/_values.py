@@ -1,0 +1,104 @@
+"""What calls take, return and raise."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal, NamedTuple
+
+Document = dict[str, Any]
+OnStale = Literal["serve", "wait", "forward", "fail"]
+Wait = Literal["none", "one", "majority", "all"]
+
+
+class DwcpError(Exception):
+    """A node refused a request or could not be reached.
+
+    Attributes:
+        reason: What kind of error, in one word.
+        status: HTTP status; 0 if no answer came. A write with 409 does not fit its entity, and
+            repeating it does not help.
+        details: The whole answer, such as `last_index` of a log that refused entries.
+        is_outcome_unknown: The write may have been applied nevertheless.
+    """
+
+    def __init__(self, reason: str, message: str, status: int = 0) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.status = status
+        self.details: dict[str, Any] = {}
+        self.is_outcome_unknown = False
+
+
+class LogEntry(NamedTuple):
+    """An entry of a service's consensus log."""
+
+    term: int
+    index: int  # type: ignore[assignment] # Raft's word; hides tuple.index
+    data: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Entity:
+    """An entity as a region holds it.
+
+    Attributes:
+        entity: Its id.
+        document: Its document; None if it was deleted, has expired, or has left a watch's filter.
+        type: Its type.
+        staleness_s: How old the answer may be at most; None where that was not asked for.
+        token: Of the answer, for writes that replace what it shows and for reads elsewhere.
+        versions: The last writes, the newest first: region, writer, time_ms, operation, and the
+            document or fields; only as many as `get` was asked for.
+        version: As in the topic `dwcp.merged`; only from a watch with `start`.
+        position: Where such a watch continues after this entity.
+        etag: For a write's `if_match`; only from `get`.
+        ttl_s: Its lifetime, if it has one; not from a watch.
+        expires_at_ms: The Unix time at which that ends; only from `get`.
+    """
+
+    entity: str
+    document: Document | None
+    type: str = ""
+    staleness_s: float | None = None
+    token: str = ""
+    versions: Sequence[Mapping[str, Any]] = ()
+    version: int | None = None
+    position: str = ""
+    etag: str = field(default="", compare=False)
+    ttl_s: float | None = None
+    expires_at_ms: int | None = None
+
+
+class Progress(NamedTuple):
+    """How far a watch with `start` has got, also while nothing changes.
+
+    Attributes:
+        position: Where it continues.
+        caught_up: Whether it has yielded all that the region had published a moment ago.
+    """
+
+    position: str
+    caught_up: bool
+
+
+class Health(NamedTuple):
+    """What one node reports of itself and its links.
+
+    Attributes:
+        modules: Each has a `health` of ok, off, degraded or failed, and a `cause`.
+    """
+
+    region: str
+    node: str
+    is_ready: bool
+    modules: Mapping[str, Mapping[str, str]]
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the node is ready, and every module is ok or off."""
+        states = {module["health"] for module in self.modules.values()}
+        return self.is_ready and bool(states) and states <= {"ok", "off"}
+
+
+def invalid(name: str, value: object, remedy: str) -> DwcpError:
+    """Return the error that a node gives for bad input."""
+    return DwcpError("InvalidChange", f"{name} = {value!r:.200}: {remedy}", 400)

@@ -1,0 +1,169 @@
+"""The calls that write an entity, for `Client` and `FakeClient`."""
+
+import abc
+import math
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, TypedDict, Unpack
+
+from dwcp_client._values import Document, invalid
+
+
+class WriteOptions(TypedDict, total=False):
+    """What every write takes.
+
+    A condition that does not hold raises `PreconditionFailed`. It guards against the other HTTP
+    writers of the same region, not against other regions or Kafka producers.
+
+    Attributes:
+        ttl_s: Gives the entity a lifetime, which every later write renews; `math.inf` removes it.
+            Needs merge rules 2.
+        if_absent: Only if the entity does not exist, was deleted, or has expired.
+        if_match: Only if the entity still has this `etag`.
+        idempotency_key: Replaces the automatic key. With it you may repeat the call yourself, in
+            the same region and within ten minutes.
+    """
+
+    ttl_s: float | None
+    if_absent: bool
+    if_match: str
+    idempotency_key: str
+
+
+class Writes(abc.ABC):
+    """Turns each call into the change and the headers of a `POST /state`."""
+
+    async def put(
+        self,
+        entity: str,
+        document: Document,
+        *,
+        type: str = "",  # noqa: A002 - the field's name
+        token: str | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> str:
+        """Write a whole document and return a token for `get`.
+
+        All writes take the token of what was read or written before, in whatever region: they win
+        over it, and the token that they return covers it.
+        """
+        return await self._write(
+            {"entity": entity, "type": type, "document": document}, token, options
+        )
+
+    async def delete(
+        self, entity: str, *, token: str | None = None, **options: Unpack[WriteOptions]
+    ) -> str:
+        """Delete an entity."""
+        return await self._write({"entity": entity, "document": None}, token, options)
+
+    async def patch(
+        self,
+        entity: str,
+        fields: Mapping[str, Any],
+        *,
+        remove: Sequence[str] = (),
+        token: str | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> str:
+        """Set some fields of a document, and remove others; by JSON Pointer, like `/cpu/mhz`."""
+        change: dict[str, Any] = {"entity": entity, "remove": list(remove)}
+        if fields:
+            change["patch"] = dict(fields)
+        return await self._write(change, token, options)
+
+    async def add(
+        self,
+        entity: str,
+        amounts: Mapping[str, float],
+        *,
+        token: str | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> str:
+        """Add to counters. What several regions add at the same time is all counted."""
+        return await self._write({"entity": entity, "add": dict(amounts)}, token, options)
+
+    async def insert(
+        self,
+        entity: str,
+        members: Mapping[str, Iterable[Any]],
+        *,
+        token: str | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> str:
+        """Insert members into sets. An insert wins over a discard at the same time."""
+        return await self._write(
+            {"entity": entity, "insert": member_lists(members)}, token, options
+        )
+
+    async def discard(
+        self,
+        entity: str,
+        members: Mapping[str, Iterable[Any]],
+        *,
+        token: str | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> str:
+        """Discard members of sets; with the token of a read, only what that read has shown."""
+        return await self._write(
+            {"entity": entity, "discard": member_lists(members)}, token, options
+        )
+
+    async def concurrent(
+        self,
+        entity: str,
+        fields: Mapping[str, Any],
+        *,
+        token: str | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> str:
+        """Set fields that keep every value written at the same time, as a list.
+
+        With the token of a read, only values which that read has shown are replaced.
+        """
+        return await self._write({"entity": entity, "concurrent": dict(fields)}, token, options)
+
+    async def renew(self, entity: str, ttl_s: float, *, token: str | None = None) -> str:
+        """Give an entity a new lifetime and change nothing else. An expired one returns."""
+        return await self._write({"entity": entity}, token, {"ttl_s": ttl_s})
+
+    async def _write(self, change: dict[str, Any], token: str | None, options: WriteOptions) -> str:
+        if unknown := options.keys() - WriteOptions.__optional_keys__:
+            known = ", ".join(WriteOptions.__annotations__)
+            raise TypeError(f"unexpected keyword argument {min(unknown)!r}: known are {known}")
+        if token is not None:
+            change["token"] = token
+        if (ttl_s := options.get("ttl_s")) is not None:
+            change["ttl_s"] = None if ttl_s == math.inf else ttl_s
+        return await self._post_change(change, _headers(options))
+
+    @abc.abstractmethod
+    async def _post_change(self, change: dict[str, Any], headers: dict[str, str]) -> str:
+        """Store a change, and return its token."""
+
+
+def _headers(options: WriteOptions) -> dict[str, str]:
+    headers = {"If-None-Match": "*"} if options.get("if_absent") else {}
+    if "if_match" in options:  # also None or "": the caller relies on a condition
+        etag = headers["If-Match"] = options["if_match"]
+        if not _is_header(etag):
+            raise invalid("if_match", etag, "give the etag of a get from a node of 0.4.0 or later")
+        if options.get("if_absent"):
+            raise invalid("if_match", etag, "give either if_match or if_absent")
+    if "idempotency_key" in options:
+        key = headers["Idempotency-Key"] = options["idempotency_key"]
+        if not _is_header(key):
+            raise invalid("idempotency_key", key, "give 1 to 255 printable ASCII characters")
+    return headers
+
+
+def _is_header(value: object) -> bool:
+    return isinstance(value, str) and bool(re.fullmatch(r"[ -~]{1,255}", value))
+
+
+def member_lists(members: Mapping[str, Iterable[Any]]) -> dict[str, list[Any]]:
+    """Return each set's members as a list. Raises `TypeError` for text, which is not a list."""
+    for path, given in members.items():
+        if isinstance(given, (str, bytes)):
+            raise TypeError(f"{path} = {given!r}: give a list of members, such as [{given!r}]")
+    return {path: list(found) for path, found in members.items()}

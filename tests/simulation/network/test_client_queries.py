@@ -1,0 +1,158 @@
+"""Queries, expiry and conditions through `dwcp_client`: the same from a node and from the fake."""
+
+import asyncio
+import contextlib
+import math
+
+import pytest
+from dwcp_client import Client, DwcpError, FakeClient
+
+from streams import topics
+from streams.ownership.assignment import MERGED_TOPIC, Assignment
+from streams.state.merged.topic import MergedTopic
+from streams.web.state.positions import PositionExpiredError
+from tests.harness.waiting import until
+from tests.harness.web_node import WebNode
+
+
+@pytest.fixture
+async def server(node):
+    for partition in node.manager.active.values():
+        await partition.switch_rules()
+    merged = MergedTopic(node.manager, pytest.fail)
+    await merged.start(topics.merged_spec(topics.TopicSettings()))
+    merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
+    node.manager.announced = frozenset(node.manager.active)
+    merged.follow_partitions()
+    await until(lambda: not merged.to_json()["waiting"], 60, "the filled topic")
+    async with WebNode(node.region, is_folding=False, merged=merged) as server:
+        yield server
+    await merged.close()
+
+
+@pytest.fixture(params=["node", "fake"])
+async def dwcp(request, server):
+    async with Client(server.url) if request.param == "node" else FakeClient(merge_rules=2) as dwcp:
+        yield dwcp
+
+
+async def advance(dwcp, seconds):
+    if isinstance(dwcp, FakeClient):
+        dwcp.advance(seconds)
+    else:
+        await asyncio.sleep(seconds)
+
+
+async def ids(dwcp, *prefix, **options):
+    return [entity.entity async for entity in dwcp.query(*prefix, **options)]
+
+
+async def reason(call):
+    with pytest.raises(DwcpError) as caught:
+        await call
+    return caught.value.reason
+
+
+async def next_table(tables):
+    async with asyncio.timeout(60):
+        return sorted(await anext(tables))
+
+
+async def test_a_query_compares_json_values(dwcp):
+    values = [1, True, "1", None, "a=b&c+ü %41", [1], [True], {"a": 1, "b": 2}]
+    token = await dwcp.put("without", {})
+    for number, value in enumerate(values):
+        token = await dwcp.put(f"vm-{number}", {"a/b": value}, token=token)
+
+    for number, value in enumerate(values):
+        assert await ids(dwcp, where={"/a~1b": value}, token=token) == [f"vm-{number}"]
+    assert await ids(dwcp, where={"/a~1b/0": 1.0}) == ["vm-5"]
+    for where in ({"host": 1}, {"/a=b": 1}, {"/a": math.nan}):
+        assert await reason(ids(dwcp, where=where)) == "InvalidChange"
+
+
+async def test_pages_leave_nothing_out(dwcp):
+    names, token = ["vm %41", "vm&1", "vm+1", "vm/..", "vm\uffff", "vm😀"], None
+    for name in [*reversed(names), "other"]:
+        token = await dwcp.put(name, {}, type="vm", token=token)
+    token = await dwcp.put("vm-host", {}, type="host", token=token)
+
+    for size in (1, 3, 4):
+        assert await ids(dwcp, "vm", type="vm", page_size=size, token=token) == names
+    assert await ids(dwcp, type="vm", after="vm+1") == names[3:]
+    assert await reason(ids(dwcp, page_size=0)) == "InvalidChange"
+
+
+async def test_a_lifetime_is_renewed_ends_and_can_be_removed(dwcp):
+    assert await reason(dwcp.renew("host", 5)) == "Conflict"
+    assert await reason(dwcp.put("host", {}, ttl_s=0)) == "InvalidChange"
+    await dwcp.put("host", {"cpus": 4}, ttl_s=5)
+    await advance(dwcp, 3)
+    await dwcp.add("host", {"/beats": 1})
+    await advance(dwcp, 4)
+    assert (await dwcp.get("host")).ttl_s == 5
+    await advance(dwcp, 3)
+    assert (await dwcp.get("host"), await ids(dwcp)) == (None, [])
+
+    await dwcp.renew("host", math.inf)
+    await advance(dwcp, 7)
+    assert (await dwcp.get("host")).document == {"cpus": 4, "beats": 1}
+
+    await dwcp.renew("host", 1)
+    await advance(dwcp, 3)
+    successor = await dwcp.get("host", token=await dwcp.put("host", {}, if_absent=True))
+    assert (successor.document, successor.ttl_s) == ({}, None)
+
+
+async def test_conditions_and_a_caller_s_own_key(dwcp):
+    read = await dwcp.get("vm", token=await dwcp.put("vm", {}, if_absent=True))
+    for _ in range(2):
+        token = await dwcp.add("vm", {"/n": 1}, if_match=read.etag, idempotency_key="start-1")
+
+    assert await reason(dwcp.put("vm", {}, if_absent=True)) == "PreconditionFailed"
+    assert await reason(dwcp.delete("vm", if_match=read.etag)) == "PreconditionFailed"
+    assert await reason(dwcp.delete("vm", idempotency_key="start-1")) == "IdempotencyKeyReused"
+    for no_etag in ("", None):
+        assert await reason(dwcp.delete("vm", if_match=no_etag)) == "InvalidChange"
+    with pytest.raises(TypeError, match="if_matches"):
+        await dwcp.delete("vm", if_matches=read.etag)
+    assert (await dwcp.get("vm", token=token)).document == {"n": 1}
+
+
+async def test_a_followed_table_loses_what_stops_matching_or_expires(dwcp):
+    for name, host in (("a", "h1"), ("b", "h1"), ("c", "h2")):
+        await dwcp.put(name, {"host": host}, type="vm", ttl_s=10 if name == "b" else None)
+    await advance(dwcp, 2)
+
+    async with contextlib.aclosing(dwcp.follow(type="vm", where={"/host": "h1"})) as tables:
+        assert await next_table(tables) == ["a", "b"]
+        await dwcp.patch("a", {"/host": "h2"})
+        assert await next_table(tables) == ["b"]
+        await advance(dwcp, 10)
+        assert await next_table(tables) == []
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+async def test_a_followed_table_is_whole_after_a_break(server, monkeypatch, has_expired):
+    watches, starts = server.routes.resumable, []
+    open_watch = watches.open
+
+    async def open_or_refuse(start, *arguments):
+        starts.append(start)
+        if has_expired and start != "start":
+            raise PositionExpiredError("it is too old")
+        return await open_watch(start, *arguments)
+
+    monkeypatch.setattr(watches, "open", open_or_refuse)
+    async with Client(server.url) as dwcp, contextlib.aclosing(dwcp.follow(type="vm")) as tables:
+        await dwcp.put("a", {}, type="vm")
+        await advance(dwcp, 2)
+        assert await next_table(tables) == ["a"]
+        await watches.stop(None)
+        await dwcp.delete("a")
+        for name in "bc":
+            await dwcp.put(name, {}, type="vm")
+        await advance(dwcp, 2)
+
+        assert await next_table(tables) == ["b", "c"]
+        assert starts.count("start") == 1 + has_expired

@@ -1,0 +1,155 @@
+"""`dwcp_client` applies a write once, or says that it cannot tell, whatever the network does."""
+
+import asyncio
+import time
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+from dwcp_client import Client, DwcpError, KeyValue, Leader
+
+GONE = "http://127.0.0.1:1"  # on the virtual network
+WRITES = ("/state", "/kv/jobs/n")
+
+
+class Proxy:
+    """Stands before a node, and treats each write as the next of `faults` says."""
+
+    def __init__(self, node):
+        self.node, self.faults, self.is_silent = node, [], False
+
+    async def handle(self, request):
+        if self.is_silent:
+            await asyncio.sleep(3_600)
+        is_write = request.method == "POST" and request.path in WRITES
+        fault = self.faults.pop(0) if is_write and self.faults else ""
+        body = await request.read()
+        if fault == "older node":
+            error = {"reason": "InvalidChange", "message": "guarded = True: known are entity"}
+            return web.json_response({"error": error}, status=400)
+        if fault == "forget sessions":
+            self.node.agent._group.machine.sessions.clear()
+        headers = {name: value for name, value in request.headers.items() if name.startswith("I")}
+        asking = self.node.client.request(
+            request.method, request.rel_url, data=body, headers=headers
+        )
+        async with asking as answer:
+            text = await answer.text()
+        if fault == "hang up":
+            request.transport.abort()
+        if fault == "stall":
+            await asyncio.sleep(3_600)
+        if fault == "bad gateway":
+            return web.Response(status=502, text="<html>")
+        return web.Response(status=answer.status, text=text)
+
+
+@pytest.fixture
+async def proxy(nodes):
+    proxy, app = Proxy(nodes[0]), web.Application()
+    app.router.add_route("*", "/{path:.*}", proxy.handle)
+    async with TestServer(app) as server:
+        proxy.url = str(server.make_url(""))
+        yield proxy
+
+
+async def refusal(call):
+    with pytest.raises(DwcpError) as caught:
+        await call
+    return caught.value.reason, caught.value.is_outcome_unknown
+
+
+async def count(dwcp):
+    await asyncio.sleep(5)
+    return (await dwcp.get("vm")).document["n"]
+
+
+@pytest.mark.parametrize("fault", ["hang up", "stall", "bad gateway"])
+async def test_a_write_whose_answer_is_lost_counts_once(proxy, fault):
+    proxy.faults = [fault, ""] * 3
+    async with Client([GONE, proxy.url]) as dwcp:
+        await dwcp.put("vm", {}, if_absent=True)
+        await dwcp.add("vm", {"/n": 1})
+
+        assert (await dwcp.keys.add("jobs/n", 1)).value == await count(dwcp) == 1
+        assert not proxy.faults
+
+
+@pytest.mark.parametrize(
+    ("faults", "retry_s", "reason"),
+    [
+        (["older node", "hang up"], 60, "Unreachable"),
+        (["hang up", "older node"], 60, "ModuleOff"),
+        (["hang up"], 0, "Unreachable"),
+        (["hang up"] * 2_000, 3_600, "Unreachable"),  # longer than a key is remembered
+    ],
+)
+async def test_a_write_is_not_repeated_where_it_could_count_twice(proxy, faults, retry_s, reason):
+    proxy.faults = list(faults)
+    async with Client([proxy.url] * 2, retry_s=retry_s) as dwcp:
+        assert await refusal(dwcp.add("vm", {"/n": 1})) == (reason, True)
+        assert await count(dwcp) == 1
+
+
+async def test_a_write_that_reached_no_node_is_known_to_be_unapplied():
+    async with Client(GONE) as dwcp:
+        assert await refusal(dwcp.add("vm", {"/n": 1})) == ("Unreachable", False)
+
+
+async def test_a_silent_node_delays_only_one_read(proxy, nodes):
+    proxy.is_silent = True
+    async with Client(f"{proxy.url}, {nodes[0].url}") as dwcp:
+        began_s = time.monotonic()
+        assert [await dwcp.get("vm") for _ in range(5)] == [None] * 5
+        assert time.monotonic() - began_s < 11
+
+
+async def test_a_forgotten_session_is_replaced_unless_an_answer_was_lost(proxy):
+    proxy.faults = ["", "forget sessions", "", "hang up", "forget sessions"]
+    async with Client(proxy.url) as dwcp:
+        await dwcp.keys.add("jobs/n", 1)
+        await dwcp.keys.add("jobs/n", 1)
+
+        assert await refusal(dwcp.keys.add("jobs/n", 1)) == ("SessionExpired", True)
+        assert (await dwcp.keys.add("jobs/n", 1)).value == 4
+
+
+async def test_keys_are_shared_by_tasks_compared_and_expire(nodes):
+    async with Client(nodes[1].url) as dwcp:
+        sums = await asyncio.gather(*(dwcp.keys.add("jobs/n", 1) for _ in range(10)))
+        assert sorted(key.value for key in sums) == list(range(1, 11))
+        assert await refusal(dwcp.keys.put("jobs/n", 0, expected=0)) == ("Conflict", False)
+        await dwcp.keys.put("jobs/n", 0, expected=max(sums).version, ttl_s=0.0001)
+        await asyncio.sleep(2)
+        assert await dwcp.keys.get("jobs/n") == KeyValue(None, 0)
+
+
+async def lead(dwcp, **options):
+    async with dwcp.keys.lock("scheduler", holder="b", **options) as lock:
+        return lock.fence
+
+
+async def test_a_leader_outlasts_a_silent_node_and_hands_over(proxy, nodes):
+    async with Client([proxy.url, nodes[1].url]) as first, Client(nodes[1].url) as second:
+        async with first.keys.lock("scheduler", holder="a", ttl_s=6) as lock:
+            proxy.is_silent = True
+            assert await refusal(lead(second, wait_s=30)) == ("Conflict", False)
+            assert await second.keys.leader("scheduler") == Leader("a", lock.fence)
+            assert not lock.lost.is_set()
+        assert await second.keys.leader("scheduler") is None
+        assert await lead(second, wait_s=0) > lock.fence
+
+
+async def test_a_leader_that_is_cut_off_is_told_before_its_successor_leads(proxy, nodes):
+    async with (
+        Client(proxy.url) as first,
+        Client(nodes[1].url) as second,
+        first.keys.lock("scheduler", ttl_s=9) as lock,
+    ):
+        proxy.is_silent = True
+        successor = asyncio.create_task(lead(second))
+        await asyncio.wait_for(lock.lost.wait(), 60)
+        lost_s = time.monotonic()
+
+        assert await successor > lock.fence
+        assert time.monotonic() - lost_s > 2.9

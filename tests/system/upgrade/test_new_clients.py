@@ -1,0 +1,48 @@
+"""Today's clients at a node of 0.3.0, which ignores filters, conditions and idempotency keys."""
+
+import os
+import subprocess
+
+import pytest
+from dwcp_client import Client, DwcpError
+
+from tests.harness.regions import running_regions
+from tests.harness.releases import FOURTH
+from tests.harness.repository import ROOT
+
+
+@pytest.fixture(scope="module")
+def url(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("old")
+    config = {"state": {"partition_count": 1, "merged_topic": True}}
+    with running_regions(folder, ["east"], release=FOURTH, node_config=config) as cluster:
+        yield cluster.regions["east"].url
+
+
+async def test_python_writes_once_and_refuses_what_the_node_would_ignore(url):
+    async with Client(url) as dwcp:
+        read = await dwcp.get("vm", token=await dwcp.add("vm", {"/n": 1}))
+        for call, text in [
+            (dwcp.add("vm", {"/n": 1}, if_absent=True), "upgrade"),
+            (dwcp.add("vm", {"/n": 1}, idempotency_key="mine"), "upgrade"),
+            (dwcp.add("vm", {"/n": 1}, if_match=read.etag), "0.4.0"),
+            (dwcp.add("vm", {"/n": 1}, ttl_s=30), "ttl_s"),
+            (anext(dwcp.query(where={"/n": 7})), "upgrade"),
+            (anext(dwcp.watch(where={"/n": 7}, start="start")), "upgrade"),
+            (anext(dwcp.follow(type="host")), "upgrade"),
+        ]:
+            with pytest.raises(DwcpError, match=text):
+                await call
+
+        token = await dwcp.add("vm", {"/n": 1})
+        assert (await dwcp.get("vm", token=token)).document == {"n": 2}
+
+
+def test_go_does_the_same(url):
+    command = ["go", "test", "-tags=live", "-count=1", "-v", "-run=TestAnOlderNode"]
+    folder, variables = ROOT / "clients" / "go", os.environ | {"OLD_URL": url}
+    done = subprocess.run(
+        command, cwd=folder, env=variables, capture_output=True, text=True, check=False
+    )
+
+    assert "--- PASS: TestAnOlderNode" in done.stdout, done.stdout + done.stderr
