@@ -38,6 +38,8 @@ from streams.consensus.agent import GroupAgent
 from streams.consensus.machine import Answer, Command
 from streams.consensus.scopes import KeySpaces, Place, Scope
 from streams.resources.io.lending import ACCOUNTS
+from streams.web.answers.common import Problem
+from streams.web.answers.keys import Key, KeyRefusedError, Session
 from streams.web.server.body import read_json
 from streams.web.server.forwarding import FORWARDED
 from streams.web.state.global_keys import GlobalKeys
@@ -167,10 +169,10 @@ class KeyRoutes:
         """Open a client session."""
         place = self._spaces.place(f"{request.match_info['space']}/session")
         if place.scope is Scope.GLOBAL:
-            return web.json_response({"session": 0})
+            return web.json_response(Session(session=0))
 
         def answered(answer: Answer) -> web.Response:
-            return web.json_response({"session": answer.version})
+            return web.json_response(Session(session=answer.version))
 
         return await self._decide(
             await _Call.of(request), self._agent(place), Command("open"), answered
@@ -304,14 +306,14 @@ def _command(key: str, body: Any) -> Command:
     return Command(named, key, value, body.get("expected"), **common)
 
 
-def _shown(key: str, place: Place, answer: Answer) -> dict[str, Any]:
+def _shown(key: str, place: Place, answer: Answer) -> Key:
     value = None if answer.value is None else json.loads(answer.value)
     return {"key": key, "scope": place.scope.value, "value": value, "version": answer.version}
 
 
 def _refused(key: str, answer: Answer) -> web.Response:
-    error = {"reason": answer.refusal, "message": _explained(key, answer)}
-    return web.json_response({"error": error, "version": answer.version}, status=409)
+    error = Problem(reason=answer.refusal, message=_explained(key, answer))
+    return web.json_response(KeyRefusedError(error=error, version=answer.version), status=409)
 
 
 def _explained(key: str, answer: Answer) -> str:

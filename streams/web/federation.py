@@ -23,6 +23,7 @@ from schemas.errors import InvalidChangeError
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import EVICTED, LEFT, Peer, Peers
 from streams.state.repair.transfer import StateTransfers
+from streams.web.answers.federation import PeerLink
 from streams.web.server.body import read_json
 
 log = structlog.get_logger(__name__)
@@ -49,7 +50,7 @@ def add_routes(
     """
 
     def row(name: str, peer: Peer) -> dict[str, Any]:
-        links = [
+        links: list[PeerLink] = [
             {"address": one.status.address, "state": one.status.state, "error": one.status.error}
             for one in senders.senders
             if one.status.peer == name

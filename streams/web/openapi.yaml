@@ -1,3 +1,4 @@
+# openapi.py expands `json:` and `lines:` in responses; a node serves the result at /openapi.json.
 openapi: 3.1.0
 info:
   title: A DWCP node
@@ -5,7 +6,7 @@ info:
   description: |
     State, links and the console's data of one node; any node of a region answers for all of it.
 
-    Lists come in pages: give `next` of one page as `page` of the following one. Some changes
+    The console's lists come in pages: give `next` of one page as `page` of the following one. Some changes
     take `dry_run=true`, which checks them and says what would happen. A token, bound, condition or
     dry run that a route would ignore gets 400. Every error is
     `{"error": {"reason", "message"}}`. JSON keys are never removed; new ones may be added.
@@ -15,20 +16,31 @@ security: [{bearer: []}, {read: []}, {write: []}, {}]
 paths:
   /state:
     get:
-      summary: All entities, one JSON object per line
+      summary: The entities that match, one JSON object per line
       parameters:
         - {name: prefix, in: query, description: Prefix of the entity id, schema: {type: string}}
         - {name: type, in: query, schema: {type: string}}
+        - {$ref: "#/components/parameters/where"}
+        - {name: limit, in: query, description: "The size of a page, which is ordered by id", schema: {type: integer, minimum: 1, maximum: 10000}}
+        - {name: after, in: query, description: The last id of the page before, schema: {type: string}}
         - {name: deleted, in: query, description: "Also deleted entities, with a null document, until their tombstones are dropped", schema: {type: boolean}}
         - {name: merged, in: query, description: "Instead, what a deletion only hides: counters, sets and concurrent values", schema: {type: boolean}}
         - {$ref: "#/components/parameters/token"}
         - {$ref: "#/components/parameters/max_staleness_s"}
         - {$ref: "#/components/parameters/on_stale"}
-      responses: {"200": {description: Lines, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/Entity"}}}}}
+      responses:
+        "200": {lines: [Entity, MergedFields, Error], description: "One object per line. A page with fewer than `limit` is the last", headers: {Dwcp-Filtered: {$ref: "#/components/headers/Dwcp-Filtered"}}}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "503": {json: [Error], description: "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"}
     post:
       summary: Write one change, or up to 1,000; answered when they are durable
       description: All are checked before one is stored. After a later failure, `stored` and `maybe_stored` stand beside `error`.
-      parameters: [{$ref: "#/components/parameters/dry_run"}, {$ref: "#/components/parameters/token"}]
+      parameters:
+        - {$ref: "#/components/parameters/dry_run"}
+        - {$ref: "#/components/parameters/token"}
+        - {name: Idempotency-Key, in: header, description: "A repeat in the same region within 600 s succeeds, and changes nothing", schema: {type: string, minLength: 1, maxLength: 255}}
+        - {name: If-Match, in: header, description: "For one change: a read's ETag, or `*`. It holds among the HTTP writers of one region", schema: {type: string}}
+        - {name: If-None-Match, in: header, description: "For one change: only if the entity is absent", schema: {enum: ["*"]}}
       requestBody:
         required: true
         content:
@@ -39,9 +51,13 @@ paths:
                 - {type: object, required: [changes], properties: {changes: {type: array, items: {$ref: "#/components/schemas/Change"}}}}
             example: {entity: vm-1, type: vm, document: {state: running}}
       responses:
-        "200": {$ref: "#/components/responses/Object"}
-        "400": {$ref: "#/components/responses/Error"}
-        "409": {$ref: "#/components/responses/Error"}
+        "200": {json: [Written, WriteDryRun]}
+        "400": {json: [WriteError], description: "`InvalidChange`"}
+        "409": {json: [WriteError], description: "`Conflict` or `EntityDeleted`: a change does not fit its entity"}
+        "412": {json: [WriteError], description: "`PreconditionFailed`"}
+        "413": {json: [WriteError], description: "The body or a change is too large"}
+        "422": {json: [WriteError], description: "`IdempotencyKeyReused` for another change of the entity"}
+        "503": {json: [WriteError], description: "Such as `OutcomeUnknown`, `PartitionNotHeld` or `NotYet`: send it again with the same Idempotency-Key"}
   /state/{entity}:
     get:
       summary: One entity and its version
@@ -52,23 +68,27 @@ paths:
         - {$ref: "#/components/parameters/on_stale"}
         - {name: versions, in: query, description: How many of the last writes to show, schema: {type: integer, maximum: 5}}
       responses:
-        "200": {description: The entity, content: {application/json: {schema: {$ref: "#/components/schemas/Entity"}}}}
-        "404": {$ref: "#/components/responses/Error"}
+        "200": {json: [EntityRead], headers: {ETag: {$ref: "#/components/headers/ETag"}}}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "404": {json: [EntityAbsentError]}
+        "503": {json: [Error], description: "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"}
   /watch:
     get:
       summary: Entities as they change, one JSON object per line, for as long as you read
       parameters:
         - {name: prefix, in: query, schema: {type: string}}
+        - {name: type, in: query, schema: {type: string}}
+        - {$ref: "#/components/parameters/where"}
         - {name: from, in: query, description: "`start` for all entities first, `now`, or the position of an earlier line. Needs `state.merged_topic`, and takes no token or bound", schema: {type: string}}
         - {$ref: "#/components/parameters/token"}
         - {$ref: "#/components/parameters/max_staleness_s"}
         - {$ref: "#/components/parameters/on_stale"}
       responses:
-        "200": {description: Lines, content: {application/x-ndjson: {schema: {$ref: "#/components/schemas/Watched"}}}}
-        "400": {$ref: "#/components/responses/Error"}
-        "404": {$ref: "#/components/responses/Error"}
-        "410": {$ref: "#/components/responses/Error"}
-        "503": {$ref: "#/components/responses/Error"}
+        "200": {lines: [Watched, WatchProgress, Error], description: "One object per line; empty lines keep the connection alive", headers: {Dwcp-Filtered: {$ref: "#/components/headers/Dwcp-Filtered"}}}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "404": {json: [Error], description: "`ModuleOff`: `from` needs `state.merged_topic`"}
+        "410": {json: [Error], description: "`PositionExpired`: discard what you hold, and watch from `start`"}
+        "503": {json: [Error], description: "Such as `NotYet`, `PartitionNotHeld` or `TooManyWatchers`"}
   /entities:
     get:
       summary: Find entities by a part of their id, in order of their ids
@@ -77,7 +97,9 @@ paths:
         - {name: type, in: query, schema: {type: string}}
         - {$ref: "#/components/parameters/limit"}
         - {$ref: "#/components/parameters/page"}
-      responses: {"200": {$ref: "#/components/responses/Page"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [EntityPage]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /answers/{path}:
     get:
       summary: "What each other region answers to `GET /{path}` now, by region; null: nothing"
@@ -137,7 +159,8 @@ paths:
   /status:
     get:
       summary: Health and counters of the node and its links
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Status]}
   /metrics:
     get:
       summary: Prometheus metrics
@@ -220,24 +243,31 @@ paths:
   /moves:
     get:
       summary: Images that this node moves to other regions, the oldest first
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Moves]}
     post:
       summary: Move an image; repeating the request returns the running move
       requestBody: {content: {application/json: {schema: {type: object, required: [path, to]}, example: {path: vm/web.img, to: us-east}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Move]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /moves/cancel:
     post:
       summary: Cancel a move; partial data is kept for a retry
       requestBody: {content: {application/json: {schema: {type: object, required: [id]}, example: {id: 1f0c5a7e9b21}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Move]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /federation:
     get:
       summary: Every other region, with its addresses and the links to it
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Federation]}
   /federation/metrics:
     get:
       summary: The node's counters, and a summary of each region
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [FederationMetrics]}
   /federation/sync/{entity}:
     get:
       summary: Wait until other regions have the newest write of an entity
@@ -245,41 +275,61 @@ paths:
         - {$ref: "#/components/parameters/entity"}
         - {name: regions, in: query, description: "Comma-separated; none: all", schema: {type: string}}
         - {name: wait_s, in: query, schema: {type: number, default: 10, maximum: 50}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Synced]}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "404": {json: [Error], description: "`NotFound`"}
+        "503": {json: [Error], description: "`NotYet` names the regions that lack it"}
   /federation/join:
     post:
       summary: Link this region with another one
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: sa-east, addresses: ["link.sa-east.example:7400"]}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [PeerChanged]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /federation/leave:
     post:
       summary: End the links with another region; it may join again
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: sa-east}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [PeerChanged]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /federation/evict:
     post:
       summary: Remove a region permanently; its name cannot be reused
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: sa-east}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [PeerChanged]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /federation/grant:
     post:
       summary: Grant a request from a region's offer, or renew the grant
       requestBody: {content: {application/json: {schema: {type: object}, example: {id: 5f2c81aa, region: us-east, ttl_s: 3600}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "404": {$ref: "#/components/responses/Error"}, "409": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Granted]}
+        "400": {json: [Error], description: "`InvalidChange` or `WrongRegion`"}
+        "404": {json: [Error], description: "`NotFound`: no such request"}
+        "409": {json: [Error], description: "Such as `NoOffer`, `NotEnoughFree` or `GrantEnded`"}
+        "503": {json: [Error], description: "The amount may be reserved: repeat the grant, or release it"}
   /federation/release:
     post:
       summary: End the grant of a request
       requestBody: {content: {application/json: {schema: {type: object}, example: {id: 5f2c81aa}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Released]}
+        "400": {json: [Error], description: "`InvalidChange` or `WrongRegion`"}
+        "404": {json: [Error], description: "`NotFound`: no such request"}
   /federation/accounts/{region}/{kind}:
     get:
       summary: What a region has offered, granted and free
       parameters: [{name: region, in: path, required: true, schema: {type: string}}, {name: kind, in: path, required: true, schema: {type: string}}]
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Account]}
   /logs:
     get:
       summary: The consensus logs of services that this region holds
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Logs]}
   /logs/{log}:
     get:
       summary: Entries of a service's log; data is base64
@@ -288,17 +338,26 @@ paths:
         - {name: from, in: query, description: First index, schema: {type: integer}}
         - {name: limit, in: query, schema: {type: integer, default: 1000, maximum: 10000}}
         - {name: origin, in: query, description: The region that writes it, schema: {type: string}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [LogPage]}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "404": {json: [Error], description: "`NotFound`"}
     post:
       summary: Append entries, and wait for none, one, a majority or all of the target regions
       parameters: [{name: log, in: path, required: true, schema: {type: string}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {entries: [{term: 1, index: 1, data: aGk=}], regions: [us-east], wait: all}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "409": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Appended, AppendDryRun]}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "409": {json: [LogMismatchError]}
+        "503": {json: [UnconfirmedError, Error]}
   /logs/{log}/regions:
     get:
       summary: What each target region holds of a log that is written here
       parameters: [{name: log, in: path, required: true, schema: {type: string}}]
-      responses: {"200": {$ref: "#/components/responses/Object"}, "404": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [LogReplicas]}
+        "404": {json: [Error], description: "`NotFound`: the log is not written here"}
   /mirror/groups:
     get:
       summary: Synced consumer groups and their offsets
@@ -412,16 +471,21 @@ paths:
   /forecasts:
     get:
       summary: What each link of this node can carry in the next seconds
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Forecasts]}
   /placements:
     get:
       summary: Where the tasks of each graph run, and what crosses between regions
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Placements]}
     post:
       summary: Submit a task graph; it replaces the graph of the same name
       parameters: [{$ref: "#/components/parameters/dry_run"}]
       requestBody: {required: true, content: {application/json: {schema: {type: object}, example: {name: shop, tasks: [{name: db}, {name: web}]}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "202": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [GraphAccepted]}
+        "202": {json: [GraphAccepted]}
+        "400": {json: [Error], description: "The graph is invalid"}
   /kv/{key}:
     get:
       summary: A linearizable key
@@ -430,21 +494,31 @@ paths:
         - {name: stale, in: query, description: Allow a stale read from this node, schema: {type: boolean}}
         - {name: changed_from, in: query, description: Wait until the version differs from this one, schema: {type: integer}}
         - {name: wait_s, in: query, schema: {type: number}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Key]}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "503": {json: [Error], description: "`Unavailable`: the group has no leader"}
     post:
       summary: Write a linearizable key; 409 where `expected` is not its version
       parameters: [{$ref: "#/components/parameters/key"}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {value: a, expected: 0}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "409": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [Key]}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "409": {json: [KeyRefusedError]}
+        "503": {json: [Error], description: "`Unavailable`: not applied. `AnswerLost`: send it again in the same session"}
   /sessions/{space}:
     post:
       summary: Open a session, which makes writes safe to send again
       parameters: [{name: space, in: path, required: true, schema: {type: string}}]
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Session]}
+        "503": {json: [Error], description: "`Unavailable`: the group has no leader"}
   /consensus:
     get:
       summary: Groups, leaders, locks, latency
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Consensus]}
   /config:
     get:
       summary: The configuration that the node runs with, without secrets
@@ -454,7 +528,9 @@ paths:
       summary: Whether the node holds its partitions; needs no token
       parameters:
         - {name: sources, in: query, description: Also require settings that have worked for each source that is read directly, schema: {type: boolean}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Readiness]}
+        "503": {json: [Readiness, Error]}
   /links:
     get:
       summary: The last minutes of this node's links, and why they have so many data streams
@@ -466,19 +542,25 @@ paths:
   /links/shape:
     get:
       summary: This node's rate limits and traffic weights, by peer
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [LinkShapes]}
     post:
       summary: Change rate limits and weights until the node restarts; omitted values stay
       parameters: [{$ref: "#/components/parameters/dry_run"}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {peer: us-east, pacing_mbit_s: 50}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses:
+        "200": {json: [LinkShapes]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /baselines:
     get:
       summary: Baselines held here
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [Baselines]}
     post:
       summary: Train a baseline and ship it; with id and data (or data_base64), ship that
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses:
+        "200": {json: [NewBaseline]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /demo/links:
     get:
       summary: Which links of a demo are cut; 404 outside a demo
@@ -511,30 +593,18 @@ components:
     max_staleness_s: {name: max_staleness_s, in: query, description: Maximum staleness in seconds, schema: {type: number}}
     on_stale: {name: on_stale, in: query, schema: {enum: [wait, forward, serve, fail], default: wait}}
     dry_run: {name: dry_run, in: query, description: Only check and say what would happen, schema: {type: boolean, default: false}}
+    where: {name: where, in: query, description: "POINTER=VALUE, such as `/host=h3`; the value is JSON, or else text. All must hold", schema: {type: array, maxItems: 16, items: {type: string}}}
+  headers:
+    ETag: {description: "For If-Match", schema: {type: string}}
+    Dwcp-Filtered: {description: "A node without this header has ignored `where`, `limit` and `after`", schema: {enum: ["true"]}}
   requestBodies:
     Mirrored: {content: {application/json: {schema: {type: object, required: [from, topic]}, example: {from: eu-west, to: us-east, topic: orders}}}}
   responses:
     Object: {description: Done, content: {application/json: {schema: {type: object}}}}
     Page: {description: A page, content: {application/json: {schema: {type: object, required: [next], properties: {next: {type: [string, "null"], description: Give it as `page`; null at the end}}}}}}
     Error: {description: "An error with its reason", content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}}
+    AnyError: {description: "Such as 401 `Unauthorized`, 403 `Forbidden`, 404 `ModuleOff` or 429 `TooManyRequests`", content: {application/json: {schema: {$ref: "#/components/schemas/Error"}}}}
   schemas:
-    Entity:
-      type: object
-      properties:
-        entity: {type: string}
-        type: {type: string}
-        document: {type: [object, "null"]}
-        typed_fields: {type: array, items: {type: object}, description: "In a dump: path, type and value of counters, sets and concurrent fields"}
-    Watched:
-      description: A changed entity or, with `from`, a line with only `position` and `caught_up`
-      type: object
-      properties:
-        entity: {type: string}
-        type: {type: string}
-        document: {type: [object, "null"]}
-        version: {type: integer, description: "With `from`: as in the topic dwcp.merged"}
-        position: {type: string, description: "With `from`: where to continue after this line"}
-        caught_up: {type: boolean, description: All that was published a moment ago has been sent}
     Change:
       description: A whole document (null deletes), or fields by JSON Pointer
       type: object
@@ -550,6 +620,5 @@ components:
         discard: {type: object}
         concurrent: {type: object}
         token: {type: string}
-    Error:
-      type: object
-      properties: {error: {type: object, properties: {reason: {type: string}, message: {type: string}}}}
+        ttl_s: {type: [number, "null"], exclusiveMinimum: 0, description: "A lifetime, which every later write renews; null removes it. Needs merge rules 2"}
+        guarded: {const: true, description: "Makes a node refuse the change if it would ignore Idempotency-Key, If-Match or If-None-Match"}

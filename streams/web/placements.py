@@ -21,6 +21,7 @@ from schemas.registry import Record, encode_event
 from streams import topics
 from streams.placement.agent import Placing, checked_graph
 from streams.placement.placements import Placements
+from streams.web.answers.workloads import GraphAccepted
 from streams.web.server.access import json_error
 from streams.web.server.body import is_dry_run
 
@@ -45,7 +46,7 @@ async def _submit(placements: Placements, placing: Placing, request: web.Request
         placements.check_room(graph["name"])
     except (EventError, TaskGraphError) as error:
         return json_error(400, error.reason, str(error))
-    answer = {"graph": graph["name"], "tasks": len(graph["tasks"])}
+    answer: GraphAccepted = {"graph": graph["name"], "tasks": len(graph["tasks"])}
     if is_dry_run(request):
         return web.json_response(answer | {"is_dry_run": True})
     # As Avro, which nodes of earlier releases read too.

@@ -10,6 +10,7 @@ from schemas.changes import check_text
 from schemas.errors import InvalidChangeError
 from streams.resources.account import GrantRefusedError
 from streams.resources.io.lending import Lending, Request
+from streams.web.answers.federation import Released
 from streams.web.server.access import Handler, json_error
 from streams.web.server.body import read_fields
 from streams.web.server.fields import integer, seconds
@@ -46,7 +47,7 @@ def add_routes(
         if not released and (lender := await lending.lender_of(request)):
             _check_place(lending, request, lender)
             released = await lending.release(request, lender)
-        return web.json_response({"id": request.name, "released": released})
+        return web.json_response(Released(id=request.name, released=released))
 
     async def balance(http: web.Request) -> web.Response:
         lender, kind = http.match_info["region"], _name("kind", http.match_info["kind"])

@@ -20,6 +20,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from schemas.errors import DwcpError, InvalidChangeError
 from streams.security.residency import Residency
+from streams.web.answers.node import Readiness
 from streams.web.deprecated import with_deprecated_fields
 from streams.web.server.access import json_error
 from streams.web.server.demands import refuse_ignored_demands
@@ -45,7 +46,7 @@ def add_routes(
         if (sources := request.query.get("sources", "false")) not in ("true", "false"):
             raise InvalidChangeError("sources", sources, "write true or false")
         is_ready = status()["is_ready"] and not (sources == "true" and unverified_sources())
-        return web.json_response({"is_ready": is_ready}, status=200 if is_ready else 503)
+        return web.json_response(Readiness(is_ready=is_ready), status=200 if is_ready else 503)
 
     async def show_metrics(_: web.Request) -> web.Response:
         return web.Response(body=generate_latest(registry), content_type="text/plain")

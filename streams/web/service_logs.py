@@ -11,6 +11,7 @@ from schemas.registry import Record
 from streams.service_logs.index import AppendRefusedError, check_batch
 from streams.service_logs.io.catalog import LogNotFoundError
 from streams.service_logs.io.replicator import Replicator
+from streams.web.answers.logs import AppendDryRun, LogName, LogReplica, Logs
 from streams.web.server.access import json_error
 from streams.web.server.body import is_dry_run, read_json
 from streams.web.server.fields import INTEGER_MAX, base64_bytes, integer, known_fields, seconds
@@ -42,7 +43,7 @@ class ServiceLogRoutes:
     async def list_logs(self, _: web.Request) -> web.Response:
         """Answer with the logs that this region holds."""
         keys = sorted(await self._catalog.logs())
-        return web.json_response({"logs": [{"origin": key[0], "log": key[1]} for key in keys]})
+        return web.json_response(Logs(logs=[LogName(origin=key[0], log=key[1]) for key in keys]))
 
     async def read(self, request: web.Request) -> web.Response:
         """Answer with entries from an index on."""
@@ -68,7 +69,7 @@ class ServiceLogRoutes:
         count = _required(body.get("wait", "none"), regions)
         wait_s = seconds("wait_s", body.get("wait_s", WAIT_S), WAIT_S_MAX)
         if is_dry_run(request):
-            return web.json_response({"log": name, "regions": regions, "dry_run": True})
+            return web.json_response(AppendDryRun(log=name, regions=regions, dry_run=True))
         stored = await self._catalog.create(name)
         try:
             appended = await stored.append(batch)
@@ -104,7 +105,7 @@ class ServiceLogRoutes:
         checksum = stored.index.checksum(last)
         targets = await self._replicator.targets(name)
         replies = await asyncio.gather(*(self._replicator.ask(name, to, last) for to in targets))
-        regions = {
+        regions: dict[str, LogReplica] = {
             region: {
                 "last_index": reply["last_index"],
                 "holds_all": None if reply["last_index"] is None else reply["checksum"] == checksum,

@@ -1,12 +1,14 @@
 """The description of the HTTP API names every route of a node, and no other."""
 
 import ast
+import json
 import re
 from collections.abc import Iterator
 from typing import Final
 
 import yaml
 
+from streams.web import openapi
 from tests.harness.repository import ROOT, nodes_of, python_files
 
 DESCRIPTION: Final = ROOT / "streams" / "web" / "openapi.yaml"
@@ -30,3 +32,12 @@ def test_every_route_is_described() -> None:
     assert {(m, path) for path, methods in described.items() for m in methods} == (
         set(routes()) - PAGES
     )
+
+
+def test_every_reference_resolves_and_every_answer_type_is_used() -> None:
+    components = json.loads(openapi.description())["components"]
+    references = set(re.findall(r'"#/components/(\w+)/([\w-]+)"', openapi.description()))
+
+    assert not [name for section, name in references if name not in components[section]]
+    unused = openapi._TYPES.keys() - components["schemas"].keys()
+    assert {name for name in unused if not name.startswith("_")} == {"MayBeOff"}

@@ -1,14 +1,13 @@
 """Serves the console's own files: the frame, one file for each page, and vendored libraries."""
 
 import asyncio
-import functools
-import json
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-import yaml
 from aiohttp import web
+
+from streams.web.openapi import description
 
 FOLDER: Final = Path(__file__).parent
 _TYPES: Final = {
@@ -50,14 +49,8 @@ def add_site(app: web.Application, modules_off: Iterable[str]) -> None:
         return web.FileResponse(path, headers=_HEADERS | {"Content-Type": _TYPES[path.suffix]})
 
     async def describe(_: web.Request) -> web.Response:
-        return web.json_response(text=await asyncio.to_thread(_description))
+        return web.json_response(text=await asyncio.to_thread(description))
 
     app.router.add_get("/openapi.json", describe)
     app.router.add_get("/", show_index)
     app.router.add_get("/console/{name:.+}", show_file)
-
-
-@functools.cache
-def _description() -> str:
-    """Parse on demand: it takes a fifth of a second, which every start of a node would pay."""
-    return json.dumps(yaml.safe_load((FOLDER.parent / "openapi.yaml").read_text()))

@@ -3,9 +3,12 @@
 import asyncio
 import json
 import os
+import re
+import socket
 import subprocess
 import sys
 
+import aiohttp
 import pytest
 from confluent_kafka import Producer
 from dwcp_client import Client, DwcpError
@@ -14,6 +17,7 @@ from dwcp.client.http import NodeAccess, get_json, get_text, post_json
 from dwcp.testing import Regions
 from schemas.errors import NodeError
 from tests.harness.asking import shown
+from tests.harness.described import Description
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
 
@@ -30,7 +34,7 @@ def regions(tmp_path_factory):
         (folder / name).write_text(token)
     config = {
         "web": {name: {"file": str(folder / name)} for name in TOKENS},
-        "state": {"partition_count": 2},
+        "state": {"partition_count": 2, "merge_rules": 2},
         "encryption": {
             "keys": str(GO / "testdata" / "master-keys.json"),
             "key_spaces": ["patients"],
@@ -151,3 +155,93 @@ def test_go_client(regions):
     erased = dwcp(regions["east"], "erase", "patients/go")
     assert erased.returncode == 0, erased.stdout
     assert "nothing readable" in erased.stdout
+
+
+def calls_of_services(silent_address):
+    """Return the expected status, path, body and headers of each call."""
+    vm, key = {"entity": "api/vm", "add": {"/n": 1}}, {"Idempotency-Key": "api"}
+    amount, grant = {"region": "west", "kind": "ram", "amount": 1}, {"id": "api", "region": "west"}
+    entries, graph = [{"term": 1, "index": 1}], {"name": "shop", "tasks": [{"name": "db"}]}
+    lists = "status ready federation federation/metrics logs consensus links/shape baselines moves"
+    return [
+        (200, "/state", {"entity": "api/vm", "document": {"host": "h1"}, "ttl_s": 600}),
+        (200, "/state", vm, key),
+        (200, "/state?dry_run=true", vm),
+        (400, "/state", {}),
+        (409, "/state", vm | {"add": {"/host": 1}}),
+        (412, "/state", vm, {"If-None-Match": "*"}),
+        (422, "/state", vm | {"add": {"/n": 2}}, key),
+        (401, "/state", vm, {"Authorization": ""}),
+        (200, "/federation/sync/api/vm?wait_s=50"),
+        (404, "/federation/sync/api/none"),
+        (200, "/state/api/vm?versions=5"),
+        (404, "/state/api/none"),
+        (503, "/state/api/vm?max_staleness_s=0&on_stale=fail"),
+        (200, "/state?where=/host=h1&limit=1"),
+        (200, "/state?deleted=true"),
+        (200, "/state?merged=true"),
+        (400, "/state?where=host"),
+        (200, "/watch?from=start"),
+        (200, "/entities?limit=1"),
+        (200, "/placements?dry_run=true", graph),
+        (202, "/placements", graph),
+        (200, "/sessions/api", {}),
+        (200, "/kv/api/lease", {"value": "a", "ttl_ms": 600_000}),
+        (409, "/kv/api/lease", {"value": "b", "expected": 0}),
+        (200, "/kv/api/lease?stale=true"),
+        (200, "/kv/api/none"),
+        (404, "/federation/grant", grant),
+        (200, "/state", {"entity": "requests/api", "document": amount}),
+        (200, "/federation/sync/requests/api?wait_s=50"),
+        (409, "/federation/grant", grant),
+        (200, "/state", {"entity": "offers/west/ram", "document": amount}),
+        (200, "/federation/sync/offers/west/ram?wait_s=50"),
+        (200, "/federation/grant", grant),
+        (200, "/federation/accounts/west/ram"),
+        (200, "/federation/release", {"id": "api"}),
+        (200, "/logs/api?dry_run=true", {"entries": entries}),
+        (200, "/logs/api", {"entries": entries}),
+        (409, "/logs/api", {"entries": [{"term": 1, "index": 5}]}),
+        (200, "/logs/api"),
+        (200, "/links/shape", {"pacing_mbit_s": 0}),
+        (200, "/baselines", {}),
+        (200, "/baselines", {"id": "api", "data": "power on"}),
+        (200, "/federation/join", {"region": "north", "addresses": [silent_address]}),
+        (
+            503,
+            "/logs/api",
+            {"entries": entries, "regions": ["north"], "wait": "all", "wait_s": 0.1},
+        ),
+        (200, "/logs/api/regions"),
+        (200, "/moves", {"path": "disk.img", "to": "north"}),
+        *((200, f"/{name}") for name in (*lists.split(), "forecasts", "placements")),
+        (200, "/federation/leave", {"region": "north"}),
+        (200, "/federation/evict", {"region": "north"}),
+    ]
+
+
+async def test_answers_match_the_openapi_description(regions):
+    url, images = regions["west"].url, regions.folder / "west" / "images"
+    images.mkdir(exist_ok=True)
+    (images / "disk.img").write_bytes(b"disk" * 1_024)
+    description = Description(await get_json(url, "/openapi.json", ACCESS))
+
+    async def check(status, path, body=None, headers=None):
+        method, text = "GET" if body is None else "POST", ""
+        headers = ACCESS.headers(method) | (headers or {})
+        async with aiohttp.request(method, url + path, json=body, headers=headers) as answer:
+            async for line in answer.content.iter_any():
+                text += line.decode("latin-1")
+                if re.search(r'"caught_up": ?true', text) and text.endswith("\n"):
+                    break
+        assert answer.status == status, (path, text)
+        description.check(method, path, status, answer.headers, text)
+        return text
+
+    with socket.create_server(("127.0.0.1", 0)) as silent_peer:
+        for call in calls_of_services(f"127.0.0.1:{silent_peer.getsockname()[1]}"):
+            text = await check(*call)
+            if call[1] == "/moves" and "id" in (move := json.loads(text)):
+                await check(200, "/moves/cancel", {"id": move["id"]})
+
+    assert description.unchecked == set()

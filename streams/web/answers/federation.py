@@ -1,0 +1,134 @@
+"""Answers about other regions, and the resources shared with them."""
+
+from typing import Literal, NotRequired
+
+from typing_extensions import TypedDict
+
+from streams.web.answers.common import MayBeOff
+
+
+class PeerLink(TypedDict):
+    """This node's link to one address."""
+
+    address: str
+    state: str
+    error: str
+
+
+class _Membership(TypedDict):
+    region: str
+    addresses: list[str]
+    state: Literal["linked", "left", "evicted"]
+
+
+class Peer(_Membership):
+    """A region that is, or was, linked directly."""
+
+    links: list[PeerLink]
+
+
+_In = TypedDict("_In", {"in": str})
+
+
+class PeerChanged(_Membership, _In):
+    """What the region `in` now holds about a peer."""
+
+
+class KnownRegion(TypedDict):
+    """Another region, perhaps reached only by gossip."""
+
+    region: str
+    state: Literal["active", "not_replicated", "left", "evicted"]
+    has_route: bool
+    neighbours: list[str] | None
+
+
+class StateTransfer(TypedDict):
+    """A partition whose state is being taken from a peer."""
+
+    partition: int
+    peer: str
+    buckets: int
+    buckets_left: int
+    bytes: int
+
+
+class Federation(MayBeOff):
+    """The node's region, and all others."""
+
+    region: str
+    peers: list[Peer]
+    regions: list[KnownRegion]
+    taking_state: list[StateTransfer]
+
+
+class Counters(TypedDict):
+    """Counts since the node started."""
+
+    total_bytes_sent: int
+    total_bytes_received: int
+    compression_ratio: float | None
+    sync_operations: int
+    sync_failures: int
+    baseline_refreshes: int
+    delta_applications: int
+    error_count: int
+
+
+class PeerFigures(TypedDict):
+    """The links to one peer."""
+
+    utilisation: float
+    utilisation_is_upper_bound: bool
+    saturated_share: float
+    compression_ratio: float | None
+    sync_success: float
+    baselines_per_hour: float
+    partition_events: int
+
+
+class FederationMetrics(MayBeOff):
+    """One node's counters, and its figures by peer."""
+
+    region: str
+    node: str
+    counters: Counters
+    clusters: dict[str, PeerFigures]
+
+
+class Granted(TypedDict):
+    """The request's document, and its lender."""
+
+    id: str
+    region: str
+    kind: str
+    amount: int
+    granted_by: str
+    expires_ms: NotRequired[int]
+    """Unix time; absent if another region granted first"""
+
+
+class Released(TypedDict):
+    """`released` says whether the grant still held."""
+
+    id: str
+    released: bool
+
+
+class Grant(TypedDict):
+    """An amount lent to a region until a Unix time."""
+
+    to: str
+    amount: int
+    expires_ms: int
+
+
+class Account(TypedDict):
+    """What a region lends of one kind, with its grants by request."""
+
+    region: str
+    kind: str
+    offered: int
+    granted: int
+    free: int
+    grants: dict[str, Grant]

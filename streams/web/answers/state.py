@@ -1,0 +1,156 @@
+"""Answers about entities."""
+
+from typing import Any, Literal, NotRequired
+
+from typing_extensions import TypedDict
+
+from streams.web.answers.common import Error, MayBeOff
+
+
+class _Named(TypedDict):
+    entity: str
+    type: str
+    document: dict[str, Any] | None
+
+
+class TypedField(TypedDict):
+    """A field that merges by its own rule, or a later write that hides one."""
+
+    path: str
+    type: Literal["counter", "set", "concurrent", "register", "removed"]
+    value: Any
+
+
+class Entity(_Named):
+    """An entity in a list. Its document is null only with `deleted=true`."""
+
+    typed_fields: NotRequired[list[TypedField]]
+    ttl_s: NotRequired[float]
+
+
+class MergedFields(TypedDict):
+    """With `merged=true`: counters, sets and concurrent values, by JSON Pointer."""
+
+    entity: str
+    merged: dict[str, Any]
+
+
+class Watched(_Named):
+    """A changed entity. Its document is null if it is deleted, expired or no longer matches."""
+
+    version: NotRequired[int]
+    """With `from`: as in the topic dwcp.merged"""
+    position: NotRequired[str]
+    """With `from`: where to continue after this line"""
+
+
+class WatchProgress(TypedDict):
+    """How far a watch with `from` has got."""
+
+    position: str
+    caught_up: bool
+    """All that the region had published a moment ago has been sent"""
+
+
+class WriteVersion(TypedDict):
+    """The stamp of a write, and its place in its region's log."""
+
+    wall_ms: int
+    count: int
+    region: str
+    offset: int
+    index: int
+
+
+class FieldWrite(TypedDict):
+    """One operation of a patch."""
+
+    path: str
+    operation: str
+    value: Any
+
+
+class LastWrite(TypedDict):
+    """A recent write: a patch has `fields`, the others a `document`."""
+
+    region: str
+    writer: str
+    time_ms: int
+    operation: str
+    traces: list[str]
+    fields: NotRequired[list[FieldWrite]]
+    document: NotRequired[dict[str, Any] | None]
+
+
+class _Read(TypedDict):
+    token: str
+    staleness_s: float | None
+    versions: NotRequired[list[LastWrite]]
+
+
+class EntityRead(_Named, _Read):
+    """An entity. `staleness_s` bounds the age of the answer, and is null if unknown."""
+
+    version: WriteVersion
+    etag: NotRequired[str]
+    """For If-Match, quotes included; absent if the entity's owner is older than 0.4.0"""
+    ttl_s: NotRequired[float]
+    expires_at_ms: NotRequired[int]
+
+
+class EntityAbsentError(Error, _Read):
+    """`NotFound`: the entity does not exist, is deleted or has expired, as of `staleness_s` ago."""
+
+
+class LogPlace(TypedDict):
+    """Where a change stands in its region's log."""
+
+    region: str
+    partition: int
+    offset: int
+    index: int
+
+
+class Written(TypedDict):
+    """All changes are durable. A read with `token` shows them in any region."""
+
+    stored: list[LogPlace]
+    token: str
+
+
+class WriteDryRun(TypedDict):
+    """The changes are valid, and none is stored."""
+
+    stored: list[LogPlace]
+    is_dry_run: bool
+
+
+class WriteError(Error):
+    """A write failed. Without the two lists, nothing was stored."""
+
+    stored: NotRequired[list[LogPlace | None]]
+    maybe_stored: NotRequired[list[int]]
+    """Indexes of the changes whose outcome is unknown"""
+
+
+class EntitySummary(TypedDict):
+    """An entity, with the region and time of its newest write."""
+
+    entity: str
+    type: str
+    region: str
+    at_ms: int
+
+
+class EntityPage(MayBeOff):
+    """Give `next` as `page`; it is null at the end."""
+
+    entities: list[EntitySummary]
+    next: str | None
+
+
+class Synced(TypedDict):
+    """These regions have the entity's newest write."""
+
+    entity: str
+    regions: list[str]

@@ -1,0 +1,61 @@
+"""Answers about placed task graphs and moved images."""
+
+from typing import Literal, NotRequired
+
+from typing_extensions import TypedDict
+
+from streams.web.answers.common import MayBeOff
+
+
+class Placement(TypedDict):
+    """The newest placement of a graph; `tasks` are counted by region."""
+
+    graph: str
+    at_ms: int
+    reason: str
+    tasks: dict[str, int]
+    moved: int
+    cross_bytes: int
+    transfer_s: float
+    lif: float
+    """Load imbalance factor; 0 is perfect balance"""
+
+
+class Placements(TypedDict):
+    """All placed graphs."""
+
+    placements: list[Placement]
+
+
+class GraphAccepted(TypedDict):
+    """The graph is valid and, unless this was a dry run, stored."""
+
+    graph: str
+    tasks: int
+    is_dry_run: NotRequired[bool]
+
+
+class Move(TypedDict):
+    """An image on its way to another region; `reason` says why it waits or has failed."""
+
+    id: str
+    path: str
+    to: str
+    node: str
+    target_path: str
+    state: Literal["queued", "waiting", "moving", "checking", "done", "failed", "cancelled"]
+    reason: str
+    size_bytes: int
+    done_bytes: int
+    sent_bytes: int
+    breaks: int
+    is_given: bool
+    sha256: str
+    duration_s: float
+    remaining_s: float | None
+
+
+class Moves(MayBeOff):
+    """The moves that this node began, the oldest first."""
+
+    moves: list[Move]
