@@ -47,6 +47,7 @@ from schemas.clocks import STAMP_MAX, stamp_wall_ms
 from schemas.errors import ClockTooFarError, ConfigError, DwcpError
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.ids import Dot
+from schemas.lifetimes import TTL, lifetime_deltas
 from schemas.partitioning import partition_of
 from schemas.tokens import read_token
 
@@ -202,9 +203,16 @@ class StateProducer:
         self._observed = max(stamp, self._observed)
 
     async def put(
-        self, entity_id: str, document: Mapping[str, Any], *, entity_type: str = ""
+        self,
+        entity_id: str,
+        document: Mapping[str, Any],
+        *,
+        entity_type: str = "",
+        ttl_s: float | None = None,
     ) -> asyncio.Future[Dot]:
         """Write a whole document; waits only when too much is pending.
+
+        `ttl_s` gives the entity a lifetime. Under merge rules 1 that makes a dead letter.
 
         Returns:
             A future of the change's place, done when it is durable, or its `LogError`. It has
@@ -214,7 +222,8 @@ class StateProducer:
             InvalidChangeError: The change cannot be.
         """
         text = dump_document(document)
-        return await self.send(self._draft("put", entity_id, entity_type, document=text))
+        change = self._draft("put", entity_id, entity_type, document=text)
+        return await self.send(change if ttl_s is None else _with_lifetime(change, {TTL: ttl_s}))
 
     async def patch(
         self,
@@ -259,6 +268,7 @@ class StateProducer:
         Args:
             entity_id: The entity.
             written: By operation, as `POST /state` takes it: {"add": {"/n": 1}, "remove": ["/x"]}.
+                It may have `ttl_s`, too.
             entity_type: Its type; empty keeps it.
             token: What was read before: `discard` and `concurrent` change only what it covers, and
                 what was written in this region.
@@ -281,7 +291,7 @@ class StateProducer:
         if written["document"] is None:
             return self._draft("delete", entity_id, entity_type)
         text = dump_document(written["document"])
-        return self._draft("put", entity_id, entity_type, document=text)
+        return _with_lifetime(self._draft("put", entity_id, entity_type, document=text), written)
 
     async def check_size(self, change: StateChange) -> None:
         """Raise `RecordTooLargeError` if the topic would not take a drafted change."""
@@ -341,7 +351,8 @@ class StateProducer:
             self._check_open()
             vector = read_token(token).get(self._partition_of(entity_id), {})
         seen = [{"region": region, "offset": offset} for region, offset in vector.items()]
-        return self._draft("patch", entity_id, entity_type, deltas=deltas, seen=seen)
+        change = self._draft("patch", entity_id, entity_type, deltas=deltas, seen=seen)
+        return _with_lifetime(change, written)
 
     def _draft(
         self, operation: Operation, entity_id: str, entity_type: str, **content: Any
@@ -433,3 +444,9 @@ class StateProducer:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(pending.is_full.wait(), self._settings.linger_ms / 1_000)
             await self._senders[partition].send(pending.take())
+
+
+def _with_lifetime(change: StateChange, written: Mapping[str, Any]) -> StateChange:
+    """Add `ttl_s` after the encryption, because nodes without keys have to read it."""
+    change["deltas"] += lifetime_deltas(written)
+    return change

@@ -14,7 +14,7 @@ MERGE_RULES: Final = 2  # the newest
 SWITCH: Final = encode_event("RulesSwitch", {"merge_rules": MERGE_RULES})
 AMENDMENT_ID: Final = "amendment/0"
 _RESET_TYPES: Final = frozenset(
-    {"sum", "members", "siblings", "base", "excluded", "set", "concurrent"}
+    {"sum", "members", "siblings", "base", "excluded", "set", "concurrent", "lifetime"}
 )
 _TOTAL_DIGITS_MAX: Final = 400
 
@@ -88,8 +88,9 @@ def check_amendment(change: StateChange) -> int:
 
 
 def _as_delta(one: Mapping[str, Any]) -> FieldDelta:
+    is_ttl = one["operation"] == "reset" and one["field_type"] == "lifetime"
     is_empty_parent = one["operation"] == "keep" and one["value"] == {"json": "{}"}
-    value = None if is_empty_parent else one["value"]
+    value = None if is_empty_parent or is_ttl else one["value"]
     return {"path": one["path"], "operation": "set", "value": value}
 
 

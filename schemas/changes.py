@@ -77,6 +77,7 @@ class StateChange(TypedDict):
     trace_id: NotRequired[str | None]
     seen: NotRequired[list[OriginPosition]]
     steps: NotRequired[list[Any]]  # only of `schemas.amendments.as_change`
+    ttl_s: NotRequired[float | None]  # only after `schemas.lifetimes.split_lifetime`
 
 
 def dump_document(document: Mapping[str, Any]) -> str:
@@ -234,7 +235,7 @@ def check_change(change: StateChange, record_time_ms: int, *, clamps: bool = Fal
 def _check_content(change: StateChange) -> None:
     operation, document, deltas = change["operation"], change["document"], change["deltas"]
     if operation == "patch":
-        if not deltas or document is not None:
+        if not (deltas or "ttl_s" in change) or document is not None:
             raise MalformedEventError("patch: give at least one delta and no document")
         for delta in deltas:
             _check_delta(delta)

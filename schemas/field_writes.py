@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from schemas.changes import FieldDelta, field_delta, is_amount, remove_field, set_field
 from schemas.errors import InvalidChangeError
+from schemas.lifetimes import TTL
 
 _OBSERVING: Final = frozenset({"discard", "concurrent"})
 
@@ -18,7 +19,7 @@ def field_deltas(written: Mapping[str, Any]) -> list[FieldDelta]:
             looked at.
 
     Raises:
-        InvalidChangeError: There is none, or one cannot be.
+        InvalidChangeError: There is none and no `ttl_s`, or one cannot be.
     """
     deltas = []
     for name, write_value in _ONE_VALUE.items():
@@ -29,7 +30,7 @@ def field_deltas(written: Mapping[str, Any]) -> list[FieldDelta]:
                 raise InvalidChangeError(f"{name} {path}", members, "give a list of members")
             deltas += [change_member(path, member) for member in members]
     deltas += [remove_field(path) for path in written.get("remove", ())]
-    if not deltas:
+    if not deltas and TTL not in written:
         raise InvalidChangeError("patch", {}, "give at least one field to write")
     return deltas
 

@@ -10,6 +10,7 @@ from schemas.changes import FieldDelta, StateChange, check_entity_id, check_text
 from schemas.errors import InvalidChangeError, MalformedEventError
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.kernel.selection import kernel
+from schemas.lifetimes import TTL, lifetime_deltas
 
 _FIELDS: Final[Mapping[str, type]] = {
     "patch": dict,
@@ -25,6 +26,7 @@ _EXPECTED: Final[Mapping[str, tuple[type, ...]]] = {
     "document": (dict, type(None)),
     **{name: (kind,) for name, kind in _FIELDS.items()},
     "token": (str,),
+    TTL: (object,),  # `lifetime_deltas` checks it
 }
 CHANGE_FIELDS: Final = frozenset(_EXPECTED)
 
@@ -49,7 +51,8 @@ def check_written(change: Any, dump: _Dump = dump_document) -> str | None:
             raise InvalidChangeError(name, value, "it has the wrong type")
     if "entity" not in change:
         raise InvalidChangeError("entity", None, "name the entity")
-    if ("document" in change) == bool(change.keys() & _FIELDS.keys()):
+    is_renewal = TTL in change and lifetime_deltas(change) and "document" not in change
+    if ("document" in change) == bool(change.keys() & _FIELDS.keys()) and not is_renewal:
         raise InvalidChangeError("document", None, f"send either document, or {', '.join(_FIELDS)}")
     check_entity_id(change["entity"])
     check_text("type", change.get("type", ""))
@@ -80,7 +83,7 @@ def read_written(value: bytes, region: str) -> StateChange:
         "entity_type": written.get("type", ""),
         "operation": "patch" if not has_document else "delete" if document is None else "put",
         "document": document,
-        "deltas": deltas,
+        "deltas": deltas + lifetime_deltas(written) if TTL in written else deltas,
         "hybrid_timestamp": None,
         "origin_region": region,
     }

@@ -7,6 +7,7 @@ from typing import Final
 
 from connectors.ciphertext.jwe import START
 from schemas.changes import StateChange
+from schemas.lifetimes import is_lifetime
 
 _JWE: Final = re.compile(START + r"[\w-]+\.\.[\w-]{16}\.[\w-]*\.[\w-]{22}", re.ASCII)
 
@@ -28,9 +29,9 @@ def is_clear_document(text: str | None) -> bool:
 
 
 def is_clear_change(change: StateChange) -> bool:
-    """Tell whether a change carries a readable value. Ids and paths are never encrypted."""
+    """Tell whether a change carries a readable value. Ids, paths and lifetimes do not count."""
     return is_clear_document(change["document"]) or any(
-        delta["value"] is not None and not is_ciphertext(delta["value"])
+        delta["value"] is not None and not is_ciphertext(delta["value"]) and not is_lifetime(delta)
         for delta in change["deltas"]
     )
 

@@ -86,8 +86,9 @@ class Differ:
         )
         if change["operation"] == "patch":
             return change  # it sets fields; the chain goes on behind it
+        has_lifetime = bool(change["deltas"])  # merge rules 1 reject it, so it cannot be a base
         base = self._staged.pop(entity_id, self._known.get(entity_id))
-        if text is None or stamp is None or len(text) > self._bytes_max:
+        if text is None or stamp is None or has_lifetime or len(text) > self._bytes_max:
             self._staged[entity_id] = None
             return change
         if base is not None and stamp - base.stamp > _BASE_AGE_MAX:

@@ -115,7 +115,7 @@ async def _search(subject: str, search_s: int, url: str, access: NodeAccess) -> 
 
 
 async def _erase(subject: str, wait_s: float, url: str, access: NodeAccess) -> dict[str, Any]:
-    entities = await _entities(subject, {}, url, access)
+    entities = await _entities(subject, {"expired": "true"}, url, access)
     names = [one["entity"] for one in entities]
     found = await post_json(url, "/keys/destroy", {"subject": subject}, access)
     if found["keys"] is None and (found["unread"] or START in json.dumps(entities)):

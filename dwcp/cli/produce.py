@@ -125,7 +125,9 @@ async def _write(
         if item.document is None:
             return await producer.delete(item.entity, entity_type=item.entity_type)
         fields = () if plain_values else item.typed_fields
-        return await restorer.restore(item.entity, item.entity_type, item.document, fields)
+        return await restorer.restore(
+            item.entity, item.entity_type, item.document, fields, item.ttl_s
+        )
     except InvalidChangeError as error:
         raise InvalidChangeError("entity", item.entity, str(error)) from error
 

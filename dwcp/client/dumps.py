@@ -118,6 +118,8 @@ async def _digests(url: str, access: NodeAccess) -> dict[str, int]:
 
 
 def _is_held(item: EntityDocument, held: Mapping[str, int]) -> bool:
+    if item.ttl_s and held.get(item.entity) == DELETED:  # restored, and expired since
+        return True
     if has_ciphertext(item.document):  # the region that could read it has encrypted it anew
         return held.get(item.entity, DELETED) != DELETED
     return held.get(item.entity) == digest_of(item.entity_type, item.document, item.typed_fields)
@@ -135,7 +137,8 @@ async def _write(items: Iterator[EntityDocument], config: RegionConfig, log: Log
                 if document is None:
                     stored.append(await producer.delete(name, entity_type=kind))
                 else:
-                    stored.append(await restorer.restore(name, kind, document, item.typed_fields))
+                    fields, ttl_s = item.typed_fields, item.ttl_s
+                    stored.append(await restorer.restore(name, kind, document, fields, ttl_s))
             except InvalidChangeError as error:
                 raise InvalidChangeError("entity", name, str(error)) from error
             if len(stored) == UNACKNOWLEDGED_MAX:

@@ -48,6 +48,7 @@ class Change(faust.Record, serializer=CODEC, include_metadata=False):  # type: i
     add: Any = None
     insert: Any = None
     delete: bool = False
+    ttl_s: Any = None
 
 
 class EventCodec(codecs.Codec):  # type: ignore[misc] # faust is untyped

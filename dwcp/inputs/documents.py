@@ -19,6 +19,7 @@ import xxhash
 from dwcp.inputs.files import open_unpacked
 from schemas.changes import DEPTH_MAX
 from schemas.errors import ConfigError, InvalidChangeError
+from schemas.lifetimes import TTL, lifetime_deltas
 from schemas.text.decoding import TextError, decode_lines
 from schemas.text.strict_json import NumberError, parse_json
 from streams.state.admin.backup import TypedField, parse_typed_field
@@ -53,6 +54,8 @@ class EntityDocument:
     """JSON pointer (RFC 6901) to new value; only the generator makes patches."""
     typed_fields: tuple[TypedField, ...] = ()
     """Counters, sets and concurrent fields, as `dwcp state dump` writes them."""
+    ttl_s: float | None = None
+    """Its lifetime, likewise."""
 
 
 def read_jsonl(source: str | os.PathLike[str] | Iterable[str | bytes]) -> Iterator[EntityDocument]:
@@ -154,7 +157,17 @@ def _change_of(line: str, line_number: int) -> EntityDocument:
     if region is not None and (not isinstance(region, str) or not region):
         _refuse("region", region, line_number, "give a region's name, or leave the field out")
     typed = _typed_fields(fields.get("typed_fields", []), line_number)
-    return EntityDocument(time_ms, fields["entity"], fields["type"], document, region, None, typed)
+    return EntityDocument(
+        time_ms, fields["entity"], fields["type"], document, region, None, typed, _ttl_s(fields)
+    )
+
+
+def _ttl_s(fields: dict[str, Any]) -> float | None:
+    """Return a line's lifetime. Any other value under that key is ignored, as other keys are."""
+    try:
+        return fields[TTL] if lifetime_deltas(fields) else None
+    except InvalidChangeError:
+        return None
 
 
 def _typed_fields(written: object, line_number: int) -> tuple[TypedField, ...]:

@@ -3,6 +3,7 @@
 from connectors.ciphertext.clear_text import is_ciphertext, is_clear_document
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Field, Register
+from streams.state.crdt.rules2_types import Lifetime
 
 
 def holds_clear_text(entity: Entity) -> bool:
@@ -13,4 +14,4 @@ def holds_clear_text(entity: Entity) -> bool:
 def _is_clear(field: Field) -> bool:
     if isinstance(field, Register):
         return not field.is_removed and field.value is not None and not is_ciphertext(field.value)
-    return field.read() not in (0, [], [None], {}, None)
+    return not isinstance(field, Lifetime) and field.read() not in (0, [], [None], {}, None)

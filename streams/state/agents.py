@@ -6,6 +6,7 @@ agent                reads                      does
 `apply_deltas`       `dwcp.state`               applies our own region's changes
 `merge`              `dwcp.replica.state`       applies the other regions' changes
 `take_snapshots`     a timer                    writes what changed to `dwcp.snapshots`
+`expire`             a timer                    hides entities whose lifetime has run out
 `watch_logs`         a timer                    stops partitions whose logs are not what they were
 ===================  =========================  ==========================================
 """
@@ -19,7 +20,7 @@ import structlog
 
 from schemas.errors import LogError
 from streams import topics
-from streams.state.partitions.maintenance import MARK_MS, Maintenance
+from streams.state.partitions.maintenance import EXPIRY_S, MARK_MS, Maintenance
 from streams.state.partitions.manager import PartitionManager
 from transport.aio.time_slices import in_time_slices
 
@@ -126,6 +127,13 @@ def _add_timers(app: Any, manager: PartitionManager, snapshots: SnapshotTimes, f
             maintenance.collect_garbage()
             await maintenance.mark_time()
 
+    async def expire() -> None:
+        while True:  # Faust would log each late tick of so quick a timer
+            await asyncio.sleep(EXPIRY_S)
+            with _retried_later(fail, "time.unmarked"):
+                await maintenance.expire()
+
+    app.task(expire)
     app.timer(interval=MARK_MS / 1_000)(mark_time)
     app.timer(interval=WATCH_S)(watch_logs)
     app.timer(interval=snapshots.interval_s)(take_snapshots)

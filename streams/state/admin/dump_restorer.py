@@ -18,6 +18,7 @@ from schemas.changes import dump_text, is_too_deep
 from schemas.errors import EventError, LogError, RecordTooLargeError
 from schemas.field_writes import field_deltas
 from schemas.ids import Dot
+from schemas.lifetimes import TTL
 from schemas.log_trouble import RetentionOverrunError
 from schemas.partitioning import partition_of
 from schemas.tokens import write_token
@@ -61,6 +62,7 @@ class DumpRestorer:
         entity_type: str,
         document: dict[str, Any],
         fields: Sequence[TypedField] = (),
+        ttl_s: float | None = None,
     ) -> "asyncio.Future[Any]":
         """Write an entity; the future is done when all of it is durable, or has a `LogError`.
 
@@ -78,6 +80,8 @@ class DumpRestorer:
             return failed
         if fields:
             stored += await self._write_fields(entity_id, fields)
+        if ttl_s:  # on its own, so that merge rules 1 reject no more than the lifetime
+            stored.append(await self._producer.write_fields(entity_id, {TTL: ttl_s}))
         return stored[0] if len(stored) == 1 else asyncio.gather(*stored)
 
     async def _write_document(

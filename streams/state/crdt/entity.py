@@ -9,6 +9,7 @@ Each write follows the rules that its origin's log had at that offset, `rules1` 
 keep separate fields, so writes of both can arrive in any order.
 """
 
+import math
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -16,16 +17,16 @@ from typing import Any, Final
 import xxhash
 
 from schemas.changes import AGE_MS_MAX, LATE, StateChange
-from schemas.clocks import pack_stamp
+from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.ids import Version
 from streams.state.crdt import rules1, rules2
 from streams.state.crdt.bases import Bases
 from streams.state.crdt.documents import parse_document
 from streams.state.crdt.field_types import Field, FieldKey, Merge, Opened, Register, Write
-from streams.state.crdt.fields import NO_FIELDS, RETIRED
+from streams.state.crdt.fields import LIFETIME, NO_FIELDS, RETIRED
 from streams.state.crdt.packing import HEAD, PackedEntity
 from streams.state.crdt.reading import Item, lay_fields, reachable_paths
-from streams.state.crdt.rules2_types import Base, Contributions, Sum, Value
+from streams.state.crdt.rules2_types import Base, Contributions, Lifetime, Sum, Value
 
 FINGERPRINT_MASK: Final = (1 << 64) - 1
 _FEW_FIELDS: Final = 64
@@ -60,11 +61,36 @@ class Entity(PackedEntity):
 
     @property
     def is_visible(self) -> bool:
-        """Tell whether readers see the entity: it has a document, or a field that shows."""
+        """Tell whether readers see the entity."""
+        if not self.fields:
+            return self.document is not None
+        return not self.fields.is_expired and (self.document is not None or self.exists)
+
+    @property
+    def exists(self) -> bool:
+        """Tell whether it has a document or a field that shows, even if it has expired."""
         if self.document is not None or not self.fields:
             return self.document is not None
         root = ("", Base.name)  # spares the search behind many removals
         return self._adds_content(root) or any(map(self._adds_content, self.fields))
+
+    @property
+    def lifetime(self) -> Lifetime | None:
+        """The field that `ttl_s` writes."""
+        return self.fields.get(LIFETIME)  # type: ignore[return-value] # the key names the type
+
+    @property
+    def deadline_ms(self) -> float:
+        """When it expires unless it is written again, in Unix milliseconds; may be infinite."""
+        lifetime, newest = self.lifetime, self.newest
+        stamp, ttl_s = (0, None) if lifetime is None else lifetime.newest()
+        if ttl_s is None or newest is None:
+            return math.inf
+        return stamp_wall_ms(max(stamp, newest.stamp)) + math.ceil(ttl_s * 1_000)
+
+    def is_live_at(self, stamp: int) -> bool:
+        """Tell whether it exists, and has not expired by a hybrid timestamp."""
+        return self.exists and stamp_wall_ms(stamp) < self.deadline_ms
 
     def is_deleted_before(self, stamp: int) -> bool:
         """Tell whether it has a tombstone, and neither that nor a base of patches is newer."""
@@ -142,6 +168,15 @@ class Entity(PackedEntity):
             if delta_added is not None:
                 added = (added or 0) + delta_added
         return added
+
+    def apply_with_lifetime(
+        self, change: StateChange, version: Version, vector: Mapping[str, int], append_time_ms: int
+    ) -> int:
+        """As `apply`, for a change with `ttl_s`. A writer's slow clock does not shorten that."""
+        added = self.apply(change, version, vector, Lifetime.merge_rules) or 0
+        stamp = version.stamp if change["change_id"].endswith(LATE) else pack_stamp(append_time_ms)
+        write = Write(self.entity_id, version, _NOTHING, vector)
+        return added + self.own_fields().ensure("", Lifetime).write(change["ttl_s"], stamp, write)
 
     def put(self, document: str | None, version: Version, entity_type: str = "") -> int | None:
         """Write the document register; None deletes."""
@@ -233,6 +268,8 @@ class Entity(PackedEntity):
         return key[1] != RETIRED and (limit < 0 or max(_stamps(field), default=-1) > limit)
 
     def _adds_content(self, key: FieldKey) -> bool:
+        if key == LIFETIME:
+            return False
         return key in self.fields and _has_content(self.fields[key]) and self._is_shown(key)
 
     def _drop_hidden(self) -> int:

@@ -12,7 +12,7 @@ from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, Field, Register, Write, shared
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import CONTRIBUTION_TYPES
-from streams.state.crdt.rules2_types import Retired, Value
+from streams.state.crdt.rules2_types import Lifetime, Retired, Value
 
 _TYPES: Final[Mapping[str, type[Field]]] = {
     **CONTRIBUTION_TYPES,
@@ -33,6 +33,8 @@ def entity_record(entity: Entity, vector: Mapping[str, int]) -> Record:
             registers.append(written | _version_record(field.version))
         else:
             merged.append(_typed_record(path, field, vector))
+            if type(field) is Lifetime:  # the last renewal may have left no other trace
+                merged[-1]["version"] = _version_record(entity.newest or field.version)
     return {
         "entity_id": entity.entity_id,
         "entity_type": entity.entity_type,

@@ -7,9 +7,10 @@ from streams.state.crdt.field_types import Field, FieldKey, shared
 
 RETIRED: Final = "retired"
 """The type of a marker that hides the older fields of merge rules 1 at its path."""
+LIFETIME: Final = ("", "lifetime")
 TYPE_NAMES: Final = (
     *("register", "counter", "set", "concurrent"),
-    *("value", "sum", "members", "siblings", "base", "excluded", RETIRED),
+    *("value", "sum", "members", "siblings", "base", "excluded", "lifetime", RETIRED),
 )
 _SCANNED_MAX: Final = 16  # more fields get an index
 
@@ -33,13 +34,15 @@ class Fields(dict[FieldKey, Field]):
 
     Attributes:
         may_have_garbage: Collection has to look at them.
+        is_expired: By this region's clock; neither stored nor replicated.
     """
 
-    __slots__ = ("_parents", "may_have_garbage")
+    __slots__ = ("_parents", "is_expired", "may_have_garbage")
 
     def __init__(self) -> None:
         self._parents: set[str] | None = None  # of all fields, and of some that are gone
         self.may_have_garbage = False
+        self.is_expired = False
 
     def ensure(self, path: str, kind: type[FieldT]) -> FieldT:
         """Return a field, created empty if it is new."""

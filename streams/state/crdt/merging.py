@@ -51,11 +51,11 @@ def merge_bucket(
         before, was_visible = ours.fingerprint, ours.is_visible
         outline = _outline(ours)
         _join_causally(ours, seen, theirs, vector)
+        state.account(ours, ours.fingerprint - before, was_visible=was_visible)
         if _outline(ours) != outline:
             state.announce(ours, was_visible=was_visible)
         if ours.fingerprint != before or ours.is_visible != was_visible:
             touched.append(ours)
-        state.account(ours, ours.fingerprint - before, was_visible=was_visible)
     state.drop_empty(bucket)
     state.buckets_ahead[bucket] = join_positions(seen, vector)
     state.dirty.add(bucket)

@@ -7,6 +7,7 @@ from schemas import state_records
 from schemas.changes import StateChange
 from schemas.errors import EventError, UnknownBaseError
 from schemas.input_forms import form_of
+from schemas.lifetimes import NEEDS_RULES_2, join_lifetime
 from schemas.registry import Record, encode_event
 from streams.state.crdt.entity import Entity
 
@@ -70,7 +71,14 @@ def changes_of(value: bytes | None, region: str) -> tuple[str, Iterable[StateCha
 
 def as_batch(producer: str, change: StateChange) -> bytes:
     """Return one change as a record's value, for its dead letter."""
-    return encode_event("StateBatch", {"producer": producer, "changes": [change]})
+    return encode_event("StateBatch", {"producer": producer, "changes": [join_lifetime(change)]})
+
+
+def rejection(producer: str, change: StateChange, index: int, error: EventError) -> Rejected:
+    """Return what goes to the dead letters for one change of a record."""
+    if producer == "json" and str(error).endswith(NEEDS_RULES_2):
+        return Rejected(-1, error)  # the letter that releases wrote, so a replay adds no second
+    return Rejected(index, error, None if "steps" in change else as_batch(producer, change))
 
 
 def wanted(change: StateChange, error: UnknownBaseError, stamp: int) -> Record:

@@ -24,15 +24,25 @@ from schemas.errors import (
     WrongRegionError,
 )
 from schemas.ids import Version
+from schemas.lifetimes import TTL, split_lifetime
 from schemas.partitioning import key_space_of, partition_of
 from schemas.patching import patched_text
 from schemas.tokens import join_positions
 from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
+from streams.state.crdt.deadlines import Deadlines
 from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
 from streams.state.crdt.field_types import shared
+from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.locations import pack_location
-from streams.state.crdt.outcomes import Outcome, Position, Rejected, as_batch, changes_of, wanted
+from streams.state.crdt.outcomes import (
+    Outcome,
+    Position,
+    Rejected,
+    changes_of,
+    rejection,
+    wanted,
+)
 
 BUCKET_COUNT: Final = 64
 
@@ -72,6 +82,7 @@ class PartitionState:
         merges: How often state came from a peer's entities, which no replay would bring back.
         skipped: Records that an operator lets all regions pass over, by region and offset.
         listeners: Told the id of each entity that readers may see differently now.
+        deadlines: Of the entities that have yet to expire.
     """
 
     def __init__(
@@ -92,6 +103,8 @@ class PartitionState:
         self.merges = 0
         self.skipped: set[tuple[str, int]] = set()
         self.listeners: list[Callable[[str], None]] = []
+        self.deadlines = Deadlines()
+        self._now_ms = 0  # of the last `expire`
 
     def apply(
         self, event: bytes | None, position: Position, reviewer: Reviewer | None = None
@@ -140,6 +153,8 @@ class PartitionState:
             if is_withheld(change):
                 continue
             try:
+                if (deltas := change["deltas"]) and deltas[-1]["path"] == TTL:
+                    change = split_lifetime(change, rules)  # noqa: PLW2901 - the same, decoded
                 stamp = _check(change, time_ms, rules)
                 self._check_place(change, origin)
                 if self.buckets_ahead and self._is_in_bucket(change["entity_id"], position):
@@ -147,8 +162,7 @@ class PartitionState:
                 version = tuple.__new__(Version, (stamp, shared(origin), offset, index))
                 entity = self._apply(change, version, producer, rules, reviewer)
             except EventError as error:
-                alone = None if "steps" in change else as_batch(producer, change)
-                outcome.rejected.append(Rejected(index, error, alone))
+                outcome.rejected.append(rejection(producer, change, index, error))
                 if isinstance(error, UnknownBaseError):
                     outcome.wanted.append(wanted(change, error, stamp))
                 continue
@@ -307,8 +321,27 @@ class PartitionState:
         """Note that an entity's fields changed by `added` in the fingerprint."""
         if not (self._resident and self.is_resident(entity)):
             self.fingerprint = (self.fingerprint + added) & FINGERPRINT_MASK
+        if entity.fields and LIFETIME in entity.fields:
+            self._check_deadline(entity)
         self.visible_count += entity.is_visible - was_visible
         self.dirty.add(entity.bucket)
+
+    def expire(self, now_ms: int, steps: int) -> list[Entity]:
+        """Hide and return up to `steps` entities whose deadline has passed."""
+        self._now_ms, expired = now_ms, []
+        for entity_id in self.deadlines.take_due(now_ms, steps):
+            entity = self.entities.get(entity_id)  # a repair may have replaced it
+            if entity is not None and entity.is_visible and entity.deadline_ms <= now_ms:
+                entity.fields.is_expired = True
+                self.visible_count -= 1
+                self.announce(entity, was_visible=True)
+                expired.append(entity)
+        return expired
+
+    def _check_deadline(self, entity: Entity) -> None:
+        deadline_ms = entity.deadline_ms if entity.exists else math.inf
+        is_expired = entity.fields.is_expired = deadline_ms <= self._now_ms
+        self.deadlines.set(entity.entity_id, math.inf if is_expired else deadline_ms)
 
     def announce(self, entity: Entity, *, was_visible: bool) -> None:
         """Tell the listeners of an entity that changed, unless it was hidden and still is."""
@@ -354,7 +387,11 @@ class PartitionState:
         was_visible = entity.is_visible
         is_ahead = rules > 1 and self.buckets_ahead
         vector = self.bucket_vector(entity.bucket) if is_ahead else self.vector
-        if reviewer is None or "steps" in change:
+        if TTL in change:
+            time_ms = self.heard_ms[version.region]
+            renew = partial(entity.apply_with_lifetime, change, version, vector, time_ms)
+            added = reviewer.review(entity, change, version, renew) if reviewer else renew()
+        elif reviewer is None or "steps" in change:
             added = entity.apply(change, version, vector, rules)
         else:
             apply = partial(entity.apply, change, version, vector, rules)
@@ -366,8 +403,8 @@ class PartitionState:
             self._keep_base(entity, (version.region, producer), base)
         if added is None and entity.type_version != version:  # a hidden write may name the type
             return None
-        self.announce(entity, was_visible=was_visible)
         self.account(entity, added or 0, was_visible=was_visible)
+        self.announce(entity, was_visible=was_visible)
         return None if added is None else entity
 
     def _as_put(self, change: StateChange, version: Version, producer: str) -> StateChange:

@@ -22,6 +22,7 @@ from streams.state.crdt.rules2_types import (
     Base,
     Contributions,
     Excluded,
+    Lifetime,
     Members,
     Retired,
     Run,
@@ -31,11 +32,11 @@ from streams.state.crdt.rules2_types import (
 )
 
 CONTRIBUTION_TYPES: Final[Mapping[str, type[Contributions]]] = {
-    kind.name: kind for kind in (Sum, Members, Siblings, Base, Excluded)
+    kind.name: kind for kind in (Sum, Members, Siblings, Base, Excluded, Lifetime)
 }
 REPLACING: Final = frozenset({"set", "remove", "concurrent"})
 # An amendment lands after later changes of its region, so those cannot reset what it writes.
-_WRITTEN_BY_CHANGES: Final = frozenset({Sum.name, Members.name, Siblings.name})
+_WRITTEN_BY_CHANGES: Final = frozenset({Sum.name, Members.name, Siblings.name, Lifetime.name})
 _RESETTABLE: Final[Mapping[str, type[CausalField]]] = {
     **CONTRIBUTION_TYPES,
     AddWinsSet.name: AddWinsSet,
@@ -107,7 +108,7 @@ def reset_for_put(fields: Fields, text: str | None, region: str) -> int:
     """Reset a region's contributions that its put mentions, or all of them for a delete."""
     keys = [key for key in fields if key[1] in _WRITTEN_BY_CHANGES]
     if text is not None:
-        keys = [key for key in keys if not (key[0] and lacks_name(text, segments(key[0])[0]))]
+        keys = [key for key in keys if key[0] and not lacks_name(text, segments(key[0])[0])]
         document = parse_document(text) if keys else {}
         keys = [key for key in keys if is_mentioned(document, key[0])]
     return _reset_own(fields, keys, region)

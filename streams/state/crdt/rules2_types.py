@@ -10,6 +10,7 @@ siblings  concurrent          a list of every value that nobody has replaced yet
 base      an amendment        what a sum or set builds on, if nothing is beneath it
 excluded  an amendment        members that were discarded from the array beneath a set
 retired   an amendment        nothing: it hides the older fields of rules 1 at its path
+lifetime  ttl_s               no entity, once nobody has written it for so long
 ========  ==================  =============================================================
 
 Whatever regions collect at different times adds nothing to the fingerprint.
@@ -23,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from schemas.changes import FieldDelta
 from schemas.patching import plain_value
 from streams.state.crdt.field_types import CausalField, Register, SlotKey, Write, member_text
-from streams.state.crdt.fields import RETIRED
+from streams.state.crdt.fields import LIFETIME, RETIRED
 
 _EXACT: Final = Context(prec=1_000)  # holds any sum of doubles
 _INTEGER_MAX: Final = 1 << 63
@@ -279,3 +280,40 @@ class Base(Contributions):
         """Return a fresh JSON value; None without one."""
         values = [slot.value for slot in self.slots.values()]
         return json.loads(max(values)[1]) if values else None
+
+
+class Lifetime(Contributions):
+    """An entity's `ttl_s`; the newest counts.
+
+    Each value has its own slot, so that a refused change can be undone. An amendment removes the
+    values that a new one replaces.
+    """
+
+    __slots__ = ()
+    name = LIFETIME[1]
+
+    @staticmethod
+    def member_of(ttl_s: float | None) -> str:
+        """Return the name of a value's slots."""
+        return "null" if ttl_s is None else repr(float(ttl_s))
+
+    def write(self, ttl_s: float | None, stamp: int, write: Write) -> int:
+        """Count a lifetime from a stamp, and return what that adds to the fingerprint."""
+        before, member = self.hash, self.member_of(ttl_s)
+        self.version = max(self.version, write.version)
+        self._contribute(member, write, "", (stamp, ttl_s))
+        return self.hash - before
+
+    def differs_from(self, ttl_s: float | None) -> bool:
+        """Tell whether it holds any other value."""
+        member = self.member_of(ttl_s)
+        return any(key[0] != member for key in self.slots)
+
+    def newest(self) -> tuple[int, float | None]:
+        """Return the stamp and the value that count."""
+        ranked = [(s.value[0], key[1], s[1:3], s.value) for key, s in self.slots.items()]
+        return max(ranked)[-1] if ranked else (0, None)
+
+    def read(self) -> float | None:
+        """Return the seconds; None if the entity does not expire."""
+        return self.newest()[1]

@@ -5,14 +5,16 @@ from typing import Final
 
 from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.surplus import SurplusPartitions
 from streams.topics import APPLIED, STATE
 
 MARK_MS: Final = 1_000  # of silence, after which our log gets a mark
+EXPIRY_S: Final = 0.25  # between looks at the deadlines
 
 
 class Maintenance:
-    """Marks time, collects garbage and checks the logs; raises `LogError` if Kafka fails."""
+    """Marks time, expires, collects and checks the logs; raises `LogError` if Kafka fails."""
 
     def __init__(self, manager: PartitionManager) -> None:
         self._manager = manager
@@ -43,6 +45,23 @@ class Maintenance:
             await asyncio.gather(*(staleness.clock(p).mark() for p in group))
         self._marks_failed = False
         self._view.progress.happened()
+
+    async def expire(self) -> None:
+        """Hide expired entities, and mark the time where only an idle log holds that up."""
+        due = []
+        for partition in self._manager.active.values():
+            await partition.expire()
+            now = self._view.staleness.clock(partition.number).now()
+            if partition.state.deadlines.next_ms <= now.earliest_ms:
+                due.append(partition)
+        if due and not self._manager.is_leaving and not self._marks_failed:
+            await asyncio.gather(*map(self._mark_and_expire, due))
+
+    async def _mark_and_expire(self, partition: OwnedPartition) -> None:
+        marked_ms = await self._view.staleness.clock(partition.number).mark()
+        heard_ms, region = partition.state.heard_ms, self._view.region
+        await self._view.progress.until(lambda: heard_ms.get(region, 0) >= marked_ms, EXPIRY_S)
+        await partition.expire()
 
     def collect_garbage(self) -> None:
         """Collect the next bucket of each partition, and store how far the logs are reviewed."""

@@ -3,8 +3,10 @@
 import asyncio
 import contextlib
 import gc
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final
 
 import structlog
 
@@ -27,6 +29,8 @@ from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE
 
 log = structlog.get_logger(__name__)
+
+_EXPIRY_STEPS: Final = 1_000  # in one turn of the event loop
 
 
 class OwnedPartition:
@@ -107,6 +111,7 @@ class OwnedPartition:
         """
         try:
             cost = await self._load_and_replay(delivered)
+            await self._expire_recovered()
             self._lifecycle.enter(Phase.ACTIVE)
             self._applier.expect_gaps()
             self.state.reach(self.state.floor(self._region))
@@ -161,6 +166,14 @@ class OwnedPartition:
         if self._amender.is_on:
             self._amender.amending.sweep(bucket, members)
         self.state.collect(bucket, members)
+
+    async def expire(self) -> None:
+        """Hide what has expired by the last applied record of our log.
+
+        That clock stands still while renewals wait in a backlog or behind an open transaction.
+        """
+        if now_ms := self.state.heard_ms.get(self._region):
+            await self._expire(now_ms)
 
     def note_progress(self) -> None:
         """Start storing how far our log has been reviewed, if that has changed."""
@@ -270,6 +283,22 @@ class OwnedPartition:
         await asyncio.gather(*self._catch_ups, return_exceptions=True)
         await self._amender.close()
         await self._writer.close()
+
+    async def _expire(self, now_ms: int) -> None:
+        while self.phase is not Phase.CLOSED:
+            expired = self.state.expire(now_ms, _EXPIRY_STEPS)
+            if self.phase is not Phase.RECOVERING:
+                self._context.view.notify(expired)
+            if self.state.deadlines.next_ms > now_ms:
+                return
+            await asyncio.sleep(0)
+
+    async def _expire_recovered(self) -> None:
+        """Hide what has expired before anyone reads; a snapshot has neither that nor the time."""
+        if self.state.deadlines.next_ms < math.inf:
+            marked_ms = await self._context.view.staleness.clock(self.number).mark()
+            await self._applier.replay(STATE, await self._context.log_ends.now(self.number))
+            await self._expire(self.state.heard_ms.get(self._region, marked_ms))
 
     async def _catch_up(self) -> None:
         try:

@@ -2,6 +2,7 @@
 
 from schemas.changes import StateChange, check_change
 from schemas.errors import UnknownBaseError
+from schemas.lifetimes import join_lifetime, split_lifetime
 from schemas.patching import patched_text
 from streams.state.crdt.bases import Base
 
@@ -14,10 +15,11 @@ class WholeChanges:
 
     def resolve(self, producer: str, change: StateChange, record_time_ms: int) -> StateChange:
         """Return a change that builds on no other; raises `EventError` if nodes refuse it."""
+        change = split_lifetime(change)
         stamp = check_change(change, record_time_ms)
         key, base_version = (producer, change["entity_id"]), change.get("base_version")
         if base_version is None:
-            return change
+            return join_lifetime(change)
         if change["operation"] == "patch":
             base = self._bases.get(key)
             if base is None or base.stamp != base_version:
@@ -26,4 +28,4 @@ class WholeChanges:
             change = {**change, "operation": "put", "document": document, "deltas": []}
         if change["document"] is not None:
             self._bases[key] = Base(stamp, change["document"])
-        return {**change, "base_version": None}
+        return join_lifetime({**change, "base_version": None})

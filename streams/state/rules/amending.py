@@ -9,13 +9,14 @@ from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from schemas.amendments import Step, as_change, check_amendment
+from schemas.amendments import Step, as_change, check_amendment, step
 from schemas.changes import LATE, StateChange
-from schemas.clocks import stamp_wall_ms
+from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import ConflictError, EventError
 from schemas.ids import Version
 from schemas.registry import decode_event
 from streams.state.crdt.entity import Entity
+from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2_types import Sum
 from streams.state.rules.excerpts import Cipher
@@ -107,6 +108,8 @@ class Amending:
         horizon = self._state.horizon(regions)
         for entity in self._state.buckets[bucket]:
             if entity.fields and entity.entity_id not in self._unapplied:
+                if LIFETIME in entity.fields:
+                    self._queue_all(entity.entity_id, _deleting_expired(entity, horizon))
                 if entity.document is None and entity.is_deleted_before(horizon):
                     self._queue_all(entity.entity_id, clearing_leftovers(entity))
                 if entity.fields.may_have_garbage and (steps := [*self._ended_runs(entity)]):
@@ -165,6 +168,14 @@ class Amending:
         for key, field in entity.fields.items():
             if isinstance(field, Sum) and own in field.slots and own not in field.live():
                 yield reset(key, field, self._region, field.slots[own][1:3])
+
+
+def _deleting_expired(entity: Entity, horizon: int) -> list[Draft]:
+    """Return a delete as of the deadline, once no renewal from before it can arrive any more."""
+    is_deleted = entity.hidden_until >= 0 and not entity.exists
+    if is_deleted or entity.deadline_ms >= stamp_wall_ms(horizon):
+        return []
+    return [Draft(pack_stamp(int(entity.deadline_ms)), [step("delete", "")])]
 
 
 def _target(one: Step) -> tuple[object, ...]:

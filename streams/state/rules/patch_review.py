@@ -39,7 +39,7 @@ class PatchReview(Review):
         is_late: bool,
         is_blind: bool,
     ) -> None:
-        super().__init__(change, version, is_late=is_late)
+        super().__init__(entity, change, version, is_late=is_late)
         self._cipher = cipher
         self._is_blind = is_blind  # its discards and concurrent writes name no other region
         self._deltas = in_order(change["deltas"])
@@ -62,7 +62,7 @@ class PatchReview(Review):
         arrays = [one["path"] for one in self._arrays]
         deltas = [d for d in self._deltas if not any(is_within(d["path"], a) for a in arrays)]
         writes = [d for d in deltas if d["operation"] in ("set", "remove")]
-        steps = self._replaced_contributions(entity, deltas)
+        steps = self._replaced_contributions(entity, deltas) + self._replaced_lifetimes(entity)
         for array in arrays:
             steps += self._resets(entity, entity.fields.within(array), own_too=True)
         if arrays or any(map(needs_keys, writes)) or self._has_lost(entity, writes):
@@ -82,6 +82,10 @@ class PatchReview(Review):
             raise EntityDeletedError(
                 f"entity = {entity.entity_id!r:.200}: it was deleted less than a week ago; put it "
                 "before you patch it"
+            )
+        if not self._deltas and not entity.exists:
+            raise ConflictError(
+                f"entity = {entity.entity_id!r:.200}: there is none to renew; put it"
             )
         excerpts = self._excerpts
         document = excerpts.read(entity, self._paths)
@@ -202,7 +206,7 @@ class PatchReview(Review):
 
     def _exact_undo(self, entity: Entity) -> list[Step]:
         """Return the steps that take back the change's own writes, and touch nothing else."""
-        steps: list[Step] = []
+        steps = self._undone_lifetime(entity)
         for key in entity.fields.at(dict.fromkeys(self._paths)):
             field = entity.fields[key]
             if not isinstance(field, Contributions):

@@ -9,17 +9,19 @@ from typing import Any
 
 from schemas.amendments import Step, step
 from schemas.changes import StateChange
+from schemas.clocks import stamp_wall_ms
 from schemas.errors import ConflictError
 from schemas.ids import Version
+from schemas.lifetimes import TTL
 from schemas.patching import Missing
 from streams.state.crdt.documents import parse_document
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Field, FieldKey, Register, SlotKey
-from streams.state.crdt.fields import is_within
+from streams.state.crdt.fields import LIFETIME, is_within
 from streams.state.crdt.reading import build_on, contributions, lay_fields, shown_type
 from streams.state.crdt.rules2 import is_mentioned
 from streams.state.crdt.rules2_types import Contributions, Siblings, Value
-from streams.state.rules.steps import Draft, clearing, keep, resets
+from streams.state.rules.steps import Draft, clearing, keep, reset, resets
 
 
 class Review:
@@ -29,11 +31,14 @@ class Review:
         refusal: Why the change cannot be applied; the amendment then undoes it.
     """
 
-    def __init__(self, change: StateChange, version: Version, *, is_late: bool) -> None:
+    def __init__(
+        self, entity: Entity, change: StateChange, version: Version, *, is_late: bool
+    ) -> None:
         self.refusal: ConflictError | None = None
         self._change = change
         self._version = version
         self._is_late = is_late
+        self._lifetime_slots = set(entity.lifetime.slots if entity.lifetime else ())
 
     def _resets(self, entity: Entity, keys: Iterable[FieldKey], *, own_too: bool) -> list[Step]:
         """Return the resets of earlier contributions, and with `own_too` of the change's own."""
@@ -50,6 +55,22 @@ class Review:
                 steps += resets(key, field, is_replaced)
         return steps
 
+    def _replaced_lifetimes(self, entity: Entity) -> list[Step]:
+        """Return the resets of earlier lifetimes, if the change gives another."""
+        change, lifetime = self._change, entity.lifetime
+        if TTL not in change or lifetime is None or not lifetime.differs_from(change[TTL]):
+            return []
+        return self._resets(entity, [LIFETIME], own_too=False)
+
+    def _undone_lifetime(self, entity: Entity) -> list[Step]:
+        """Return the reset of the change's lifetime, unless it only repeats an earlier one."""
+        if TTL not in self._change or (lifetime := entity.lifetime) is None:
+            return []
+        member, region = lifetime.member_of(self._change[TTL]), self._version.region
+        if (member, region) in self._lifetime_slots:
+            return []
+        return [reset(LIFETIME, lifetime, region, self._version[2:], member)]
+
     def _is_own(self, field: Contributions, slot_key: SlotKey) -> bool:
         return (slot_key[1], *field.slots[slot_key][1:3]) == self._version[1:]
 
@@ -62,26 +83,38 @@ class Review:
 
 
 class DocumentReview(Review):
-    """A put replaces all but the counters and sets that it does not mention; a delete, all."""
+    """A put replaces all but the counters and sets that it does not mention; a delete, all.
+
+    A put also keeps the lifetime. Of an entity that has expired it keeps nothing.
+    """
 
     def __init__(
         self, entity: Entity, change: StateChange, version: Version, *, is_late: bool
     ) -> None:
-        super().__init__(change, version, is_late=is_late)
+        super().__init__(entity, change, version, is_late=is_late)
         self._kept: set[str] = set()
         self._kept_of_rules_1: set[str] = set()
         self._bases: list[Step] = []
-        items = entity.shown()
-        if change["document"] is not None and not all(isinstance(f, Register) for _, f in items):
-            self._find_kept(entity, parse_document(change["document"]))
+        self._keeps_lifetime = False
+        document = change["document"]
+        if document is None or entity.deadline_ms <= stamp_wall_ms(version.stamp):
+            return
+        self._keeps_lifetime = entity.exists
+        if not all(isinstance(field, Register) for _, field in entity.shown()):
+            self._find_kept(entity, parse_document(document))
 
     def amendment(self, entity: Entity) -> Draft | None:
         """Return what has to follow the change, given the entity after it."""
         fields, document = entity.fields, self._change["document"]
         has_won = entity.version == self._version
-        if self._is_late and not has_won:
-            return None
-        steps = self._resets(entity, (k for k in fields if k[0] not in self._kept), own_too=False)
+        if self._is_late and not has_won:  # a newer document hides it, and so its lifetime too
+            steps = self._undone_lifetime(entity)
+            return Draft(self._version.stamp, steps) if steps else None
+        replaced, steps = {key for key in fields if key[0] not in self._kept}, []
+        if self._keeps_lifetime:
+            replaced.discard(LIFETIME)
+            steps += self._replaced_lifetimes(entity)
+        steps += self._resets(entity, replaced, own_too=False)
         steps += self._bases
         steps += clearing(entity, filter(lambda key: self._is_obsolete(entity, key), fields))
         has_newer_values = any(type(field) in (Register, Value) for field in fields.values())

@@ -10,12 +10,13 @@ from connectors.ciphertext.encrypted_parts import token_of
 from connectors.ciphertext.jwe import START
 from schemas.changes import StateChange
 from schemas.ids import Version
+from schemas.lifetimes import TTL
 from schemas.patching import Missing, has_index, value_at
 from streams.state.crdt.documents import lacks_name, parse_document
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Register
-from streams.state.crdt.fields import Fields, parents_of
-from streams.state.crdt.rules2_types import Members, Sum, Value
+from streams.state.crdt.fields import LIFETIME, Fields, parents_of
+from streams.state.crdt.rules2_types import Lifetime, Members, Sum, Value
 
 _WRITES: Final = {"set": Value.name, "add": Sum.name, "insert": Members.name}
 _BUILDS_ON: Final = {"add": (int, float), "insert": (list,)}
@@ -29,16 +30,28 @@ def is_self_sufficient(entity: Entity, change: StateChange, version: Version) ->
     newest, fields = entity.newest, entity.fields
     if newest is not None and version < newest:
         return False
+    has_lifetime = TTL in change or (fields and LIFETIME in fields)
+    if has_lifetime and not _is_plain_renewal(entity, change, version):
+        return False
     if change["operation"] != "patch":
         return not fields or _is_plain_put(entity, change["document"])
     return entity.hidden_until < 0 and _is_plain_patch(entity, change)
+
+
+def _is_plain_renewal(entity: Entity, change: StateChange, version: Version) -> bool:
+    """Tell whether it gives an entity its first lifetime, or renews the same one in time."""
+    if (lifetime := entity.lifetime) is None:
+        return change["operation"] == "put" or entity.exists
+    if change["operation"] == "delete" or not entity.is_live_at(version.stamp):
+        return False
+    return TTL not in change or not lifetime.differs_from(change[TTL])
 
 
 def _is_plain_put(entity: Entity, text: str | None) -> bool:
     """Tell whether it replaces only values, and leaves only counters that build on nothing."""
     fields, before = entity.fields, entity.document
     for (path, name), field in fields.items():
-        if isinstance(field, Register):
+        if isinstance(field, Register) or name == Lifetime.name:
             continue
         if name != Sum.name or text is None or before is None or "~" in path or path.rfind("/"):
             return False

@@ -4,9 +4,11 @@ from functools import partial
 from typing import Any
 
 from schemas.changes import StateChange, dump_document
-from schemas.errors import ConflictError
+from schemas.clocks import stamp_wall_ms
+from schemas.errors import ConflictError, InvalidChangeError
 from schemas.field_writes import field_deltas
 from schemas.ids import Version
+from schemas.lifetimes import NEEDS_RULES_2, TTL
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import in_order
@@ -48,15 +50,17 @@ class Trial:
 
         Raises:
             ConflictError: It cannot be applied.
+            InvalidChangeError: It needs merge rules 2.
         """
         entity = self._amending.view(self._entity)
-        is_removal = "document" not in written and all(
-            delta["operation"] == "remove" for delta in field_deltas(written)
-        )
+        if TTL in written and self._rules == 1:
+            raise InvalidChangeError(TTL, written[TTL], NEEDS_RULES_2)
+        deltas = [] if "document" in written else field_deltas(written)
+        is_removal = {delta["operation"] for delta in deltas} == {"remove"}
         is_deleted = entity.version is not None and (
             self._rules == 1 or self._version.stamp <= entity.hidden_until
         )
-        if is_removal and not entity.is_visible and not is_deleted:
+        if is_removal and not entity.exists and not is_deleted:
             raise ConflictError(f"entity = {entity.entity_id!r:.200}: there is none to remove from")
         if self._rules == 1:
             written = translate(entity, written, self._cipher)
@@ -66,10 +70,13 @@ class Trial:
 
     def _apply(self, change: StateChange) -> None:
         paths = [delta["path"] for delta in in_order(change["deltas"])]
-        self._entity = entity = self._entity.fork(paths or [""])
+        self._entity = entity = self._entity.fork(paths if paths and TTL not in change else [""])
         version = self._version
         self._version = version._replace(change_index=version.change_index + 1)
         apply = partial(entity.apply, change, version, self._vector, self._rules)
+        if TTL in change:
+            time_ms = stamp_wall_ms(version.stamp)
+            apply = partial(entity.apply_with_lifetime, change, version, self._vector, time_ms)
         if self._rules == 1:
             apply()
             return
@@ -93,5 +100,5 @@ def _as_change(written: Written) -> StateChange:
         "document": None if document is None else dump_document(document),
         "deltas": [] if "document" in written else field_deltas(written),
     }
-    typed: StateChange = change
+    typed: StateChange = change | {TTL: written[TTL]} if TTL in written else change
     return typed

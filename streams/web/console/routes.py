@@ -245,7 +245,8 @@ class Console:
     def _note_delays(self, entities: list["Entity"]) -> None:
         """Take one change of each record: enough for quantiles, and cheap."""
         newest_write = entities[-1].newest
-        if newest_write is None or newest_write.region == self._region:
+        is_expiry = entities[-1].fields.is_expired
+        if newest_write is None or newest_write.region == self._region or is_expiry:
             return
         delays_ms = self._delays_ms.setdefault(newest_write.region, [])
         if len(delays_ms) < DELAYS_MAX:

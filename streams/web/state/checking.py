@@ -23,6 +23,7 @@ from schemas.errors import (
 )
 from schemas.field_writes import field_deltas
 from schemas.ids import Dot
+from schemas.lifetimes import TTL
 from schemas.patching import has_index
 from schemas.tokens import Positions
 from streams.state.partitions.applier import CONSUMER_S
@@ -182,6 +183,11 @@ def _reviewed(dot: Dot, review: _Review | None) -> Outcome:
 
 def _without_owner(change: Written, partition: int) -> Written:
     """Return a change that can be written without knowing its entity."""
+    if TTL in change:
+        raise PartitionNotHeldError(
+            f"{TTL} depends on the merge rules, and partition {partition} has no reachable owner: "
+            "try again"
+        )
     for delta in [] if "document" in change else field_deltas(change):
         if has_index(delta["path"]):
             raise PartitionNotHeldError(

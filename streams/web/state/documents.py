@@ -3,10 +3,14 @@
 import json
 from typing import Any, Final
 
+import xxhash
+
+from schemas.lifetimes import TTL, split_lifetime
 from schemas.patching import plain_value
 from streams.state.admin.backup import typed_fields
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField
+from streams.state.crdt.rules2_types import Lifetime
 from streams.state.partitions.view import StateView
 from streams.state.records.last_writes import LastWrite
 
@@ -17,7 +21,7 @@ def entity_json(entity: Entity, view: StateView, *, with_types: bool = True) -> 
     """Return one line of a dump: entity, type and document; None when readers see nothing.
 
     The text of a document without field writes is passed on as it is, not parsed. `with_types`
-    adds `typed_fields` where the entity has counters, sets or concurrent fields.
+    adds `typed_fields` where the entity has counters, sets or concurrent fields, and `ttl_s`.
     """
     if not entity.is_visible:
         return None
@@ -30,6 +34,8 @@ def entity_json(entity: Entity, view: StateView, *, with_types: bool = True) -> 
     kind = json.dumps(entity.entity_type, ensure_ascii=False)
     typed = [field._asdict() for field in typed_fields(entity)] if with_types else []
     extra = f',"typed_fields":{json.dumps(typed, ensure_ascii=False)}' if typed else ""
+    if with_types and entity.lifetime and (ttl_s := entity.lifetime.read()):
+        extra += f',"{TTL}":{ttl_s}'
     return f'{{"entity":{name},"type":{kind},"document":{document}{extra}}}'
 
 
@@ -41,7 +47,9 @@ def merged_json(entity: Entity) -> str | None:
     held = {
         path: value
         for (path, _), field in entity.fields.items()
-        if isinstance(field, CausalField) and (value := field.read()) not in _EMPTY
+        if isinstance(field, CausalField)
+        and not isinstance(field, Lifetime)
+        and (value := field.read()) not in _EMPTY
     }
     line = {"entity": entity.entity_id, "merged": held}
     return json.dumps(line, default=float) if held else None  # a sum may be a Decimal
@@ -57,13 +65,18 @@ def change_json(entity: Entity, view: StateView) -> str:
 def entity_or_tombstone_json(entity: Entity, view: StateView) -> str | None:
     """Return one line of a dump that keeps deletions: their document is null."""
     if entity.is_visible or entity.version is None:
-        return entity_json(entity, view)
+        return entity_or_expired_json(entity, view)
     return change_json(entity, view)
+
+
+def entity_or_expired_json(entity: Entity, view: StateView) -> str | None:
+    """Return one line of a list that names expired entities too: their document is null."""
+    return change_json(entity, view) if entity.fields.is_expired else entity_json(entity, view)
 
 
 def write_json(write: LastWrite, view: StateView) -> dict[str, Any]:
     """Return one of an entity's last writes: by whom, where, when, and what."""
-    change = write.change
+    change = split_lifetime(write.change)  # type: ignore[arg-type] # it was applied
 
     def opened(value: Any) -> Any:
         return value if view.opened is None else view.opened(change["entity_id"], value)
@@ -75,6 +88,8 @@ def write_json(write: LastWrite, view: StateView) -> dict[str, Any]:
         "operation": change["operation"],
         "traces": list(write.traces),
     }
+    if TTL in change:
+        shown[TTL] = change[TTL]
     if change["operation"] == "patch":
         shown["fields"] = [
             {**delta, "value": opened(plain_value(delta["value"]))} for delta in change["deltas"]
@@ -89,6 +104,7 @@ def entity_detail(entity: Entity, view: StateView) -> dict[str, Any]:
     """Return an entity with the version of its newest write, which may be a delete."""
     version = entity.newest
     assert version is not None, "an entity without a write"
+    ttl_s = entity.lifetime and entity.lifetime.read()
     return {
         "entity": entity.entity_id,
         "type": entity.entity_type,
@@ -100,4 +116,21 @@ def entity_detail(entity: Entity, view: StateView) -> dict[str, Any]:
             "offset": version.offset,
             "index": version.change_index,
         },
+        "etag": etag_of(entity),
+        **({TTL: ttl_s, "expires_at_ms": entity.deadline_ms} if ttl_s else {}),
     }
+
+
+def etag_of(entity: Entity) -> str:
+    """Return a strong ETag, which is the same at each owner of the entity.
+
+    The newest version would not do: another region's older write can change the document too.
+    """
+    # The fingerprint lacks removals, and under merge rules 1 the versions that order fields.
+    versions = sorted(
+        (key, tuple(field.version))
+        for key, field in entity.fields.items()
+        if field.is_removed or field.merge_rules == 1
+    )
+    text = ascii((entity.fingerprint, entity.entity_type, versions))
+    return f'"{xxhash.xxh3_64_hexdigest(text.encode())}"'

@@ -62,4 +62,5 @@ class EntityReader:
             return web.json_response(
                 {"error": {"reason": "NotFound", "message": text}, **common}, status=404
             )
-        return web.json_response(entity_detail(entity, self._view) | common)
+        detail = entity_detail(entity, self._view)
+        return web.json_response(detail | common, headers={"ETag": detail["etag"]})
