@@ -22,7 +22,7 @@ from typing import Any, Final, Self
 from connectors.broker_clock import STATE_TOPIC as STATE_TOPIC  # noqa: PLC0414 - exported
 from connectors.broker_clock import BrokerClock
 from connectors.encryption import Encryption
-from connectors.log import Log
+from connectors.log import Log, NewRecord
 from connectors.producing.batch_accumulator import BatchAccumulator, Waiting, size_bytes
 from connectors.producing.batch_sender import (
     WAIT_MS_MAX,
@@ -302,6 +302,20 @@ class StateProducer:
         }
         record = batch_record(self._name, [largest], [traceparent.get()])
         await self._log.check_size(STATE_TOPIC, record)
+
+    async def record_of(self, changes: Sequence[StateChange]) -> NewRecord:
+        """Return the record of one partition's drafted changes, for a caller who appends it.
+
+        Raises:
+            LogError: The keys that have encrypted them are not durable.
+        """
+        if self._encryption is not None:
+            await self._encryption.store()
+        name = f"{self._name}+fenced"  # a put under our own name would end a chain of patches
+        for change in changes:
+            self._sequence += 1
+            change["change_id"] = f"{self._name}/{self._sequence}"
+        return batch_record(name, changes, [traceparent.get()])
 
     async def wait_past(self, change: StateChange, stamp: int, what: str = "") -> None:
         """Wait until a drafted change would win over a stamp, if that takes only a moment.

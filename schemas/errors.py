@@ -33,6 +33,8 @@
     ├── DecryptionError              encrypted text that was changed, or is somebody else's
     ├── ResidencyError               a peer asked for what must not leave this region
     ├── InvalidChangeError           a producer asked for a change that cannot be
+    ├── PreconditionFailedError, IdempotencyKeyReusedError   an HTTP write that is not stored
+    ├── TooManyIdempotencyKeysError  likewise: retryable
     ├── MoveError                    an image cannot be moved to another region
     ├── SchemaRegistryError          a Schema Registry did not do what was asked: retryable
     ├── ClockTooFarError             a change would be hidden by what it overwrites: retryable
@@ -166,6 +168,20 @@ class PartitionNotHeldError(DwcpError):
 
 class NotYetError(DwcpError):
     """An answer as fresh as was asked for is not there yet."""
+
+    is_retryable = True
+
+
+class PreconditionFailedError(DwcpError):
+    """The entity is not as a conditional write demands."""
+
+
+class IdempotencyKeyReusedError(DwcpError):
+    """An earlier request with other changes had the same key."""
+
+
+class TooManyIdempotencyKeysError(DwcpError):
+    """A partition could remember another key only by forgetting one too early."""
 
     is_retryable = True
 

@@ -142,6 +142,9 @@ class StateConfig(Section):
     merged_topic: bool = Field(
         default=False, description="true: write every merged entity to the topic dwcp.merged"
     )
+    indexes: list[str] = Field(
+        [], max_length=16, description="fields that this node indexes for queries, such as /host"
+    )
     snapshot_interval_s: float = Field(
         30.0, ge=1, allow_inf_nan=False, description="minimum time between snapshots"
     )
@@ -160,6 +163,11 @@ class StateConfig(Section):
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
+        for path in self.indexes:
+            if not path.startswith("/") or "=" in path:
+                yield ConfigError(
+                    "state.indexes", path, "give a JSON Pointer without =, such as /host"
+                )
         if self.merged_framing == "confluent" and self.schema_registry.url is None:
             remedy = "name this region's registry: state.merged_framing is confluent"
             yield ConfigError("state.schema_registry.url", None, remedy)

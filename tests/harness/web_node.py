@@ -48,6 +48,7 @@ class WebNode(contextlib.AsyncExitStack):
         neighbours: The nodes that it forwards to.
         is_folding: Whether it recovers the partitions and applies records; only one node does.
         merged: A `MergedTopic`, for watches with `from`.
+        indexes: As `state.indexes`.
         body_bytes_max: Of a request.
         producer: Options of its `StateProducer`.
     """
@@ -59,6 +60,7 @@ class WebNode(contextlib.AsyncExitStack):
         *,
         is_folding=True,
         merged=None,
+        indexes=(),
         body_bytes_max=2 << 20,
         **producer,
     ):
@@ -74,7 +76,7 @@ class WebNode(contextlib.AsyncExitStack):
         registry.register(StatusCollector(lambda: self.status))
         self.app = web.Application(client_max_size=body_bytes_max)
         add_routes(self.app, lambda: self.status, registry, self.neighbours.residency)
-        self.routes = StateRoutes(self.manager, self.producer, Forwarder(self.neighbours))
+        self.routes = StateRoutes(self.manager, self.producer, Forwarder(self.neighbours), indexes)
         if merged is not None:
             parts = self.log, self.manager.view, self.routes.forwarder, merged.to_json
             self.routes.resumable = ResumableWatches(*parts)
@@ -109,7 +111,7 @@ class WebNode(contextlib.AsyncExitStack):
         await self.log.create_topics(topics.log_specs(1, 1))
         self.agent = agent = GroupAgent("regional-0", TopicLog(self.log, 0), name, self.url)
         self.keys = KeyRoutes(KeySpaces(scopes, 1), {Scope.REGIONAL: [agent]}, encrypted)
-        self.entities = GlobalKeys(self.manager, self.producer, self.routes.forwarder)
+        self.entities = GlobalKeys(self.manager, self.routes.writer, self.routes.forwarder)
         self.keys.add_to(self.app, self.entities)
         self._leading = self.spawn(agent.run())
         await until(lambda: agent.is_leader or bool(agent.leader_url), 60, "a leader")
@@ -126,8 +128,8 @@ class WebNode(contextlib.AsyncExitStack):
         assert status == 200, body
         return body
 
-    async def post(self, path, body=None):
-        async with self.client.post(path, json=body) as response:
+    async def post(self, path, body=None, headers=None):
+        async with self.client.post(path, json=body, headers=headers) as response:
             return response.status, await _json_of(response)
 
     async def lines(self, path):

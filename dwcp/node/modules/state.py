@@ -109,11 +109,12 @@ class StateModule(Module):
         add_task(app, self._clear_text.run, node.fail)
         add_task(app, Heap().run, node.fail)
 
-        routes = StateRoutes(self.partitions, self.producer, forwarder)
+        routes = StateRoutes(self.partitions, self.producer, forwarder, state.indexes)
+        add_task(app, routes.search.run, node.fail)
         if state.merged_topic:
             routes.resumable = ResumableWatches(node.log, view, forwarder, self._merged.to_json)
         routes.add_to(server.web)
-        self.global_keys = GlobalKeys(self.partitions, self.producer, forwarder)
+        self.global_keys = GlobalKeys(self.partitions, routes.writer, forwarder)
         keys.add_routes(server.web, self.encryption, node.log, state.retention_hours)
         add_entities(server.web, view, server.neighbours)
         add_dead_letters(server.web, node.config.region, node.log)

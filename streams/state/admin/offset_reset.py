@@ -20,6 +20,7 @@ from streams.state.snapshots.format import (
     TROUBLE_KEY,
     ReviewNote,
 )
+from streams.state.snapshots.receipts import PAGE_PREFIX, page_before
 from streams.topics import APPLIED
 
 
@@ -49,7 +50,11 @@ async def accept(
         bounds, before = await _look(log_, region, partition, skip, has_peers=has_peers)
         after = accepted_manifest(before, region, bounds, skip)
         records = accepted_records(after, await log_.topic_ids(APPLIED))
-        if stored := (await _last_notes(log_, partition))[0].get(REVIEW_KEY):
+        notes, _ = await _last_notes(log_, partition)
+        for key, page in notes.items():
+            if key.startswith(PAGE_PREFIX):  # the retry of a write that is lost must store it
+                records.append(NewRecord(key, page_before(page, bounds[topics.STATE].end)))
+        if stored := notes.get(REVIEW_KEY):
             note = ReviewNote.decode(stored)  # records that have replaced reviewed ones are new
             note = note._replace(reviewed_end=min(note.reviewed_end, bounds[topics.STATE].end))
             records.append(NewRecord(REVIEW_KEY, note.encode()))
@@ -103,8 +108,9 @@ async def _last_notes(log_: Log, partition: int) -> tuple[dict[bytes, bytes], He
     start, end = await _bounds(log_, topics.SNAPSHOTS, partition)
     at, ends = {partition: start}, {partition: end}
     async for _, record in records_until(log_, topics.SNAPSHOTS, at, ends):
-        if record.key in (MANIFEST_KEY, LOGS_KEY, REVIEW_KEY, TROUBLE_KEY):
-            found[record.key] = record.value
+        key = record.key or b""
+        if key in (MANIFEST_KEY, LOGS_KEY, REVIEW_KEY, TROUBLE_KEY) or key.startswith(PAGE_PREFIX):
+            found[key] = record.value
         if record.key == MANIFEST_KEY:
             headers = record.headers
     return {key: value for key, value in found.items() if value}, headers

@@ -96,6 +96,8 @@ class Amender:
 
     def apply(self, record: LogRecord, position: Position) -> Outcome:
         """Apply a record of our log, and review it unless an earlier owner has."""
+        if record.headers and record.offset >= self._state.vector.get(self._region, 0):
+            self._snapshots.receipts.note(record)
         if not self.is_on and self._lifecycle.phase is Phase.ACTIVE:
             return self._state.apply(record.value, position, self._context.surprises)
         if not self.is_on or record.offset < self._reviewed_end:
@@ -106,6 +108,7 @@ class Amender:
         self._has_news |= bool(outcome.stamps)
         for refusal in self.amending.take_refusals():
             self._letters.append((record, refusal))
+            self._snapshots.receipts.note_refusal(record, refusal.version[3], refusal.error)
             self._refusals[refusal.version[2:]] = refusal.error
             if len(self._refusals) > REFUSALS_KEPT:
                 self._refusals.popitem(last=False)
@@ -114,6 +117,11 @@ class Amender:
     def note_merged(self) -> None:
         """Note that another region's changes were applied, which later reviews must see."""
         self._has_news |= self.is_on
+
+    def note_written(self, offsets: list[int]) -> None:
+        """Note what a transaction of this owner has appended to our log."""
+        if offsets:
+            self.written_end = max(self.written_end, offsets[-1] + 1)
 
     def ends_with_marker(self, position: int, end: int) -> bool:
         """Tell whether only the marker of our last transaction stands between two offsets."""
@@ -211,7 +219,7 @@ class Amender:
                 place = Place(STATE, self._state.partition, note.reviewed_end - 1, -2 - index)
                 lost = LogRecord(place.offset, self._state.heard_ms[self._region], key, value, ())
                 await self._context.letters.write_dead_letter(self._region, place, lost, error)
-        self.written_end = offsets[-1] + 1 if offsets else self.written_end
+        self.note_written(offsets)
         for amendment, offset in zip(amendments, offsets[len(first) :], strict=True):
             amendment.offset = offset
 

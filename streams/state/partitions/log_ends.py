@@ -17,6 +17,7 @@ from streams.topics import STATE
 SHARED_TIMEOUT_S: Final = 1.0
 # A partition without a leader fails the shared request. For so long, each then asks for itself.
 SEPARATE_S: Final = 30.0
+_POLL_S: Final = (0.002, 0.1)  # at first, when a commit's marker is usually on its way, and at most
 
 
 class LogEnds:
@@ -31,6 +32,19 @@ class LogEnds:
     async def now(self, partition: int) -> int:
         """Ask for one partition's end offset; raises `LogError`."""
         return (await self._log.end_offsets(STATE, [partition]))[partition]
+
+    async def decided(self, partition: int) -> int:
+        """Wait for the transactions that are open now, and return an end offset behind them."""
+        tp, high_watermark, delay_s = (STATE, partition), None, _POLL_S[0]
+        while True:
+            bounds = (await self._log.partition_offsets([tp]))[tp]
+            if isinstance(bounds, LogError):
+                raise bounds
+            high_watermark = bounds.high_watermark if high_watermark is None else high_watermark
+            if bounds.last_stable_offset >= high_watermark:
+                return bounds.last_stable_offset
+            await asyncio.sleep(delay_s)
+            delay_s = min(2 * delay_s, _POLL_S[1])
 
     async def after(self, partition: int, moment_s: float) -> int:
         """Return an end offset that was asked for after a moment of `time.monotonic`."""

@@ -10,8 +10,8 @@ from typing import Final
 
 import structlog
 
-from connectors.log import AtomicWriter, LogRecord, RecordRange
-from schemas.errors import ConflictError, DwcpError, LogError
+from connectors.log import AtomicWriter, LogRecord, NewRecord, RecordRange
+from schemas.errors import ConflictError, DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
 from schemas.registry import Record
 from streams.state.crdt.entity import Entity
@@ -40,6 +40,7 @@ class OwnedPartition:
 
     Attributes:
         last_records: Of the other regions' logs, durable here.
+        receipts: Of writes with an idempotency key; complete after `settle`.
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
     """
@@ -60,6 +61,7 @@ class OwnedPartition:
         self._lifecycle = lifecycle = Lifecycle(number, on_lost)
         self._snapshots = SnapshotStore(store.region, state, context.log, writer)
         self.last_records = self._snapshots.last_records
+        self.receipts = self._snapshots.receipts
         self._appender = ReplicaAppender(context, state, lifecycle, self.last_records)
         converter = Converter(context, number, writer)
         self._amender = Amender(context, state, lifecycle, self._snapshots)
@@ -132,9 +134,9 @@ class OwnedPartition:
         except LogTroubleError as error:
             await self.stop(error)
 
-    async def catch_up(self) -> None:
-        """Apply what our log has now. It is safe to cancel."""
-        task = asyncio.ensure_future(self._catch_up())
+    async def catch_up(self, end: int | None = None) -> None:
+        """Apply what our log has now, or up to an offset. It is safe to cancel."""
+        task = asyncio.ensure_future(self._catch_up(end))
         self._catch_ups.add(task)
         task.add_done_callback(self._on_caught_up)
         await asyncio.wait({task})
@@ -147,10 +149,34 @@ class OwnedPartition:
             await self._amender.flush()
         return self._amender.written_end
 
+    async def settle(self, *, with_amendments: bool) -> None:
+        """Apply all that Kafka has acknowledged, also behind a transaction that is open now."""
+        await self.catch_up(await self._context.log_ends.decided(self.number))
+        if with_amendments and not self.has_applied(await self.amend() - 1):
+            await self.catch_up(await self._context.log_ends.decided(self.number))
+        if pause := self.pauses.get(STATE):
+            raise NotYetError(f"partition {self.number} is paused: {pause.error}")
+
+    def has_applied(self, offset: int) -> bool:
+        """Tell whether a record of our log is applied."""
+        return offset < self.positions[STATE]
+
+    async def append_fenced(self, records: Sequence[NewRecord]) -> list[int]:
+        """Append to our log unless another node has taken over, and return the offsets."""
+        self._lifecycle.require_active()
+        with self._lifecycle.writing():
+            topic_id = self.log_id(self._region)
+            offsets = await self._writer.append(STATE, self.number, records, topic_id=topic_id)
+        self._amender.note_written(offsets)
+        return offsets
+
+    def entity(self, entity_id: str) -> Entity:
+        """Return an entity, or an empty one; do not change it."""
+        return self.state.entities.get(entity_id) or Entity(entity_id, bucket_of(entity_id))
+
     def expected(self, entity_id: str) -> Entity:
         """Return an entity as it will be once our amendments are applied; do not change it."""
-        entity = self.state.entities.get(entity_id) or Entity(entity_id, bucket_of(entity_id))
-        return self._amender.amending.view(entity)
+        return self._amender.amending.view(self.entity(entity_id))
 
     def refusal(self, offset: int, change_index: int) -> ConflictError | None:
         """Return why a change of our log that was applied lately has been refused, if it has."""
@@ -173,6 +199,7 @@ class OwnedPartition:
         That clock stands still while renewals wait in a backlog or behind an open transaction.
         """
         if now_ms := self.state.heard_ms.get(self._region):
+            self.receipts.expire(now_ms)
             await self._expire(now_ms)
 
     def note_progress(self) -> None:
@@ -300,9 +327,10 @@ class OwnedPartition:
             await self._applier.replay(STATE, await self._context.log_ends.now(self.number))
             await self._expire(self.state.heard_ms.get(self._region, marked_ms))
 
-    async def _catch_up(self) -> None:
+    async def _catch_up(self, end: int | None) -> None:
         try:
-            await self._applier.catch_up(await self._context.log_ends.now(self.number))
+            end = await self._context.log_ends.now(self.number) if end is None else end
+            await self._applier.catch_up(end)
         except LogTroubleError as error:
             await self.stop(error)
 

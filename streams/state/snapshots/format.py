@@ -14,6 +14,8 @@ key                 value
 ``review``          JSON: how far our log has been reviewed under merge rules 2, see `ReviewNote`
 ==================  ======================================================================
 
+The keys ``origin/#receipts/N`` belong to `streams.state.snapshots.receipts`.
+
 Buckets may be newer than the manifest, so each has its own version vector.
 
 A crash may leave a bucket half written: then the newest one that is whole counts. No chunk may
@@ -34,6 +36,7 @@ from streams.state.crdt.entity_records import entity_record, load_entity, positi
 from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.packing import pack_plain, unpack_plain
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.snapshots.receipts import PAGE_PREFIX
 
 CHUNK_BYTES: Final = 262_144
 MANIFEST_KEY: Final = b"manifest"
@@ -192,6 +195,7 @@ class SnapshotReader:
         trouble: What stands in the way, by `reason` and `text`; empty when nothing does.
         merged_note: The value of `MERGED_KEY`.
         review_note: None before the switch to merge rules 2.
+        receipt_pages: Their values, by key.
     """
 
     def __init__(self, state: PartitionState) -> None:
@@ -204,6 +208,7 @@ class SnapshotReader:
         self.trouble: dict[str, str] = {}
         self.merged_note: bytes | None = None
         self.review_note: ReviewNote | None = None
+        self.receipt_pages: dict[bytes, bytes] = {}
         self.standing: dict[int, set[int]] = {}
 
     def feed(self, key: bytes, value: bytes | None) -> None:
@@ -218,7 +223,10 @@ class SnapshotReader:
             self.review_note = ReviewNote.decode(value) if value else None
             return
         if key.startswith(_ORIGIN_PREFIX):
-            self.origins[key.removeprefix(_ORIGIN_PREFIX).decode()] = (value or b"").decode()
+            if key.startswith(PAGE_PREFIX):
+                self.receipt_pages[key] = value or b"[]"
+            else:
+                self.origins[key.removeprefix(_ORIGIN_PREFIX).decode()] = (value or b"").decode()
             return
         if key in (LOGS_KEY, TROUBLE_KEY):
             found: dict[str, str] = {} if value is None else json.loads(value)

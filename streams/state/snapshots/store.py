@@ -40,6 +40,7 @@ from streams.state.snapshots.format import (
 )
 from streams.state.snapshots.last_records import LastRecords
 from streams.state.snapshots.pacing import SnapshotPacing
+from streams.state.snapshots.receipts import Receipts
 from streams.topics import APPLIED, REPLICA, SNAPSHOTS, STATE
 
 TRANSACTION_BYTES: Final = 64 << 10  # small buckets are written together, up to this size
@@ -56,6 +57,7 @@ class SnapshotStore:
         last_records: Of the other regions' logs.
         merged_note: The last note about `dwcp.merged`.
         review_note: The last note about reviews, if any.
+        receipts: Of writes with an idempotency key.
     """
 
     def __init__(self, region: str, state: PartitionState, log_: Log, writer: AtomicWriter) -> None:
@@ -64,6 +66,7 @@ class SnapshotStore:
         self.last_records = LastRecords()
         self.merged_note = MergedNote()
         self.review_note: ReviewNote | None = None
+        self.receipts = Receipts()
         self._region = region
         self._state = state
         self._partition = state.partition
@@ -112,6 +115,7 @@ class SnapshotStore:
         self._chunks, self.origins = reader.standing, reader.origins
         self.merged_note = MergedNote.decode(reader.merged_note)
         self.review_note = reader.review_note
+        self.receipts.load(reader.receipt_pages)
         return entity_count, reader.replica_offset
 
     def note_applied(self, topic: str, records: Sequence[LogRecord]) -> None:
@@ -181,11 +185,10 @@ class SnapshotStore:
 
     async def note_review(self, note: ReviewNote, records: Sequence[NewRecord]) -> list[int]:
         """Store a note together with records of our log, and return their offsets."""
-        noted = [NewRecord(REVIEW_KEY, note.encode())]
-        appends = [Append(SNAPSHOTS, self._partition, noted, topic_id=self._snapshots_id)]
+        noted, appends = NewRecord(REVIEW_KEY, note.encode()), []
         if records:
             appends.append(Append(STATE, self._partition, records, topic_id=self.topic_ids[STATE]))
-        offsets = await self._writer.append_all(appends)
+        offsets = await self._append_with_receipts(noted, appends)
         self.review_note = note
         return offsets[1] if records else []
 
@@ -231,7 +234,7 @@ class SnapshotStore:
                     return written, False
                 written += await self._write_buckets(unwritten, flush)
             await flush()
-            await self._append([NewRecord(MANIFEST_KEY, manifest, headers)])
+            await self._append_with_receipts(NewRecord(MANIFEST_KEY, manifest, headers))
             unsaved = []
         finally:
             state.dirty.update(unsaved)
@@ -261,6 +264,15 @@ class SnapshotStore:
         for bucket, number in stale:
             self._chunks[bucket].discard(number)
         return len(records)
+
+    async def _append_with_receipts(
+        self, record: NewRecord, others: Sequence[Append] = ()
+    ) -> list[list[int]]:
+        pages = self.receipts.unstored_pages()
+        own = Append(SNAPSHOTS, self._partition, [*pages, record], topic_id=self._snapshots_id)
+        offsets = await self._writer.append_all([own, *others])
+        self.receipts.note_stored(pages)
+        return offsets
 
     async def _append(self, records: list[NewRecord]) -> None:
         # A manifest in a topic that has lost its buckets would load as an empty partition.

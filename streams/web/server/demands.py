@@ -39,12 +39,16 @@ _HONOURED_BY: Final[Mapping[str, tuple[str, ...]]] = {
 _SYNONYMS: Final = {"after": "token", "stale": "", "maxstale": "max_staleness_s"}
 _SIMILARITY_MIN: Final = 0.8
 _NO: Final = ("false", "0", "no")
-_CONDITION: Final = 'no route takes it: for a conditional write, send "expected" in a POST /kv/KEY'
-_REPEAT: Final = "no route takes it: puts and patches are safe to repeat, and /kv has sessions"
+_CONDITION: Final = 'only If-Match and If-None-Match on POST /state, and "expected" in a POST /kv/KEY, are conditions'
+_REPEAT: Final = "only POST /state takes a key, as Idempotency-Key; /kv has sessions"
 _WRITE_HEADERS: Final = {
     **dict.fromkeys(("If-Match", "If-None-Match", "If-Range"), _CONDITION),
     **dict.fromkeys(("If-Modified-Since", "If-Unmodified-Since"), _CONDITION),
     **dict.fromkeys(("Idempotency-Key", "X-Idempotency-Key"), _REPEAT),
+}
+_OWN_NAMES: Final = {
+    "POST /state": ("If-Match", "If-None-Match", "Idempotency-Key"),
+    "GET /state": ("after",),  # an id; elsewhere it is a token under the CLI's name
 }
 # The others only let a cache save bytes: the whole answer meets them.
 _READ_HEADERS: Final = dict.fromkeys(("If-Match", "If-Unmodified-Since"), _CONDITION)
@@ -57,12 +61,14 @@ async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.
     route = request.match_info.route
     if route.resource is not None and route.method != "*" and route.resource.canonical != _FILES:
         is_read = request.method in READING
-        for name, remedy in (_READ_HEADERS if is_read else _WRITE_HEADERS).items():
-            if name in request.headers:
-                raise InvalidChangeError(name, request.headers[name], remedy)
         asked = f"{'GET' if is_read else request.method} {route.resource.canonical}"
+        own_names = _OWN_NAMES.get(asked, ())
+        for name, remedy in (_READ_HEADERS if is_read else _WRITE_HEADERS).items():
+            if name in request.headers and name not in own_names:
+                raise InvalidChangeError(name, request.headers[name], remedy)
         for name, value in request.query.items():
-            _check_parameter(asked, name, value)
+            if name not in own_names:
+                _check_parameter(asked, name, value)
     return await handler(request)
 
 

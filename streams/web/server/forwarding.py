@@ -30,6 +30,7 @@ log = structlog.get_logger(__name__)
 FORWARDED: Final = "Dwcp-Forwarded"
 REGION: Final = "Dwcp-Region"  # of a node that asks in another region
 MET: Final = "Dwcp-Demands-Met"  # of a list; older releases ignore its token and bound
+FILTERED: Final = "Dwcp-Filtered"  # of a list or watch; they ignore `where` and pages, too
 PARTITIONS: Final = "partitions"
 CONNECT_S: Final = 3.0
 SILENCE_S: Final = 30.0  # watches say something every 15 s
@@ -112,8 +113,7 @@ class Forwarder:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise PartitionNotHeldError(f"partition {partition}: {url}: {error}") from error
-        kind = answer.content_type
-        return web.Response(status=answer.status, body=body, content_type=kind)
+        return _passed_on(answer, body)
 
     async def ask(
         self, url: str, *, is_ours: bool = True, method: str = "GET"
@@ -145,7 +145,7 @@ class Forwarder:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise NotYetError(f"region {region} is ahead and cannot be asked: {error}") from error
-        return web.Response(status=answer.status, body=body, content_type=answer.content_type)
+        return _passed_on(answer, body)
 
     async def lines_from(self, region: str, request: web.Request) -> web.StreamResponse:
         """As `fetch_from`, for an answer of any number of lines."""
@@ -153,11 +153,10 @@ class Forwarder:
         try:
             async with self._ask_region(region, request) as answer:
                 if not answer.ok:
-                    body, kind = await answer.read(), answer.content_type
-                    return web.Response(status=answer.status, body=body, content_type=kind)
+                    return _passed_on(answer, await answer.read())
                 if MET not in answer.headers:
                     raise NotYetError(f"region {region} is ahead, but too old to list: upgrade it")
-                response = await begin_lines(request)
+                response = await begin_lines(request, {FILTERED: "true"})
                 async for line in answer.content:
                     await response.write(line)
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
@@ -181,14 +180,16 @@ class Forwarder:
         owner = self._neighbours.owners().get(partition)
         return owner.url if owner is not None and owner.node != self._neighbours.node else ""
 
-    async def post(self, url: str, body: dict[str, Any]) -> tuple[int, dict[str, Any]] | None:
+    async def post(
+        self, url: str, body: dict[str, Any], headers: Mapping[str, str] | None = None
+    ) -> tuple[int, dict[str, Any]] | None:
         """Return another node's answer to changes; None when it has written none and never will.
 
         Raises:
             OutcomeUnknownError: Its answer never came.
         """
         try:
-            async with self.request("POST", f"{url}/state", json=body) as answer:
+            async with self.request("POST", f"{url}/state", json=body, headers=headers) as answer:
                 found: dict[str, Any] = await answer.json()
         except aiohttp.ClientConnectorError:
             return None
@@ -233,22 +234,31 @@ class Forwarder:
         return json.loads(body) if status == HTTPStatus.OK else None
 
     async def lines(
-        self, url: str, request: web.Request, partitions: Iterable[int]
+        self,
+        url: str,
+        request: web.Request,
+        partitions: Iterable[int],
+        *,
+        is_filtered: bool = False,
     ) -> AsyncGenerator[bytes, None]:
         """Yield the lines that another node gives for some of its partitions.
 
         Raises:
-            NodeError: It cannot be reached, refuses, or ends its lines with an error.
+            NodeError: It cannot be reached, refuses, ends its lines with an error, or is too old
+                for a request that `is_filtered`.
         """
-        params = {**request.query, PARTITIONS: ",".join(map(str, partitions))}
+        params = request.rel_url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
         try:
             async with self.request("GET", f"{url}{request.path}", params=params) as answer:
                 if not answer.ok:
                     raise NodeError(f"{url}: {await answer.text()}")
+                if is_filtered and FILTERED not in answer.headers:
+                    raise NodeError(f"{url} cannot filter or page: upgrade it")
                 async for line in answer.content:
                     if line.startswith(b'{"error":') or not line.endswith(b"\n"):
                         raise NodeError(f"{url}: {line.decode(errors='replace').strip()}")
-                    yield line
+                    if line != b"\n":  # it only shows that the node is alive
+                        yield line
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise NodeError(f"{url}: {error}") from error
 
@@ -267,6 +277,7 @@ class Forwarder:
         ours, context = self._neighbours, self._neighbours.context
         token = ours.token if method == "GET" else ours.write_token
         headers = {FORWARDED: ours.node or "unnamed"} if is_here else {REGION: ours.region}
+        headers |= content.pop("headers", None) or {}
         if trace := traceparent.get():
             headers[HEADER] = trace
         if token is not None:
@@ -279,3 +290,9 @@ class Forwarder:
             ssl=context if context is not None else True,
             allow_redirects=False,
         )
+
+
+def _passed_on(answer: aiohttp.ClientResponse, body: bytes) -> web.Response:
+    etag = {"ETag": answer.headers["ETag"]} if "ETag" in answer.headers else None
+    kind = answer.content_type
+    return web.Response(status=answer.status, body=body, content_type=kind, headers=etag)

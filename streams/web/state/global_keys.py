@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from connectors.producer import StateProducer
 from connectors.urls import named_path
 from schemas.errors import InvalidChangeError, PartitionNotHeldError
 from schemas.written_changes import check_written
@@ -28,12 +27,12 @@ class GlobalKeys:
     """
 
     def __init__(
-        self, partitions: PartitionManager, producer: StateProducer, forwarder: Forwarder
+        self, partitions: PartitionManager, writer: StateWriter, forwarder: Forwarder
     ) -> None:
         view = partitions.view
         self.region = view.region
         self._view = view
-        self._writer = StateWriter(partitions, producer, forwarder)
+        self._writer = writer
         self.forwarder = forwarder
 
     async def get(self, request: web.Request, key: str) -> web.Response:

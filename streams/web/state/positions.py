@@ -46,7 +46,7 @@ class Position:
     Attributes:
         region: Whose topic it reads.
         topic_hash: Of the topic's id.
-        prefix_hash: Of its prefix: it has passed over all other entities.
+        prefix_hash: Of its `Filter.identity`: it has passed over all other entities.
         complete_s: Unix time; see the module.
         retention_s: Of tombstones then. Raising it later does not bring any back.
         cursors: By partition.
@@ -89,7 +89,7 @@ class Position:
         elif origin != region:
             remedy = f"this is {region}: ask a node of {origin}, or {_REBUILD}"
         elif prefix_hash != hash_of(prefix):
-            remedy = f"it belongs to a watch of another prefix: give that one, or {_REBUILD}"
+            remedy = f"it belongs to a watch of another prefix or filter: give that, or {_REBUILD}"
         else:
             return cls(origin, topic_hash, prefix_hash, complete_s, retention_s, cursors)
         raise InvalidChangeError(FROM, text, remedy)

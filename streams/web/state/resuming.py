@@ -2,7 +2,7 @@
 
 It needs Kafka only: any node serves it, and it outlives a rebalance. Each watch has a reader of its
 own, which fetches as fast as its client reads. Lines without an entity tell how far it has got:
-a position would otherwise expire while nothing under the prefix changes.
+a position would otherwise expire while nothing that matches changes.
 """
 
 import asyncio
@@ -29,9 +29,11 @@ from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOf
 from schemas.framing import merged_entity
 from streams.state.merged.records import entity_id_of, version_of
 from streams.state.partitions.view import StateView
+from streams.state.queries.client_table import ClientTable
+from streams.state.queries.filters import Filter
 from streams.topics import MERGED
 from streams.web.server.access import json_error
-from streams.web.server.forwarding import KNOWN_S, Forwarder
+from streams.web.server.forwarding import FILTERED, KNOWN_S, Forwarder
 from streams.web.server.lines import begin_lines, error_line
 from streams.web.state.positions import (
     FROM,
@@ -82,7 +84,7 @@ class ResumableWatches:
         self._status = status
         self._handlers: set[asyncio.Task[Any] | None] = set()
 
-    async def serve(self, request: web.Request) -> web.StreamResponse:
+    async def serve(self, request: web.Request, wanted: Filter) -> web.StreamResponse:
         """Send lines for as long as the client reads."""
         if len(self._handlers) >= RESUMABLE_MAX:
             text = f"{RESUMABLE_MAX} watches with `{FROM}` are open: try later, or at another node"
@@ -90,7 +92,7 @@ class ResumableWatches:
         handler = asyncio.current_task()
         self._handlers.add(handler)
         try:
-            return await self._serve(request)
+            return await self._serve(request, wanted)
         finally:
             self._handlers.discard(handler)
 
@@ -99,7 +101,7 @@ class ResumableWatches:
         for handler in filter(None, self._handlers):
             handler.cancel()
 
-    async def open(self, start: str, prefix: str) -> "TopicWatch":
+    async def open(self, start: str, wanted: Filter) -> "TopicWatch":
         """Begin a watch now, at the topic's start, or at a position.
 
         Raises:
@@ -108,7 +110,7 @@ class ResumableWatches:
             LogError: Kafka cannot tell.
         """
         region = self.view.region
-        given = None if start in (NOW, START) else Position.parse(start, region, prefix)
+        given = None if start in (NOW, START) else Position.parse(start, region, wanted.identity)
         ends = await self.ask_ends(was_filled=False)
         cursors = [
             Cursor(bounds.last_stable_offset, bounds.leader_epoch)
@@ -116,10 +118,10 @@ class ResumableWatches:
             else Cursor(bounds.start_offset)
             for bounds in ends.partitions
         ]
-        hashes = hash_of(ends.topic_id), hash_of(prefix)
+        hashes = hash_of(ends.topic_id), hash_of(wanted.identity)
         position = given or Position(region, *hashes, ends.asked_s, ends.retention_s, cursors)
         _check(position, ends)
-        return TopicWatch(self, prefix, position, ends)
+        return TopicWatch(self, wanted, position, ends, ClientTable(is_empty=start == START))
 
     async def ask_ends(self, *, was_filled: bool) -> TopicEnds:
         """Ask Kafka and, until they have once said so, the owners whether the topic is filled."""
@@ -130,15 +132,14 @@ class ResumableWatches:
             was_filled = len(filled) == self.view.store.partition_count
         return await _ask_kafka(self.log, is_filled=was_filled)
 
-    async def _serve(self, request: web.Request) -> web.StreamResponse:
-        prefix = request.query.get("prefix", "")
+    async def _serve(self, request: web.Request, wanted: Filter) -> web.StreamResponse:
         try:
-            watch = await self.open(request.query[FROM], prefix)
+            watch = await self.open(request.query[FROM], wanted)
         except PositionExpiredError as error:
             return json_error(410, error.reason, str(error))
         except LogError as error:
             return json_error(503, error.reason, str(error))
-        response = await begin_lines(request)
+        response = await begin_lines(request, {FILTERED: "true"})
         try:
             async with contextlib.aclosing(watch.chunks()) as chunks:
                 async for chunk in chunks:
@@ -152,11 +153,17 @@ class TopicWatch:
     """One client's way through the topic; see `ResumableWatches.open`."""
 
     def __init__(
-        self, watches: ResumableWatches, prefix: str, position: Position, ends: TopicEnds
+        self,
+        watches: ResumableWatches,
+        wanted: Filter,
+        position: Position,
+        ends: TopicEnds,
+        table: ClientTable,
     ) -> None:
         self._watches = watches
         self._opened = watches.view.opened
-        self._prefix = prefix
+        self._filter = wanted
+        self._table = table
         self._position = position
         self._goal = ends  # reaching it makes the position as young as it is
         self._is_reached = False
@@ -244,16 +251,29 @@ class TopicWatch:
 
     def _line(self, record: LogRecord) -> bytes:
         entity_id, entity_type, document = entity_id_of(record.key), "", None
-        if not entity_id.startswith(self._prefix):
+        if not entity_id.startswith(self._filter.prefix):
             return b""
         if (version := version_of(plain_headers(record.headers))) is None:  # a stranger's record
             return b""
         if record.value is not None:
-            entity = merged_entity(record.value)
-            entity_type = entity["entity_type"]
-            document = open_document(entity_id, json.loads(entity["document"]), self._opened)
+            entity_type, document = self._if_matching(entity_id, record.value)
+        if not self._filter.is_by_id:
+            if document is not None:
+                self._table.add(entity_id)
+            elif not self._table.remove(entity_id):
+                return b""
         line = {"entity": entity_id, "type": entity_type, "document": document, "version": version}
         return self._with_position(line)
+
+    def _if_matching(self, entity_id: str, value: bytes) -> tuple[str, Any]:
+        """Return a record's type and document, or those of a delete if it does not match."""
+        entity, wanted = merged_entity(value), self._filter
+        entity_type, text = entity["entity_type"], entity["document"]
+        if wanted.selects(entity_id, entity_type) and not wanted.rules_out(text):
+            document = open_document(entity_id, json.loads(text), self._opened)
+            if wanted.matches(document):
+                return entity_type, document
+        return "", None
 
     def _progress(self, *, is_caught_up: bool) -> bytes:
         return self._with_position({"caught_up": is_caught_up})

@@ -14,25 +14,28 @@ GET  /watch?prefix=           changes as they are applied, one JSON object a lin
 
 A change is {"entity", "type", "document"} (document null deletes), or has some of "patch",
 "remove", "add", "insert", "discard" and "concurrent": `schemas.field_writes`. What a read may ask
-for is in `streams.web.state.freshness`; a watch ends when its bound is no longer met.
+for is in `streams.web.state.freshness`; a watch ends when its bound is no longer met. Lists and
+watches take `prefix`, `type` and `where`, lists also `limit` and `after`, and writes the headers of
+`streams.web.state.guards`.
 
 Any node of a region answers for all of them (`streams.web.server.forwarding`).
 """
 
 import functools
+from collections.abc import Sequence
 from typing import Final
 
 from aiohttp import web
 
 from connectors.producer import StateProducer
-from schemas.errors import InvalidChangeError, NodeError
+from schemas.errors import InvalidChangeError
 from streams.state.partitions.manager import PartitionManager
+from streams.state.queries.search import Search
 from streams.web.server.access import json_error
 from streams.web.server.body import is_dry_run
-from streams.web.server.forwarding import FORWARDED, MET, PARTITIONS, Forwarder
-from streams.web.server.lines import begin_lines, error_line
-from streams.web.state.documents import entity_json, entity_or_tombstone_json, merged_json
+from streams.web.server.forwarding import FORWARDED, PARTITIONS, Forwarder
 from streams.web.state.freshness import Demands, Freshness
+from streams.web.state.listing import Listing, filter_of
 from streams.web.state.positions import FROM
 from streams.web.state.reading import EntityReader
 from streams.web.state.resuming import ResumableWatches
@@ -40,7 +43,6 @@ from streams.web.state.watching import Watching
 from streams.web.state.writing import StateWriter
 
 WATCHERS_MAX: Final = 64
-_LINES_PER_CHUNK: Final = 200
 
 
 class StateRoutes:
@@ -48,31 +50,38 @@ class StateRoutes:
 
     Attributes:
         resumable: Serves watches with `from`; set it before `add_to` where `dwcp.merged` is on.
+        search: Its `run` has to be running.
+        writer: The node's only one, because conditions rely on its turns.
     """
 
     def __init__(
-        self, partitions: PartitionManager, producer: StateProducer, forwarder: Forwarder
+        self,
+        partitions: PartitionManager,
+        producer: StateProducer,
+        forwarder: Forwarder,
+        indexes: Sequence[str] = (),
     ) -> None:
         view = partitions.view
         self.forwarder = forwarder
         self.resumable: ResumableWatches | None = None
+        self.search = Search(view, indexes)
         self._view = view
         self._reader = EntityReader(view, forwarder)
         self._freshness = Freshness(view, forwarder)
-        self._writer = StateWriter(partitions, producer, forwarder)
+        self.writer = StateWriter(partitions, producer, forwarder)
 
     def add_to(self, app: web.Application) -> None:
         """Add the routes."""
         app.router.add_get(r"/state/{entity:[\s\S]+}", self._reader.get)
         app.router.add_get("/state", self.get_state)
-        app.router.add_post("/state", self._writer.post)
+        app.router.add_post("/state", self.writer.post)
         app.router.add_get("/watch", self.watch)
         if self.resumable is not None:
             app.on_shutdown.append(self.resumable.stop)
 
     async def get_state(self, request: web.Request) -> web.StreamResponse:
-        """Answer with all entities, without holding up the agents for long."""
-        prefix, kind = request.query.get("prefix", ""), request.query.get("type")
+        """Answer with the entities that match, without holding up the agents for long."""
+        listing = Listing(request, self._view, self.search)
         here, elsewhere = self._split(request)
         # Under rules of residency, another region's list might lack entities.
         rules = self.forwarder.residency
@@ -84,33 +93,13 @@ class StateRoutes:
             return web.json_response({"ahead": ahead})
         if ahead:
             return await self.forwarder.lines_from(ahead, request)
-        chosen = [
-            entity
-            for entity in self._view.store.entities(here)
-            if entity.entity_id.startswith(prefix) and kind in (None, entity.entity_type)
-        ]
-        is_merged = request.query.get("merged") == "true"
-        line_of = (
-            entity_or_tombstone_json if request.query.get("deleted") == "true" else entity_json
-        )
-        response = await begin_lines(request, {MET: "true"})
-        for start in range(0, len(chosen), _LINES_PER_CHUNK):
-            part = chosen[start : start + _LINES_PER_CHUNK]
-            lines = [merged_json(e) if is_merged else line_of(e, self._view) for e in part]
-            text = "".join(f"{line}\n" for line in lines if line is not None)
-            await response.write(text.encode())
-        try:
-            for url, partitions in elsewhere.items():
-                async for line in self.forwarder.lines(url, request, partitions):
-                    await response.write(line)
-        except NodeError as error:  # the answer has begun: only a line can say it
-            await response.write(error_line(error.reason, str(error)))
-        await response.write_eof()
-        return response
+        states = [self._freshness.state(partition) for partition in here]
+        return await listing.answer(states, self.forwarder, elsewhere)
 
     async def watch(self, request: web.Request) -> web.StreamResponse:
         """Send every entity that changes, for as long as the client reads."""
         demands = Demands.of(request.query, self._view.store.partition_count)
+        wanted = filter_of(request)
         if FROM in request.query:
             if demands.are_binding:
                 name = "token" if any(demands.positions.values()) else "max_staleness_s"
@@ -119,11 +108,11 @@ class StateRoutes:
             if self.resumable is None:
                 text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
                 return json_error(404, "ModuleOff", text)
-            return await self.resumable.serve(request)
+            return await self.resumable.serve(request, wanted)
         if len(self._view.watchers) >= WATCHERS_MAX:
             return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} watches are open: try later")
         here, elsewhere = self._split(request)
-        watching = Watching(request, here, self._view)
+        watching = Watching(request, here, self._view, wanted)
         self._view.watchers.add(watching.note)
         try:
             await self._freshness.meet_in_region(request, here, elsewhere, may_forward=False)

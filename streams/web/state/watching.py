@@ -12,7 +12,10 @@ from aiohttp import web
 from schemas.errors import DwcpError, NodeError
 from streams.state.crdt.entity import Entity
 from streams.state.partitions.view import StateView
-from streams.web.server.forwarding import Forwarder
+from streams.state.queries.client_table import ClientTable
+from streams.state.queries.filters import Filter
+from streams.state.queries.search import has_values
+from streams.web.server.forwarding import FILTERED, Forwarder
 from streams.web.server.lines import begin_lines, error_line
 from streams.web.state.documents import change_json
 
@@ -25,12 +28,15 @@ KEEP_ALIVE_S: Final = 15.0
 class Watching:
     """What one client has not read yet."""
 
-    def __init__(self, request: web.Request, here: AbstractSet[int], view: StateView) -> None:
+    def __init__(
+        self, request: web.Request, here: AbstractSet[int], view: StateView, wanted: Filter
+    ) -> None:
         self._request = request
         self._here = here
         self._partition_of = view.store.partition_of
         self._view = view
-        self._prefix = request.query.get("prefix", "")
+        self._filter = wanted
+        self._table = ClientTable(is_empty=False)
         self._pending: dict[str, Entity | bytes] = {}
         self._pending_bytes = 0
         self._arrived = asyncio.Event()
@@ -38,7 +44,7 @@ class Watching:
 
     def note(self, entities: list[Entity]) -> None:
         """Take entities that changed at this node."""
-        chosen = [e for e in entities if e.entity_id.startswith(self._prefix)]
+        chosen = [e for e in entities if e.entity_id.startswith(self._filter.prefix)]
         is_part = "partitions" in self._request.query
         for entity in chosen:
             if not is_part or self._partition_of(entity.entity_id) in self._here:
@@ -63,7 +69,7 @@ class Watching:
         keep_bound: Callable[[], Awaitable[None]],
     ) -> web.StreamResponse:
         """Write lines until the client is too slow, partitions move, or something else fails."""
-        response = await begin_lines(self._request)
+        response = await begin_lines(self._request, {FILTERED: "true"})
         moved = asyncio.ensure_future(forwarder.moves.next().wait())
         moved.add_done_callback(lambda it: None if it.cancelled() else self._on_moved())
         tasks = [
@@ -85,22 +91,33 @@ class Watching:
                 await asyncio.wait_for(self._arrived.wait(), KEEP_ALIVE_S)
             self._arrived.clear()
             changes, self._pending, self._pending_bytes = self._pending, {}, 0
-            # An empty line when nothing came, so that a client that left is noticed.
-            chunk = bytearray(b"" if changes else b"\n")
+            chunk = bytearray()
             for change in changes.values():
-                chunk += _line(change, self._view)
+                chunk += change if isinstance(change, bytes) else self._line(change)
                 if len(chunk) >= CHUNK_BYTES:
                     await response.write(bytes(chunk))
                     chunk.clear()
-            await response.write(bytes(chunk))
+            # An empty line when nothing came, so that a client that left is noticed.
+            await response.write(bytes(chunk) or b"\n")
         await response.write(error_line(*self._end))
+
+    def _line(self, entity: Entity) -> bytes:
+        wanted, entity_id = self._filter, entity.entity_id
+        if not wanted.is_by_id:
+            is_selected = entity.is_visible and wanted.selects(entity_id, entity.entity_type)
+            if not (is_selected and has_values(entity, wanted, self._view)):
+                removal = json.dumps({"entity": entity_id, "type": "", "document": None})
+                return f"{removal}\n".encode() if self._table.remove(entity_id) else b""
+            self._table.add(entity_id)
+        return f"{change_json(entity, self._view)}\n".encode()
 
     async def _follow(self, forwarder: Forwarder, url: str, partitions: list[int]) -> None:
         try:
-            async for line in forwarder.lines(url, self._request, partitions):
-                if line.strip():
-                    self._keep(json.loads(line)["entity"], line)
-                    self._arrived.set()
+            is_filtered = not self._filter.is_by_id
+            lines = forwarder.lines(url, self._request, partitions, is_filtered=is_filtered)
+            async for line in lines:
+                self._keep(json.loads(line)["entity"], line)
+                self._arrived.set()
             self._finish("NodeStopped", f"{url} ended: dump and watch again")
         except NodeError as error:
             self._finish(error.reason, f"{error}: dump and watch again")
@@ -121,7 +138,3 @@ class Watching:
 
 def _held_bytes(change: Entity | bytes | None) -> int:
     return len(change) if isinstance(change, bytes) else 0
-
-
-def _line(one: Entity | bytes, view: StateView) -> bytes:
-    return one if isinstance(one, bytes) else f"{change_json(one, view)}\n".encode()

@@ -2,7 +2,8 @@
 
 An error has `stored`, with the place of each change or null, and `maybe_stored`, the indexes of
 changes whose outcome is unknown. If a request of several changes may have stored some, the error is
-`OutcomeUnknown` whatever its cause: any other reason lets a client send all of it again.
+`OutcomeUnknown` whatever its cause: any other reason lets a client send all of it again. With
+an idempotency key that is safe anyway, so a final refusal keeps its status.
 """
 
 from collections.abc import Sequence
@@ -41,7 +42,9 @@ class Failure(NamedTuple):
 Outcome = Dot | Failure
 
 
-def answer_of(outcomes: Sequence[Outcome], seen: Positions) -> web.Response:
+def answer_of(
+    outcomes: Sequence[Outcome], seen: Positions, *, has_key: bool = False
+) -> web.Response:
     """Return the answer; its token covers `seen` and the stored changes."""
     stored = [dict(zip(_DOT, o, strict=True)) if isinstance(o, Dot) else None for o in outcomes]
     failures = {n: one for n, one in enumerate(outcomes) if isinstance(one, Failure)}
@@ -53,10 +56,14 @@ def answer_of(outcomes: Sequence[Outcome], seen: Positions) -> web.Response:
     unknown = [number for number, failure in failures.items() if failure.may_be_stored]
     if len(outcomes) > 1 and (unknown or any(stored)):
         done = [number for number, place in enumerate(stored) if place]
-        status, reason = HTTPStatus.SERVICE_UNAVAILABLE, _UNKNOWN
+        # With a key, sending all again is safe, but no use if a change was refused for good.
+        is_repeatable = has_key and status == HTTPStatus.SERVICE_UNAVAILABLE
+        remedy = "Send all again, with the same key" if is_repeatable else "Send the others again"
+        if is_repeatable or not has_key:
+            status, reason = HTTPStatus.SERVICE_UNAVAILABLE, _UNKNOWN
         message += (
             f". Of changes 0 to {len(outcomes) - 1}, stored: {_listed(done)}; "
-            f"perhaps stored: {_listed(unknown)}. Send the others again"
+            f"perhaps stored: {_listed(unknown)}. {remedy}"
         )
     error = {"reason": reason, "message": message}
     return web.json_response(

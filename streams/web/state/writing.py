@@ -2,7 +2,8 @@
 
 That node has applied all that a reader of this region may have seen, so whoever overwrites what he
 read wins, a discard removes what was shown, and documents of an entity follow each other in one
-producer. Where it cannot be reached, this node writes itself.
+producer. Where it cannot be reached, this node writes itself, unless the request has a key or a
+condition: `guarded_write`.
 
 A node checks all its changes before it stores one (`checking`, `_prepare`). If a request has
 several owners, all of them check their changes first, so a refusal stores nothing. That takes no
@@ -10,6 +11,7 @@ lock: what changes between the two rounds can still fail a part, and `write_outc
 """
 
 import asyncio
+from collections.abc import Hashable
 from typing import Any, Final, NamedTuple
 
 from aiohttp import web
@@ -27,6 +29,7 @@ from schemas.errors import (
 )
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.ids import Dot
+from schemas.lifetimes import NEEDS_RULES_2, TTL
 from schemas.patching import has_index
 from schemas.tokens import Positions, join_all, read_token, write_token
 from schemas.written_changes import CHANGE_FIELDS, check_written
@@ -36,6 +39,9 @@ from streams.web.server.demands import refuse_in_body
 from streams.web.server.forwarding import FORWARDED, Forwarder
 from streams.web.state.checking import EntityChecks
 from streams.web.state.freshness import WAIT_S, read_tokens
+from streams.web.state.guarded_write import GuardedWrite
+from streams.web.state.guards import GUARDED, KEY, Guards, take_guarded
+from streams.web.state.turns import Turns
 from streams.web.state.write_outcomes import Failure, Outcome, answer_of, outcomes_in
 
 CHANGES_PER_POST_MAX: Final = 1_000
@@ -60,6 +66,8 @@ class StateWriter:
         self._store = partitions.view.store
         self._progress = partitions.view.progress
         self._checks = EntityChecks(partitions)
+        self._partitions = partitions
+        self._turns = Turns()
         self._producer = producer
         self._forwarder = forwarder
 
@@ -67,33 +75,46 @@ class StateWriter:
         """Write changes and answer with their places when they are durable."""
         traceparent.set(checked(request.headers.get(HEADER, "")))
         body, is_forwarded = await read_json(request), FORWARDED in request.headers
-        if is_forwarded and isinstance(body, dict) and _TO_CHECK in body:
-            changes = self._changes_of({"changes": body[_TO_CHECK]}, [])
-            return await self.write(changes, is_forwarded=True, is_dry_run=True)
-        changes = self._changes_of(body, request.query.getall("token", []))
-        return await self.write(changes, is_forwarded=is_forwarded, is_dry_run=is_dry_run(request))
+        guards = Guards.of(request.headers)
+        is_check = is_forwarded and isinstance(body, dict) and _TO_CHECK in body
+        body = {"changes": body[_TO_CHECK]} if is_check else body
+        changes = self._changes_of(body, request.query.getall("token", []), guards)
+        writing = self.write(
+            changes, guards, is_forwarded=is_forwarded, is_dry_run=is_check or is_dry_run(request)
+        )
+        # An append goes on when its client has left, and so must its turn.
+        return await (asyncio.shield(writing) if guards else writing)
 
     async def write(
-        self, changes: list[Change], *, is_forwarded: bool = False, is_dry_run: bool = False
+        self,
+        changes: list[Change],
+        guards: Guards | None = None,
+        *,
+        is_forwarded: bool = False,
+        is_dry_run: bool = False,
     ) -> web.Response:
         """Write well-formed changes, each at the node that holds its entity, all nodes at once."""
         numbers = self._by_owner(changes, is_forwarded=is_forwarded)
-        parts = {owner: [changes[number] for number in own] for owner, own in numbers.items()}
+        parts = [(owner, [changes[n] for n in own], guards) for owner, own in numbers.items()]
         if is_dry_run or len(parts) > 1:
-            refusals = await asyncio.gather(*map(self._check_at, parts, parts.values()))
+            refusals = await asyncio.gather(*(self._check_at(*part) for part in parts))
             if refusal := next(filter(None, refusals), None):
                 return answer_of([refusal._replace(may_be_stored=False)] * len(changes), {})
         if is_dry_run:
             return web.json_response({"stored": [], "is_dry_run": True})
-        results = await asyncio.gather(*map(self._write_at, parts, parts.values()))
+        results = await asyncio.gather(*(self._write_at(*part) for part in parts))
         seen = self._read_tokens(*(change.get("token", "") for change in changes))
         outcomes: dict[int, Outcome] = {}
         for own, (part, held) in zip(numbers.values(), results, strict=True):
             outcomes.update(zip(own, part, strict=True))
             seen = join_all(seen, held)
-        return answer_of([outcomes[number] for number in range(len(changes))], seen)
+        return answer_of(
+            [outcomes[number] for number in range(len(changes))],
+            seen,
+            has_key=bool(guards and guards.key),
+        )
 
-    def _changes_of(self, body: Any, tokens: list[str]) -> list[Change]:
+    def _changes_of(self, body: Any, tokens: list[str], guards: Guards | None) -> list[Change]:
         """Return a body's changes; a token of the request is one of each.
 
         Raises:
@@ -110,7 +131,10 @@ class StateWriter:
             for name in beside.keys() & CHANGE_FIELDS - {"type"}:
                 raise InvalidChangeError(name, beside[name], "move it into one of the changes")
             refuse_in_body(beside, 'beside "changes" only "token" counts; dry_run is a parameter')
+        if guards:
+            guards.check_count(changes)
         for change in changes:
+            take_guarded(change, guards)
             check_written(change)
             if positions := self._read_tokens(*tokens, change.get("token", "")):
                 change["token"] = write_token(positions)
@@ -129,47 +153,88 @@ class StateWriter:
             numbers.setdefault(owner, []).append(number)
         return numbers
 
-    async def _check_at(self, owner: str, changes: list[Change]) -> Failure | None:
+    async def _check_at(
+        self, owner: str, changes: list[Change], guards: Guards | None
+    ) -> Failure | None:
         """Return why a node would refuse its changes; nothing is stored."""
         try:
-            answer = await self._forwarder.post(owner, {_TO_CHECK: changes}) if owner else None
-            error = answer[1].get("error") if answer else None
-            if answer is None or (error and error["message"].startswith(f"{_TO_CHECK} =")):
-                await self._dry_run(changes, is_for_owner=answer is not None)
-            elif error:
-                return Failure(answer[0], error["reason"], error["message"])
+            if (answer := await self._forward(owner, _TO_CHECK, changes, guards)) is None:
+                await self._write_here(changes, guards, is_dry_run=True)
+            elif error := answer[1].get("error"):
+                if not error["message"].startswith(f"{_TO_CHECK} ="):
+                    return Failure(answer[0], error["reason"], error["message"])
+                await self._check_for_older(owner, changes, guards)
         except DwcpError as cause:
             return Failure.of(cause)
         return None
 
-    async def _write_at(self, owner: str, changes: list[Change]) -> tuple[list[Outcome], Positions]:
+    async def _check_for_older(
+        self, owner: str, changes: list[Change], guards: Guards | None
+    ) -> None:
+        """Raise what an owner of an older release would, as far as we can tell."""
+        if guards:
+            raise _too_old(owner)
+        for change in changes:
+            if TTL in change:
+                raise InvalidChangeError(TTL, change[TTL], NEEDS_RULES_2)
+        await self._prepare(changes, is_dry_run=True)
+
+    async def _write_at(
+        self, owner: str, changes: list[Change], guards: Guards | None
+    ) -> tuple[list[Outcome], Positions]:
         """Return what became of a node's changes, and what it holds of their partitions."""
         try:
-            if owner and (answer := await self._forwarder.post(owner, {"changes": changes})):
+            if answer := await self._forward(owner, "changes", changes, guards):
                 status, body = answer
                 return outcomes_in(status, body, len(changes)), read_token(body.get("token", ""))
-            await asyncio.gather(*map(self._catch_up, changes))
-            async with self._checks.checking(changes) as checked:
-                prepared = await self._prepare(self._with_seen(checked.changes))
-                sent = [await self._send(one) for one in prepared]
-                outcomes = [
-                    one if isinstance(one, Failure) else await _outcome(one) for one in sent
-                ]
-                outcomes, amended = await self._checks.confirm(checked, outcomes)
+            outcomes, amended = await self._write_here(changes, guards, is_dry_run=False)
         except DwcpError as error:  # only before anything is sent
             return [Failure.of(error)] * len(changes), {}
         written = {one.partition for one in outcomes if isinstance(one, Dot)}
         states = self._store.partitions
         return outcomes, join_all(amended, {p: states[p].vector for p in written if p in states})
 
-    async def _dry_run(self, changes: list[Change], *, is_for_owner: bool) -> None:
-        """Raise what writing would. An older owner cannot check changes: see to their sizes."""
-        if is_for_owner:
-            await self._prepare(changes, is_dry_run=True)
-            return
+    async def _forward(
+        self, owner: str, name: str, changes: list[Change], guards: Guards | None
+    ) -> tuple[int, dict[str, Any]] | None:
+        """Return another owner's answer to changes under a name; None if it is up to this node."""
+        if not owner:
+            return None
+        if guards is None:
+            return await self._forwarder.post(owner, {name: changes})
+        marked = [change | {GUARDED: True} for change in changes]
+        if (answer := await self._forwarder.post(owner, {name: marked}, guards.headers)) is None:
+            raise PartitionNotHeldError(
+                f"a key or condition needs the entity's owner, and {owner} takes no writes from "
+                "this node now: try again"
+            )
+        if answer[1].get("error", {}).get("message", "").startswith(f"{GUARDED} ="):
+            raise _too_old(owner)
+        return answer
+
+    async def _write_here(
+        self, changes: list[Change], guards: Guards | None, *, is_dry_run: bool
+    ) -> tuple[list[Outcome], Positions]:
+        """Return the outcomes of changes and the ends of their amendments; none for a dry run."""
         await asyncio.gather(*map(self._catch_up, changes))
-        async with self._checks.checking(changes) as checked:
-            await self._prepare(self._with_seen(checked.changes), is_dry_run=True)
+        async with self._turns.take(_turn_of(changes, guards)):
+            guarded = guards and GuardedWrite(guards, changes, self._partitions, self._producer)
+            outcomes = await guarded.decide() if guarded else {}
+            numbers = [number for number in range(len(changes)) if number not in outcomes]
+            async with self._checks.checking([changes[n] for n in numbers]) as checked:
+                with_seen = self._with_seen(checked.changes)
+                prepared = await self._prepare(with_seen, is_dry_run=is_dry_run)
+                if is_dry_run:
+                    return [], {}
+                if guarded:
+                    drafts = (draft for draft, _ in prepared)
+                    stored = await guarded.store(dict(zip(numbers, drafts, strict=True)))
+                else:
+                    sent = [await self._send(one) for one in prepared]
+                    stored = [s if isinstance(s, Failure) else await _outcome(s) for s in sent]
+                confirmed, amended = await self._checks.confirm(checked, stored)
+        outcomes.update(zip(numbers, confirmed, strict=True))
+        return [outcomes[number] for number in range(len(changes))], amended
 
     def _with_seen(self, changes: list[Change]) -> list[Change]:
         return [change | {"token": self._seen_by(change)} for change in changes]
@@ -254,6 +319,20 @@ class StateWriter:
             return await self._producer.send(prepared.draft, after=prepared.after)
         except DwcpError as error:
             return Failure.of(error)
+
+
+def _turn_of(changes: list[Change], guards: Guards | None) -> dict[Hashable, bool]:
+    """No write of its entity may overlap a conditional one, and no repeat its original."""
+    is_conditional = guards is not None and guards.is_conditional
+    turn: dict[Hashable, bool] = {change["entity"]: is_conditional for change in changes}
+    if guards and guards.key:
+        turn[KEY, guards.key] = True
+    return turn
+
+
+def _too_old(owner: str) -> InvalidChangeError:
+    remedy = f"the entity's owner, {owner}, would ignore a key or condition: upgrade it"
+    return InvalidChangeError(GUARDED, value=True, remedy=remedy)
 
 
 async def _outcome(stored: "asyncio.Future[Dot]") -> Outcome:

@@ -4,6 +4,7 @@ import contextlib
 import json
 
 from connectors.memory import MemoryLog
+from streams.state.queries.filters import Filter
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.state.resuming import ResumableWatches
 
@@ -13,7 +14,7 @@ async def lines_of(region, start, prefix=""):
     watches = ResumableWatches(
         MemoryLog(region.cluster), node.manager.view, Forwarder(Neighbours()), node.merged.to_json
     )
-    watch = await watches.open(start, prefix)
+    watch = await watches.open(start, Filter(prefix))
     async with contextlib.aclosing(watch.chunks()) as chunks:
         async for chunk in chunks:
             for line in chunk.splitlines():

@@ -31,7 +31,10 @@ async def test_a_condition_or_key_in_a_header_refuses_a_write(nodes, path, body)
         "If-Unmodified-Since": "Thu, 01 Jan 2026 00:00:00 GMT",
         "If-Modified-Since": "Thu, 01 Jan 2026 00:00:00 GMT",
         "Idempotency-Key": "a1",
+        "X-Idempotency-Key": "a1",
     }.items():
+        if path == "/state" and name in ("If-None-Match", "If-Match", "Idempotency-Key"):
+            continue
         await assert_refused(nodes[0], name, path, body, {name: value})
 
 

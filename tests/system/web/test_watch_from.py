@@ -15,6 +15,7 @@ from dwcp.cli.state import watch
 from streams import topics
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
 from streams.state.merged.topic import MergedTopic
+from streams.state.queries.filters import Filter
 from streams.web.state import resuming, watching
 from tests.harness.waiting import until
 from tests.harness.web_node import WebNode, entity
@@ -137,14 +138,14 @@ async def test_a_server_that_stops_ends_its_watches(publishing):
 async def test_a_plain_watch_keeps_nothing_for_a_client_that_is_too_far_behind(
     node, monkeypatch, is_forwarded
 ):
-    async def lines(*_):
+    async def lines(*_, **__):
         for number in range(50):
             yield b'{"entity": "%d"}\n' % number
 
     monkeypatch.setattr(
         watching, "WATCH_PENDING_BYTES_MAX" if is_forwarded else "WATCH_PENDING_MAX", 30
     )
-    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), node.manager.view)
+    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), node.manager.view, Filter())
     if is_forwarded:
         await unread._follow(SimpleNamespace(lines=lines), "url", [])
     else:

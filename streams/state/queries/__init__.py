@@ -1,0 +1,1 @@
+"""Finds entities by type, prefix and the values of their fields."""

@@ -1,0 +1,114 @@
+"""One partition's entities by the values of some fields. Pure.
+
+An index only narrows a query down: each candidate is compared afterwards. So it holds hashes, and
+never decrypts. Applying a change only notes the entity's id, and `step` does the work later.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+from connectors.ciphertext.encrypted_parts import token_of
+from schemas.patching import Missing, segments
+from streams.state.crdt.documents import parse_document
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import Merges, Register
+from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.reading import lay_fields
+from streams.state.queries.filters import Equality, resolve
+
+STEP_BYTES: Final = 256 << 10  # of documents in one turn of the event loop: a few milliseconds
+PART_BYTES: Final = 200  # what handling an entity or a field costs, in bytes of text
+_ABSENT: Final = Missing.ABSENT
+
+_Hashes = tuple[int | None, ...]  # by path; None where the entity has no value
+
+
+class FieldIndex:
+    """Follows a partition from its construction on.
+
+    Attributes:
+        encrypted: The ids of entities whose values it cannot see; they are always candidates.
+    """
+
+    def __init__(self, state: PartitionState, paths: Sequence[str], merges: Merges) -> None:
+        self.encrypted: set[str] = set()
+        self._entities = state.entities
+        self._merges = merges
+        self._roots = {segments(path)[0] for path in paths}
+        # Most values of a field such as an address have one entity, which then needs no set.
+        self._ids: dict[str, dict[int, str | set[str]]] = {path: {} for path in paths}
+        self._hashes: dict[str, _Hashes] = {}
+        self._no_hashes: _Hashes = (None,) * len(self._ids)
+        self._changed: set[str] = set()
+        self._backlog = list(state.entities)
+        state.listeners.append(self._changed.add)
+
+    def begin_update(self) -> None:
+        """Let the next steps cover all that has changed so far."""
+        self._backlog += self._changed
+        self._changed.clear()
+
+    def step(self) -> bool:
+        """Index some entities, and tell whether more are left."""
+        room_bytes = STEP_BYTES
+        while self._backlog and room_bytes > 0:
+            entity = self._entities.get(entity_id := self._backlog.pop())
+            self.encrypted.discard(entity_id)
+            if entity is None or not entity.is_visible:
+                room_bytes -= PART_BYTES
+                self._move(entity_id, self._no_hashes)
+            else:
+                room_bytes -= cost_bytes(entity)
+                self._move(entity_id, self._hashes_of(entity))
+        return bool(self._backlog)
+
+    def candidates(self, equality: Equality) -> Collection[str]:
+        """Return the ids that may have a value at an indexed path, beside `encrypted`."""
+        ids = self._ids[equality.path].get(_hash(equality.value), ())
+        return (ids,) if isinstance(ids, str) else ids
+
+    def _hashes_of(self, entity: Entity) -> _Hashes:
+        document = parse_document(entity.document)
+        is_encrypted = bool(token_of(document))
+        if keys := [key for key in entity.fields if key[0] and segments(key[0])[0] in self._roots]:
+            items = entity.shown(keys)
+            is_encrypted |= any(isinstance(f, Register) and token_of(f.read()) for _, f in items)
+            lay_fields(document, items, self._merges.get(entity.entity_type))
+        if is_encrypted:
+            self.encrypted.add(entity.entity_id)
+            return self._no_hashes
+        values = [resolve(document, path) for path in self._ids]
+        return tuple([None if value is _ABSENT else _hash(value) for value in values])
+
+    def _move(self, entity_id: str, hashes: _Hashes) -> None:
+        previous = self._hashes.get(entity_id, self._no_hashes)
+        if hashes == previous:
+            return
+        if hashes == self._no_hashes:
+            del self._hashes[entity_id]
+        else:
+            self._hashes[entity_id] = hashes
+        for by_hash, old, new in zip(self._ids.values(), previous, hashes, strict=True):
+            if old is not None and old != new:
+                ids = by_hash[old]
+                if isinstance(ids, str) or len(ids) == 1:
+                    del by_hash[old]
+                else:
+                    ids.remove(entity_id)
+            if new is not None and old != new:
+                ids = by_hash.setdefault(new, entity_id)
+                if not isinstance(ids, str):
+                    ids.add(entity_id)
+                elif ids != entity_id:
+                    by_hash[new] = {ids, entity_id}
+
+
+def cost_bytes(entity: Entity) -> int:
+    """Return about how much work it is to read an entity."""
+    return len(entity.document or "") + PART_BYTES * (1 + len(entity.fields))
+
+
+def _hash(value: Any) -> int:
+    if isinstance(value, dict):
+        return hash(frozenset((name, _hash(member)) for name, member in value.items()))
+    return hash(tuple(map(_hash, value)) if isinstance(value, list) else value)

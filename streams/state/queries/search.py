@@ -1,0 +1,136 @@
+"""Runs queries on a node's partitions, in steps between which records are applied.
+
+A result is no snapshot. It has each entity that matches for the whole time of the query, once.
+"""
+
+import asyncio
+import heapq
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
+from itertools import chain, repeat
+from typing import Final, NamedTuple
+
+from schemas.patching import pointer, segments
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.partitions.view import StateView
+from streams.state.queries.field_index import PART_BYTES, STEP_BYTES, FieldIndex, cost_bytes
+from streams.state.queries.filters import Filter
+from streams.state.queries.id_order import IdOrder, id_range
+
+UPDATE_S: Final = 0.1  # between updates of the indexes; a query first does what is left
+SORTED_MAX: Final = 2_000  # ids in one step; more candidates are picked from all ids in order
+
+_LookUp = Callable[[str], Entity | None]
+_Run = Iterable[tuple[str, _LookUp]]
+
+
+class _Partition(NamedTuple):
+    state: PartitionState
+    order: IdOrder
+    index: FieldIndex | None
+    updating: asyncio.Lock
+
+
+class Search:
+    """The queries and indexes of one node; `indexes` are JSON Pointers."""
+
+    def __init__(self, view: StateView, indexes: Sequence[str] = ()) -> None:
+        self._view = view
+        self._indexes = [pointer(segments(path)) for path in indexes]
+        self._partitions: dict[PartitionState, _Partition] = {}
+
+    async def run(self) -> None:
+        """Keep the indexes current, and free those of partitions that have moved."""
+        while True:
+            await asyncio.sleep(UPDATE_S)
+            states = list(self._view.store.partitions.values())
+            self._partitions = {state: self._partition(state) for state in states}
+            for partition in list(self._partitions.values()):
+                await _update(partition)
+
+    async def find(
+        self,
+        states: Collection[PartitionState],
+        wanted: Filter,
+        after: str | None,
+        pause: Callable[[], Awaitable[None]],
+    ) -> AsyncGenerator[Entity, None]:
+        """Yield entities at a moment when they match; without `where`, also hidden ones.
+
+        Args:
+            states: Of the partitions to search.
+            wanted: The filter.
+            after: They follow this id, in order; None for any order.
+            pause: Awaited after each step.
+        """
+        runs: list[_Run] = []
+        for partition in map(self._partition, states):
+            runs += await self._runs(partition, wanted, after)
+        room_bytes = STEP_BYTES
+        for entity_id, look_up in chain(*runs) if after is None else heapq.merge(*runs):
+            entity = look_up(entity_id)
+            if entity is None or not wanted.selects(entity_id, entity.entity_type):
+                room_bytes -= PART_BYTES
+            else:
+                room_bytes -= cost_bytes(entity)
+                if has_values(entity, wanted, self._view):
+                    yield entity
+            if room_bytes < 0:
+                await pause()
+                room_bytes = STEP_BYTES
+
+    def _partition(self, state: PartitionState) -> _Partition:
+        if state not in self._partitions:
+            index = FieldIndex(state, self._indexes, self._view.merges) if self._indexes else None
+            self._partitions[state] = _Partition(state, IdOrder(state), index, asyncio.Lock())
+        return self._partitions[state]
+
+    async def _runs(self, partition: _Partition, wanted: Filter, after: str | None) -> list[_Run]:
+        """Return the ids to look at; each run is sorted if the query is."""
+        entities, index = partition.state.entities, partition.index
+        indexed = [equality for equality in wanted.where if equality.path in self._indexes]
+        if index is None or not indexed:
+            if after is None:
+                return [zip(list(entities), repeat(entities.get))]
+            return await _ordered_runs(partition.order, wanted.prefix, after, entities.get)
+        await _update(partition)
+        ids, encrypted = min(map(index.candidates, indexed), key=len), index.encrypted
+        if after is None:
+            return [zip([*ids, *encrypted], repeat(entities.get))]
+        if len(ids) + len(encrypted) <= SORTED_MAX:
+            in_range = id_range(sorted([*ids, *encrypted]), wanted.prefix, after)
+            return [zip(in_range, repeat(entities.get))]
+
+        def candidate(entity_id: str) -> Entity | None:
+            return entities.get(entity_id) if entity_id in ids or entity_id in encrypted else None
+
+        return await _ordered_runs(partition.order, wanted.prefix, after, candidate)
+
+
+def has_values(entity: Entity, wanted: Filter, view: StateView) -> bool:
+    """Tell whether an entity, as this node's readers see it, meets a filter's `where`."""
+    if not wanted.where:
+        return True
+    if not entity.fields and wanted.rules_out(entity.document or ""):
+        return False
+    return wanted.matches(view.document(entity))
+
+
+async def _update(partition: _Partition) -> None:
+    if partition.index is not None:
+        async with partition.updating:
+            partition.index.begin_update()
+            while partition.index.step():  # noqa: ASYNC110 - it works, and waits for nothing
+                await asyncio.sleep(0)
+
+
+async def _ordered_runs(order: IdOrder, prefix: str, after: str, look_up: _LookUp) -> list[_Run]:
+    runs: list[_Run] = []
+    room = SORTED_MAX
+    for bucket in range(BUCKET_COUNT):
+        ids, sorted_count = order.ids(bucket)
+        runs.append(zip(id_range(ids, prefix, after), repeat(look_up)))
+        if (room := room - sorted_count) < 0:
+            await asyncio.sleep(0)
+            room = SORTED_MAX
+    return runs

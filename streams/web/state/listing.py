@@ -1,0 +1,157 @@
+"""One answer to `GET /state`: the matching entities of this node and of the region's others.
+
+For a page, each node sends its first `limit` entities in order, and this one merges them.
+"""
+
+import asyncio
+import contextlib
+import heapq
+import json
+import re
+from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+from typing import Final
+
+from aiohttp import web
+
+from schemas.errors import InvalidChangeError, NodeError
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.partition import PartitionState
+from streams.state.partitions.view import StateView
+from streams.state.queries.filters import Filter
+from streams.state.queries.search import Search
+from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder
+from streams.web.server.lines import begin_lines, error_line
+from streams.web.state.documents import (
+    entity_json,
+    entity_or_expired_json,
+    entity_or_tombstone_json,
+    merged_json,
+)
+from streams.web.state.watching import CHUNK_BYTES, KEEP_ALIVE_S
+
+PAGE_MAX: Final = 10_000
+_ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
+
+_Lines = AsyncGenerator[bytes, None]
+
+
+def filter_of(request: web.Request) -> Filter:
+    """Return the filter of a list or a watch; raises `InvalidChangeError`."""
+    query = request.query
+    return Filter.parse(query.get("prefix", ""), query.get("type"), query.getall("where", ()))
+
+
+class Listing:
+    """A checked request; the constructor raises `InvalidChangeError`."""
+
+    def __init__(self, request: web.Request, view: StateView, search: Search) -> None:
+        query = request.query
+        self._request = request
+        self._view = view
+        self._search = search
+        self._filter = filter_of(request)
+        self._limit = _limit(query["limit"]) if "limit" in query else None
+        self._after = query.get("after", None if self._limit is None else "")
+        self._options = {name for name, value in query.items() if value == "true"}
+
+    @property
+    def is_query(self) -> bool:
+        """Whether it has parameters that release 0.3.0 ignores."""
+        return bool(self._filter.where) or self._after is not None
+
+    async def answer(
+        self,
+        states: Collection[PartitionState],
+        forwarder: Forwarder,
+        elsewhere: Mapping[str, list[int]],
+    ) -> web.StreamResponse:
+        """Write the lines of our partitions, and of those that other nodes hold."""
+        response = await begin_lines(self._request, {MET: "true", FILTERED: "true"})
+        async with contextlib.AsyncExitStack() as stack:
+            if self.is_query and FORWARDED in self._request.headers:
+                stack.callback(asyncio.ensure_future(_keep_alive(response)).cancel)
+            sources = [self._own_lines(states)]
+            for url, partitions in elsewhere.items():
+                theirs = forwarder.lines(url, self._request, partitions, is_filtered=self.is_query)
+                sources.append(theirs)
+            lines = _merged(sources) if elsewhere and self._after is not None else _chained(sources)
+            for generator in (*sources, lines):
+                stack.push_async_callback(generator.aclose)
+            rest = await self._write(lines, response)
+        await response.write_eof(rest)
+        return response
+
+    async def _write(self, lines: _Lines, response: web.StreamResponse) -> bytes:
+        """Write whole chunks, and return the rest."""
+        chunk, count = bytearray(), 0
+        try:
+            async for line in lines:
+                chunk += line
+                if (count := count + 1) == self._limit:
+                    break
+                if len(chunk) >= CHUNK_BYTES:
+                    await response.write(bytes(chunk))
+                    chunk.clear()
+        except NodeError as error:  # the answer has begun: only a line can say it
+            chunk += error_line(error.reason, str(error))
+        return bytes(chunk)
+
+    async def _own_lines(self, states: Collection[PartitionState]) -> _Lines:
+        entities = self._search.find(states, self._filter, self._after, self._pause)
+        async with contextlib.aclosing(entities):
+            async for entity in entities:
+                if line := self._line(entity):
+                    yield f"{line}\n".encode()
+
+    def _line(self, entity: Entity) -> str | None:
+        if "merged" in self._options:
+            return merged_json(entity)
+        if "deleted" in self._options:
+            return entity_or_tombstone_json(entity, self._view)
+        line_of = entity_or_expired_json if "expired" in self._options else entity_json
+        return line_of(entity, self._view)
+
+    async def _pause(self) -> None:
+        """Let records be applied. A scan without matches would not notice that its client left."""
+        await asyncio.sleep(0)
+        if self._request.transport is None:
+            raise ConnectionResetError("the client has left")
+
+
+def _limit(text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,9}", text) or not 0 < int(text) <= PAGE_MAX:
+        raise InvalidChangeError("limit", text, f"give a whole number from 1 to {PAGE_MAX}")
+    return int(text)
+
+
+async def _keep_alive(response: web.StreamResponse) -> None:
+    """Send empty lines, or the asking node would take a long scan for a dead node."""
+    with contextlib.suppress(ConnectionError):
+        while True:
+            await asyncio.sleep(KEEP_ALIVE_S)
+            await response.write(b"\n")
+
+
+async def _chained(sources: Sequence[_Lines]) -> _Lines:
+    for source in sources:
+        async for line in source:
+            yield line
+
+
+async def _merged(sources: Sequence[_Lines]) -> _Lines:
+    heads: list[tuple[str, int, bytes]] = []
+
+    async def advance(number: int) -> None:
+        if line := await anext(sources[number], None):
+            if (quoted := _ID.match(line)) is None:
+                raise NodeError(f"another node sent a line without an entity: {line[:100]!r}")
+            heapq.heappush(heads, (json.loads(quoted[1]), number, line))
+
+    # All nodes search at once. None may still be running when its generator is closed.
+    for error in await asyncio.gather(*map(advance, range(len(sources))), return_exceptions=True):
+        if error is not None:
+            raise error
+    while heads:
+        _, number, line = heapq.heappop(heads)
+        yield line
+        await advance(number)
