@@ -381,7 +381,23 @@ class PeerRefusedError(LinkError):
 
 
 class NodeError(DwcpError):
-    """The node's HTTP API could not be reached or answered with an error."""
+    """The node's HTTP API could not be reached or answered with an error.
+
+    Attributes:
+        status: Of the answer, if there was one.
+        answered_reason: The `reason` of the error in it.
+        may_be_done: The request may have taken effect all the same.
+    """
+
+    def __init__(
+        self,
+        *args: object,
+        status: int | None = None,
+        answered_reason: str = "",
+        may_be_done: bool = False,
+    ) -> None:
+        super().__init__(*args)
+        self.status, self.answered_reason, self.may_be_done = status, answered_reason, may_be_done
 
 
 def first_error(group: BaseExceptionGroup[DwcpError]) -> DwcpError:

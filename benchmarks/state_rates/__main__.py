@@ -8,6 +8,8 @@ merge rules 2 and the merged topic, TLS over 100 Mbit/s and 25 ms each way, and 
 the writer. It exits with 1 if a region or its merged topic differs from what was written.
 
 `kinds` is one node without peers, with and without the merged topic, written by `StateProducer`.
+
+`queries` is a lone node with two indexes beside one without, and beside that of `--release`.
 """
 
 import argparse
@@ -17,7 +19,7 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from benchmarks.state_rates import kinds
+from benchmarks.state_rates import kinds, queries
 from benchmarks.state_rates.aims import judge
 from benchmarks.state_rates.fleet import Shape
 from benchmarks.state_rates.rivals import Rival
@@ -29,6 +31,7 @@ from dwcp.machine import machine
 DEFAULTS = {
     "kinds": {"changes": 30_000, "rounds": 3, "delays": 200},
     "fleet": {"changes": 60_000, "rounds": 1, "delays": 6_000},  # a whole snapshot interval
+    "queries": {"changes": 20_000, "rounds": 3, "fleets": [1_000_000]},
 }
 
 
@@ -40,6 +43,10 @@ def main() -> None:
     report = {"machine": machine(kafka=KAFKA_VERSION), "changes": options.changes}
     if options.part == "kinds":
         report |= kinds.run(options.changes, options.rounds, options.delays)
+    elif options.part == "queries":
+        if (size := options.fleets[-1]) <= queries.HOST_VMS:
+            parser.error(f"--fleets {size}: give more than {queries.HOST_VMS}")
+        report |= asyncio.run(queries.run(size, options.changes, options.rounds, options.release))
     else:
         if options.nodes > options.partitions:
             parser.error(f"--nodes {options.nodes}: give each a partition, with --partitions")

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import orjson
 
 from dwcp.demo.shapes import uuid
+from schemas.changes import set_field
 from schemas.partitioning import partition_of
 from schemas.registry import Record, encode_event
 
@@ -53,8 +54,11 @@ class Message(NamedTuple):
 class Fleet:
     """Draws changes, and remembers the last of each VM; `region` is whose Kafka will get them."""
 
-    def __init__(self, size: int, region: str, partition_count: int, seed: int = 1) -> None:
+    def __init__(
+        self, size: int, region: str, partition_count: int, seed: int = 1, host_vms: int = 0
+    ) -> None:
         self._dice = random.Random(seed)
+        self._host_count = size // host_vms if host_vms else 0  # else 500, at random
         self.region = region
         self._partition_count = partition_count
         self.ids = [f"vm-{number:06d}" for number in range(size)]
@@ -76,6 +80,16 @@ class Fleet:
             return [Message(vm.encode(), (line % (vm, self.move(vm))).encode()) for vm in vms]
         change = self._patch if shape is Shape.PATCH else self._put
         return [Message(vm.encode(), encode_event("StateChange", change(vm))) for vm in vms]
+
+    def migrations(self, vms: Iterable[str]) -> list[Message]:
+        """Patch each VM's host, which `wrong_count` does not expect."""
+        messages = []
+        for vm in vms:
+            self.change_count += 1
+            host = f"host-{self._dice.randrange(self._host_count)}"
+            change = self._change(vm, "patch", None, [dict(set_field("/host", host))])
+            messages.append(Message(vm.encode(), encode_event("StateChange", change)))
+        return messages
 
     def move(self, vm: str) -> str:
         """Draw a VM's next numbers, and return its document."""
@@ -106,7 +120,7 @@ class Fleet:
             **{name: uuid(dice) for name in _UUIDS},
             **{name: f"fa:16:3e:{dice.randbytes(3).hex(':')}" for name in ("mac1", "mac2")},
             "name": vm,
-            "host": dice.randrange(500),
+            "host": int(vm[3:]) % self._host_count if self._host_count else dice.randrange(500),
             "vcpus": dice.choice((2, 4, 8)),
             "gib": dice.choice((100, 200)),
             "tier": dice.choice(("web", "database", "batch")),

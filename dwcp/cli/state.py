@@ -20,9 +20,17 @@ from dwcp.cli.kafka_option import kafka_options
 from dwcp.cli.literal import json_text, shell_command
 from dwcp.cli.output import console, emit_json, json_option, progress_console, reports_errors
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
+from dwcp.client.writes import write_changes
 from schemas.errors import ConfigError, NodeError
 
 prefix_option = click.option("--prefix", default="", help="Only entities whose id has this prefix.")
+type_option = click.option("--type", "kind", help="Only entities of this type.")
+where_option = click.option(
+    "--where",
+    multiple=True,
+    metavar="/PATH=VALUE",
+    help="Only entities with this value, which is JSON or else text. Repeatable.",
+)
 
 
 @click.group(
@@ -30,9 +38,11 @@ prefix_option = click.option("--prefix", default="", help="Only entities whose i
 Examples:
   dwcp state get vm-17 --region us-east
   dwcp state watch --prefix vm-
-  dwcp state watch --from start
+  dwcp state watch --from start --where /host=h3
   dwcp state dump --type vm > vms.jsonl
+  dwcp state dump --where /host=h3 --limit 100
   dwcp state put vm-17 '{"power": "on"}' --type vm
+  dwcp state put host-3 '{"cpus": 64}' --ttl-s 30 --if-absent
   dwcp state patch vm-17 /power=off /cpu/mhz=512
   dwcp state add vm-17 /restarts=1
   dwcp state insert vm-17 /tags=blue
@@ -81,6 +91,8 @@ def get(entity: str, url: str, access: NodeAccess, *, as_json: bool, **demands: 
 
 @state.command()
 @prefix_option
+@type_option
+@where_option
 @click.option("--count", type=click.IntRange(min=1), help="Stop after this many entities.")
 @click.option(
     "--from",
@@ -91,11 +103,18 @@ def get(entity: str, url: str, access: NodeAccess, *, as_json: bool, **demands: 
 @access_options
 @reports_errors
 @region_options
-def watch(prefix: str, count: int | None, start: str | None, url: str, access: NodeAccess) -> None:
+def watch(
+    prefix: str, count: int | None, start: str | None, url: str, access: NodeAccess, **filters: Any
+) -> None:
     """Print each changed entity as a JSON line, until Ctrl-C."""
-    params = {"prefix": prefix} | ({} if start is None else {"from": start})
+    params = _filter_params(prefix, **filters) | ({} if start is None else {"from": start})
     with suppress(KeyboardInterrupt):
         asyncio.run(_lines(_watched(url, params, access), count))
+
+
+def _filter_params(prefix: str, kind: str | None = None, **others: Any) -> dict[str, Any]:
+    given = {"type": kind, **others}
+    return {"prefix": prefix} | {name: value for name, value in given.items() if value}
 
 
 async def _watched(
@@ -110,7 +129,10 @@ async def _watched(
 
 @state.command()
 @prefix_option
-@click.option("--type", "kind", help="Only entities of this type.")
+@type_option
+@where_option
+@click.option("--limit", type=click.IntRange(min=1), help="At most this many, ordered by id.")
+@click.option("--after", metavar="ID", help="Begin after this id: the last of the previous page.")
 @click.option(
     "--complete",
     is_flag=True,
@@ -128,14 +150,17 @@ def dump(
     *,
     complete: bool = False,
     as_json: bool,
+    **filters: Any,
 ) -> None:
-    """Print all entities as JSON lines for `dwcp produce`."""
+    """Print all entities, or those that match, as JSON lines for `dwcp produce`."""
     del as_json  # for @reports_errors
-    params = {"prefix": prefix} | ({"type": kind} if kind else {})
+    params = _filter_params(prefix, kind, **filters)
     if not complete:
         lines = get_lines(url, "/state", params, access)
-    elif prefix or kind:
-        raise click.UsageError("--complete dumps everything: leave out --prefix and --type")
+    elif any(params.values()):
+        raise click.UsageError(
+            "--complete dumps everything: leave out --prefix, --type and other filters"
+        )
     else:
         from dwcp.client.dumps import complete_dump  # noqa: PLC0415 - `dwcp --help` stays fast
 
@@ -269,6 +294,16 @@ def _writes(change_of: Callable[..., dict[str, Any]]) -> Callable[..., None]:
     @click.argument("entity")
     @click.option("--type", "kind", default="", help="Entity type, such as vm.")
     @click.option("--after", default="", help="Token of the read that this write is based on.")
+    @click.option(
+        "--ttl-s",
+        metavar="SECONDS|null",
+        help="The entity expires when nobody has written it for so long; null ends that.",
+    )
+    @click.option("--if-absent", is_flag=True, help="Fail if the entity exists.")
+    @click.option(
+        "--if-match", metavar="ETAG", help="Fail if it has changed since `get` gave this."
+    )
+    @click.option("--idempotency-key", help="A repeat with this key in 10 minutes changes nothing.")
     @access_options
     @json_option
     @region_options
@@ -283,8 +318,13 @@ def _writes(change_of: Callable[..., dict[str, Any]]) -> Callable[..., None]:
         as_json: bool,
         **given: Any,
     ) -> None:
+        ttl_s, key = given.pop("ttl_s", None), given.pop("idempotency_key", None)
+        condition = {"If-None-Match": "*"} if given.pop("if_absent", False) else {}
+        if (etag := given.pop("if_match", None)) is not None:  # a shell strips its quotes
+            condition["If-Match"] = f'"{etag}"' if etag.isalnum() else etag
         change = {"entity": entity, "type": kind, "token": after, **change_of(**given)}
-        answer = asyncio.run(post_json(url, "/state", change, access))
+        change |= {} if ttl_s is None else {"ttl_s": _value(ttl_s)}
+        answer = asyncio.run(write_changes(url, [change], access, key=key, condition=condition))
         if as_json:
             emit_json(answer)
         else:

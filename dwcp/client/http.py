@@ -6,7 +6,7 @@ import json
 import os
 import socket
 import ssl
-from collections.abc import AsyncGenerator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -75,6 +75,10 @@ class NodeAccess:
 
 _NOTHING: Final = NodeAccess()
 STATUS_S: Final = 5.0
+_FILTERS: Final = {
+    "/state": ("where", "limit", "after"),
+    "/watch": ("where", "type"),
+}  # since 0.4.0
 
 
 async def get_json(url: str, path: str, access: NodeAccess = _NOTHING) -> dict[str, Any]:
@@ -115,10 +119,14 @@ async def get_from_all(
 
 
 async def post_json(
-    url: str, path: str, value: dict[str, Any], access: NodeAccess = _NOTHING
+    url: str,
+    path: str,
+    value: dict[str, Any],
+    access: NodeAccess = _NOTHING,
+    headers: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
     """POST one JSON object; see `get_json`."""
-    return await _ask("POST", url, path, value, access)
+    return await _ask("POST", url, path, value, access, headers)
 
 
 async def get_text(url: str, path: str, access: NodeAccess = _NOTHING) -> str:
@@ -127,9 +135,14 @@ async def get_text(url: str, path: str, access: NodeAccess = _NOTHING) -> str:
 
 
 async def _ask(
-    method: str, url: str, path: str, value: dict[str, Any] | None, access: NodeAccess
+    method: str,
+    url: str,
+    path: str,
+    value: dict[str, Any] | None,
+    access: NodeAccess,
+    headers: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
-    text = await _ask_text(method, url, path, value, access)
+    text = await _ask_text(method, url, path, value, access, headers)
     try:
         body: dict[str, Any] = json.loads(text)
     except ValueError as error:
@@ -138,25 +151,38 @@ async def _ask(
 
 
 async def _ask_text(
-    method: str, url: str, path: str, value: dict[str, Any] | None, access: NodeAccess
+    method: str,
+    url: str,
+    path: str,
+    value: dict[str, Any] | None,
+    access: NodeAccess,
+    headers: Mapping[str, str] | None = None,
 ) -> str:
+    status = None
     async with _session(access, url, method) as session:
         try:
             target = exact_url(url.rstrip("/") + path)
-            async with session.request(method, target, json=value) as answer:
+            async with session.request(method, target, json=value, headers=headers) as answer:
                 text = await answer.text()
                 if answer.ok:
                     return text
+                status = answer.status
                 body = json.loads(text)
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-            raise _silent(url, error) from error
-    raise NodeError(f"{url.rstrip('/')}{path}: {body['error']['message']}")
+            raise _silent(url, error, status) from error
+    reason = body["error"].get("reason", "")
+    raise NodeError(
+        f"{url.rstrip('/')}{path}: {body['error']['message']}",
+        status=answer.status,
+        answered_reason=reason,
+        may_be_done=reason == "OutcomeUnknown",
+    )
 
 
 async def get_lines(
     url: str,
     path: str,
-    params: dict[str, str],
+    params: Mapping[str, str | Sequence[str]],
     access: NodeAccess = _NOTHING,
     body: dict[str, Any] | None = None,
 ) -> AsyncGenerator[dict[str, Any], None]:
@@ -171,6 +197,9 @@ async def get_lines(
             async with session.request(
                 method, url.rstrip("/") + path, params=params, json=body
             ) as answer:
+                is_filtered = any(params.get(name) for name in _FILTERS.get(path, ()))
+                if is_filtered and answer.ok and "Dwcp-Filtered" not in answer.headers:
+                    raise NodeError(f"{url} cannot filter or page: upgrade it")
                 async for line in answer.content:
                     if line.strip():
                         value = json.loads(line)
@@ -181,9 +210,11 @@ async def get_lines(
             raise _silent(url, error) from error
 
 
-def _silent(url: str, error: Exception) -> NodeError:
+def _silent(url: str, error: Exception, status: int | None = None) -> NodeError:
     hint = " Or start regions on this machine: `dwcp up`" if "//127.0.0.1:" in url else ""
-    return NodeError(f"{url}: {error}: is the node running?{hint}")
+    unsent = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)
+    text = f"{url}: {error}: is the node running?{hint}"
+    return NodeError(text, status=status, may_be_done=not isinstance(error, unsent))
 
 
 def user_name() -> str:

@@ -213,6 +213,21 @@ _PLACES: Final = {
         "streams.web.state.writing:CHANGES_PER_POST_MAX",
         "changes per POST; more get 400",
     ),
+    "http.where": ("streams.state.queries.filters:WHERE_MAX", "`where` parameters; more get 400"),
+    "http.page": ("streams.web.state.listing:PAGE_MAX", "`limit` of a query; more gets 400"),
+    "http.ttl_s": ("schemas.lifetimes:TTL_S_MAX", "lifetime of an entity; a longer one gets 400"),
+    "http.idempotency_s": (
+        "streams.state.snapshots.receipts:WINDOW_S",
+        "time for which an idempotency key is remembered",
+    ),
+    "http.idempotency_keys": (
+        "streams.state.snapshots.receipts:RECEIPTS_MAX",
+        "requests with a key per partition in that time; more get 503",
+    ),
+    "http.watch_ids": (
+        "streams.state.queries.client_table:IDS_MAX",
+        "ids that a filtered watch remembers; beyond them it sends needless removals",
+    ),
     "http.watchers": (
         "streams.web.state.routes:WATCHERS_MAX",
         "watching clients; more get 503",

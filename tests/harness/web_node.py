@@ -101,7 +101,7 @@ class WebNode(contextlib.AsyncExitStack):
         faust = SimpleNamespace(monitor=Monitor(), agents={})
         sources = Sources(faust, self.region.name, lambda: status, mirror)
         sources.watchers = self.manager.view.watchers
-        add_entities(self.app, self.manager.view, self.neighbours)
+        add_entities(self.app, self.manager.view, self.routes.search, self.neighbours)
         add_dead_letters(self.app, self.region.name, self.log)
         settings = ConsoleSettings(urls, kafka_ui, 3_600, modules_off)
         Console(sources, self.neighbours, settings).add_to(self.app)

@@ -16,7 +16,6 @@ from schemas.amendments import SWITCH
 from schemas.errors import (
     ConflictError,
     DwcpError,
-    LogError,
     LogUnavailableError,
     RecordTooLargeError,
 )
@@ -36,7 +35,6 @@ from streams.topics import REPLICA, STATE
 UNWRITTEN_BYTES_MAX: Final = 1 << 20  # then applying waits for the transaction
 REFUSALS_KEPT: Final = 10_000  # for the HTTP requests that wait for their changes
 OPEN_TRANSACTION_S: Final = 5.0  # that a recovery waits before it is tried again
-_POLL_S: Final = 0.1
 
 
 class Amender:
@@ -231,19 +229,15 @@ class Amender:
 
     async def _decided_end(self) -> int:
         """Return an offset below which all that earlier owners have committed can be read."""
-        tp, fenced_end = (STATE, self._state.partition), None
-        for _ in range(round(OPEN_TRANSACTION_S / _POLL_S)):
-            bounds = (await self._context.log.partition_offsets([tp]))[tp]
-            if isinstance(bounds, LogError):
-                raise bounds
-            fenced_end = bounds.high_watermark if fenced_end is None else fenced_end
-            if bounds.last_stable_offset >= fenced_end:
-                return fenced_end
-            await asyncio.sleep(_POLL_S)
-        raise LogUnavailableError(
-            f"an open transaction in {STATE}/{tp[1]} hides what the previous owner has written: "
-            "end it, or restart its producer"
-        )
+        partition = self._state.partition
+        try:
+            async with asyncio.timeout(OPEN_TRANSACTION_S):
+                return await self._context.log_ends.decided(partition)
+        except TimeoutError as error:
+            raise LogUnavailableError(
+                f"an open transaction in {STATE}/{partition} hides what the previous owner has "
+                "written: end it, or restart its producer"
+            ) from error
 
 
 async def _finished(write: "asyncio.Task[None]") -> None:

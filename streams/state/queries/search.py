@@ -6,8 +6,9 @@ A result is no snapshot. It has each entity that matches for the whole time of t
 import asyncio
 import heapq
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
 from itertools import chain, repeat
-from typing import Final, NamedTuple
+from typing import Final
 
 from schemas.patching import pointer, segments
 from streams.state.crdt.entity import Entity
@@ -24,7 +25,8 @@ _LookUp = Callable[[str], Entity | None]
 _Run = Iterable[tuple[str, _LookUp]]
 
 
-class _Partition(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class _Partition:
     state: PartitionState
     order: IdOrder
     index: FieldIndex | None

@@ -1,5 +1,6 @@
 """Tries changes on a copy of their entity, so that a writer can refuse them beforehand. Pure."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -73,7 +74,9 @@ class Trial:
         self._entity = entity = self._entity.fork(paths if paths and TTL not in change else [""])
         version = self._version
         self._version = version._replace(change_index=version.change_index + 1)
-        apply = partial(entity.apply, change, version, self._vector, self._rules)
+        apply: Callable[[], int | None] = partial(
+            entity.apply, change, version, self._vector, self._rules
+        )
         if TTL in change:
             time_ms = stamp_wall_ms(version.stamp)
             apply = partial(entity.apply_with_lifetime, change, version, self._vector, time_ms)

@@ -39,7 +39,7 @@ _HONOURED_BY: Final[Mapping[str, tuple[str, ...]]] = {
 _SYNONYMS: Final = {"after": "token", "stale": "", "maxstale": "max_staleness_s"}
 _SIMILARITY_MIN: Final = 0.8
 _NO: Final = ("false", "0", "no")
-_CONDITION: Final = 'only If-Match and If-None-Match on POST /state, and "expected" in a POST /kv/KEY, are conditions'
+_CONDITION: Final = 'use If-Match or If-None-Match on POST /state, or "expected" in a POST /kv/KEY'
 _REPEAT: Final = "only POST /state takes a key, as Idempotency-Key; /kv has sessions"
 _WRITE_HEADERS: Final = {
     **dict.fromkeys(("If-Match", "If-None-Match", "If-Range"), _CONDITION),

@@ -81,6 +81,11 @@ class Forwarder:
         self.residency = neighbours.residency
         self._session: aiohttp.ClientSession | None = None
 
+    @property
+    def lacks_state_nodes(self) -> bool:
+        """Whether no running node of the region takes state partitions."""
+        return self._neighbours.nodes().get(STATE) == []
+
     def plan(self, request: web.Request, partitions: Iterable[int]) -> dict[str, list[int]]:
         """Return which partitions to fetch from which address.
 
@@ -91,7 +96,7 @@ class Forwarder:
         owners = self._neighbours.owners()
         for partition in sorted(partitions):
             owner = owners.get(partition)
-            if owner is None and self._neighbours.nodes().get(STATE) == []:
+            if owner is None and self.lacks_state_nodes:
                 raise PartitionNotHeldError("no running node of this region has state.enabled")
             is_other = owner is not None and owner.url and owner.node != self._neighbours.node
             if owner is None or not is_other or FORWARDED in request.headers:

@@ -32,13 +32,18 @@ def page_of(
     """
     most = LIMIT_MAX + ("scope" in request.query)  # a node asks for one more than its reader did
     limit = whole_number(request, "limit", LIMIT, most)
-    token = request.query.get("page")
-    after = None if token is None else _read(token)
+    after = page_start(request)
     left = (item for item in items if after is None or key(item) > after)
     found = heapq.nsmallest(limit + 1, left, key=key)
     if len(found) <= limit:
         return found, None
     return found[:limit], _write(key(found[limit - 1]))
+
+
+def page_start(request: web.Request) -> Key | None:
+    """Return the key that a page follows, unless it is the first; raises `InvalidChangeError`."""
+    token = request.query.get("page")
+    return None if token is None else _read(token)
 
 
 def whole_number(request: web.Request, name: str, default: int, most: int) -> int:

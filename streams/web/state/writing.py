@@ -216,6 +216,8 @@ class StateWriter:
         self, changes: list[Change], guards: Guards | None, *, is_dry_run: bool
     ) -> tuple[list[Outcome], Positions]:
         """Return the outcomes of changes and the ends of their amendments; none for a dry run."""
+        if guards and self._forwarder.lacks_state_nodes:
+            raise NotYetError("a key or condition needs a running node with state.enabled")
         await asyncio.gather(*map(self._catch_up, changes))
         async with self._turns.take(_turn_of(changes, guards)):
             guarded = guards and GuardedWrite(guards, changes, self._partitions, self._producer)

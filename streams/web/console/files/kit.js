@@ -14,6 +14,17 @@ export { Chart } from "./chart.js";
 
 export const access = { onDenied: () => {} }; // the frame shows the login
 
+/** An answer of JSON lines as a list; its last line may be an error. */
+async function linesOf(response) {
+  try {
+    const lines = (await response.text()).split("\n").filter(Boolean).map((line) => JSON.parse(line));
+    const error = lines.at(-1)?.error?.message ?? "";
+    return { status: response.status, data: error ? null : lines, error };
+  } catch (error) {
+    return { status: 0, data: null, error: "The node has stopped answering." };
+  }
+}
+
 async function ask(method, path, body, signal) {
   const options = { method, signal };
   if (body !== undefined) options.body = JSON.stringify(body);
@@ -23,6 +34,7 @@ async function ask(method, path, body, signal) {
   } catch (error) {
     return { status: 0, data: null, error: "The node does not answer." };
   }
+  if (response.headers.get("Content-Type") === "application/x-ndjson") return linesOf(response);
   const data = await response.json().catch(() => null);
   if (response.status === 401 || data?.error?.reason === "Forbidden") {
     access.onDenied(response.status === 401 || method === "GET" ? "read" : "write");

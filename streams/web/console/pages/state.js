@@ -26,6 +26,8 @@ export const module = "state";
 const SMALL = 15; // fields that are shown without folding
 const CONFLICT_MS = 1000; // closer together, neither region may have seen the write of the other
 const CHANGES_SHOWN = 4;
+const PAGE = 25;
+const QUERY_MS = 10000; // a field without an index is scanned
 
 const show = (value) => (typeof value === "string" ? value : JSON.stringify(value));
 const short = (text) => (text.length > 42 ? `${text.slice(0, 40)} …` : text);
@@ -71,7 +73,8 @@ function age(overview) {
   return Math.max(0, ...into.map(behind));
 }
 
-function Found({ list }) {
+function Found({ search }) {
+  const list = usePages("/entities", { search, limit: PAGE }, 3000);
   if (!list.data) return html`<p class="note">${list.error || "Loading …"}</p>`;
   if (!list.data.entities.length)
     return html`<${Empty} title="Nothing found">No entity has this in its id.<//>`;
@@ -94,6 +97,55 @@ function Found({ list }) {
     <${Pages} list=${list} />`;
 }
 
+/** Hands over the parameters of `GET /state`. In "Fields", each condition begins with a slash. */
+function QueryForm({ onQuery }) {
+  function submit(event) {
+    event.preventDefault();
+    const { type, prefix, where } = Object.fromEntries(new FormData(event.target));
+    const conditions = where.trim().split(/\s+(?=\/[^\s=]*=)/).map((text) => ["where", text]);
+    const given = [["type", type], ["prefix", prefix], ...conditions].filter(([, value]) => value);
+    onQuery(String(new URLSearchParams(given)));
+  }
+  return html`<form class="inputs query" onSubmit=${submit} onReset=${() => onQuery("")}>
+    <label>Type<input name="type" placeholder="vm" /></label>
+    <label>Id begins with<input name="prefix" placeholder="vm-" /></label>
+    <label>Fields<input name="where" placeholder="/host=h3 /power=on" /></label>
+    <div class="buttons"><button>Filter</button><button type="reset">Clear</button></div>
+  </form>`;
+}
+
+function Matches({ query }) {
+  const [tokens, turn] = useState([]);
+  const page = new URLSearchParams({ limit: PAGE + 1, after: tokens.at(-1) ?? "" });
+  const { data, error } = useLive(`/state?${query}&${page}`, QUERY_MS);
+  if (error) return html`<p class="warn">${error}</p>`;
+  if (!data) return html`<p class="note">Searching …</p>`;
+  if (!data.length && !tokens.length)
+    return html`<${Empty} title="Nothing found">No entity matches this filter.<//>`;
+  const next = data.length > PAGE ? data[PAGE - 1].entity : null;
+  return html`
+    <table class="list">
+      <thead><tr><th>Entity</th><th>Type</th><th>First fields</th></tr></thead>
+      <tbody>
+        ${data.slice(0, PAGE).map(
+          ({ entity, type, document }) => html`<tr key=${entity}>
+            <td><a href="#/state/${encodeURIComponent(entity)}">${entity}</a></td>
+            <td class="less">${type}</td>
+            <td class="below">
+              ${leaves(document)
+                .slice(0, CHANGES_SHOWN)
+                .map(
+                  ([path, value]) =>
+                    html`<span class="delta" key=${path}>${path} <b>${short(show(value))}</b></span>`,
+                )}
+            </td>
+          </tr>`,
+        )}
+      </tbody>
+    </table>
+    <${Pages} list=${{ tokens, turn, data: { next } }} />`;
+}
+
 /** The merge rules in force here, and who is waited for. */
 function Rules({ rules }) {
   if (!rules?.in_force) return null;
@@ -103,7 +155,7 @@ function Rules({ rules }) {
 
 function Search({ overview }) {
   const [search, setSearch] = useState("");
-  const list = usePages("/entities", { search, limit: 25 }, 3000);
+  const [query, setQuery] = useState("");
   const region = overview.regions.find((one) => one.region === overview.region);
   return html`
     <div class="top">
@@ -116,9 +168,10 @@ function Search({ overview }) {
         <${Rules} rules=${overview.merge_rules} />
       </div>
       <input type="search" aria-label="Find an entity" placeholder="Search by id"
-        value=${search} onInput=${(event) => setSearch(event.target.value)} />
+        disabled=${Boolean(query)} value=${search} onInput=${(event) => setSearch(event.target.value)} />
     </div>
-    <${Found} list=${list} />`;
+    <${QueryForm} onQuery=${setQuery} />
+    ${query ? html`<${Matches} key=${query} query=${query} />` : html`<${Found} search=${search} />`}`;
 }
 
 /** What a write changed, as [path, value]: of a whole document, what differs from the one before. */
@@ -157,7 +210,7 @@ function Write({ write, before }) {
     <td class="time">${clock(write.time_ms)}.${String(write.time_ms % 1000).padStart(3, "0")}</td>
     <td class="whole">${write.region}</td>
     <td class="below">
-      ${!found.length && (write.operation === "delete" ? "deleted" : "whole document")}
+      ${!found.length && { delete: "deleted", put: "whole document", patch: "lifetime" }[write.operation]}
       ${found
         .slice(0, CHANGES_SHOWN)
         .map(
@@ -208,7 +261,7 @@ function Entity({ entity, overview }) {
     return html`
       <p class="note">${back}</p>
       <h1>${entity}</h1>
-      <p class="verdict">There is no such entity in ${overview.region}, or it was deleted.</p>`;
+      <p class="verdict">There is no such entity in ${overview.region}, or it was deleted or has expired.</p>`;
   if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
   const howOld = data.staleness_s === null ? "of unknown age" : `at most ${span(data.staleness_s)} old`;
   const answers = Object.entries(others?.answers ?? {});
@@ -236,6 +289,7 @@ function Entity({ entity, overview }) {
           <${Facts} rows=${[
             ["in", data.version.region],
             ["at, UTC", clock(data.version.wall_ms)],
+            ...(data.ttl_s ? [["lifetime", span(data.ttl_s)]] : []),
           ]} />
         </section>
         <section>
