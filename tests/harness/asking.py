@@ -3,6 +3,7 @@
 import json
 
 from dwcp.client.http import NodeAccess, get_json
+from dwcp.client.writes import write_changes
 from schemas.errors import NodeError
 from tests.harness.waiting import pause_s, until
 
@@ -55,3 +56,14 @@ async def until_document(region, entity, expected):
         return len(texts) == 1
 
     await shown(region.url, f"/state/{entity}", is_expected, refusals=NodeError)
+
+
+async def increment(url, entity):
+    """Add 1 to `n` by a read and a conditional put, again after each lost race."""
+
+    async def is_written():
+        read = await get_json(url, f"/state/{entity}")
+        change = {"entity": entity, "document": {"n": read["document"]["n"] + 1}}
+        return await write_changes(url, [change], _NO_TOKEN, condition={"If-Match": read["etag"]})
+
+    await eventually(is_written, f"an increment of {entity}")

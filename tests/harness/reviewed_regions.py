@@ -5,6 +5,7 @@ import itertools
 from schemas.amendments import SWITCH
 from schemas.changes import dump_document
 from schemas.field_writes import field_deltas
+from schemas.lifetimes import lifetime_deltas
 from schemas.registry import decode_event, encode_event
 from schemas.state_records import MARK
 from streams.state.crdt.entity_records import vector_of
@@ -34,6 +35,7 @@ def avro_change(region, written, **fields):
         content = {"operation": "delete"}
     else:
         content = {"operation": "put", "document": dump_document(written["document"])}
+    content["deltas"] = content.get("deltas", []) + lifetime_deltas(written)
     return change(entity, **{"origin_region": region, **content, **fields})
 
 

@@ -18,7 +18,7 @@ GUARDED: Final = "guarded"
 _ANY: Final = "*"
 _FORMS: Final = {
     KEY: (r"[ -~]{1,255}", "give 1 to 255 printable ASCII characters, such as a UUID"),
-    IF_MATCH: (r'\*|"[!#-~]*"(\s*,\s*"[!#-~]*")*', "give a read's ETag, with its quotes, or *"),
+    IF_MATCH: (r'\*|"[!#-~]*"(?: *, *"[!#-~]*")*', "give a read's ETag, with its quotes, or *"),
     IF_NONE_MATCH: (r"\*", "give *, to write only if there is no such entity"),
 }
 

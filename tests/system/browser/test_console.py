@@ -1,6 +1,7 @@
 """A browser clicks through the console of two real regions, cuts their link and sees it heal."""
 
 import asyncio
+import re
 from pathlib import Path
 
 from dwcp.demo.steady import steady_load
@@ -8,7 +9,7 @@ from tests.harness.browser import Browser, chromium
 from tests.harness.console import status
 from tests.harness.memory_region import MemoryRegion
 from tests.harness.regions import Regions, running
-from tests.harness.web_node import WebNode
+from tests.harness.web_node import WebNode, put
 
 PAGES = {
     "Links": "Link, worst first",
@@ -76,3 +77,23 @@ async def test_commands_in_messages_become_code_and_names_keep_their_backticks()
             message = "<b>a`b`: run `dwcp mirror failover 'a`b`'`."
             parts = await asyncio.to_thread(browser.driver.execute_script, script, message)
     assert parts == ["<b>a`b`: run ", ["code", "dwcp mirror failover 'a`b`'"], "."]
+
+
+async def test_the_state_page_filters_in_pages():
+    node = WebNode(MemoryRegion("east"))
+    node.add_console(status(0, 0, other={"links_out": []}), {})
+    async with node:
+        documents = ({"host": f"h {n % 2}", "on": True, "note": "<i>text</i>"} for n in range(60))
+        await node.write(*(put(f"vm-{n:02}", one) for n, one in enumerate(documents)))
+        with chromium(node.url) as browser:
+            await browser.open("state")
+            await browser.fill("[name=where]", "/host=h 1 /on=true\n")
+            await browser.until_text("<i>text</i>")
+            await browser.click("More")
+            await browser.until_text("vm-59")
+            assert re.findall(r"vm-(\d+)", await browser.text()) == ["51", "53", "55", "57", "59"]
+            await browser.fill("[name=where]", "host\n")
+            await browser.until_text("write a JSON Pointer")
+            await browser.click("Clear")
+            await browser.until_text("vm-00")
+            assert browser.errors() == []

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import uuid
 from typing import Any
 
 import pytest
@@ -12,17 +13,18 @@ from dwcp_client import Client
 from connectors.kafka.log import KafkaLog
 from connectors.producer import StateProducer
 from dwcp.cli.erase import erase
-from dwcp.client.http import get_json, get_lines
+from dwcp.client.http import NodeAccess, get_json, get_lines
+from dwcp.client.writes import write_changes
 from dwcp.demo.cluster import DemoRegion
 from dwcp.demo.node import NodeProcess
 from streams.state.records.replication import Origin, read_origin
 from streams.topics import REPLICA
-from tests.harness.asking import WAIT_S, eventually
+from tests.harness.asking import WAIT_S, eventually, increment, until_document
 from tests.harness.faults.signals import pause, resume
 from tests.harness.regions import running_regions
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 PARTITIONS = 4
 KEYS = ROOT / "clients" / "go" / "testdata" / "master-keys.json"
@@ -93,6 +95,32 @@ def assert_in_order(region: DemoRegion) -> None:
             last[origin.region] = max(origin.offset, last.get(origin.region, -1))
 
 
+@contextlib.asynccontextmanager
+async def counting_exactly(node, peer):
+    """Add under keys and increment under conditions during the block, then repeat every add."""
+    register, *counters = (f"count/{uuid.uuid4()}" for _ in range(13))
+    adds, keys, is_over = [{"entity": name, "add": {"/n": 1}} for name in counters], [], False
+
+    async def count():
+        while not is_over:
+            keys.append(key := str(uuid.uuid4()))
+            await write_changes(node.url, adds, NodeAccess(), key=key)
+            await increment(node.url, register)
+            await pause_s(0.1)
+
+    await write_changes(node.url, [{"entity": register, "document": {"n": 0}}], NodeAccess())
+    async with asyncio.TaskGroup() as clients:
+        for _ in range(3):
+            clients.create_task(count())
+        await until(lambda: len(keys) > 6, WAIT_S, "the first counts")
+        yield
+        is_over = True
+    for key in keys:
+        token = (await write_changes(node.url, adds, NodeAccess(), key=key))["token"]
+    for name in (register, *counters):
+        await until_document(peer, f"{name}?token={token}", {"n": len(keys)})
+
+
 async def test_nodes_share_partitions_and_each_answers_for_all(
     east: DemoRegion, west: DemoRegion
 ) -> None:
@@ -155,14 +183,16 @@ async def test_a_node_that_stops_hands_over_and_comes_back(
 async def test_a_node_that_is_killed_is_replaced(east: DemoRegion, west: DemoRegion) -> None:
     first, second = west.nodes
     await write(east, "c/", 40, 1)
-    first.kill()
-    await write(east, "c/", 40, 2)
-    await until_shared([second], 4)
+    async with counting_exactly(second, east):
+        first.kill()
+        await write(east, "c/", 40, 2)
+        await until_shared([second], 4)
     await until_all(second, "c/", 40, 2)
 
     await first.stop()  # lets go of what is left of it
-    await west.start_node(0)
-    await until_shared(west.nodes, 2, 2)
+    async with counting_exactly(second, east):
+        await west.start_node(0)
+        await until_shared(west.nodes, 2, 2)
     await until_all(first, "c/", 40, 2)
     assert_in_order(west)
 
@@ -175,13 +205,14 @@ async def test_a_zombie_that_wakes_up_is_shut_out_and_joins_again(
     await write(east, "d/", 40, 1)
     pid = second.process.pid
     second_before = await ownership(second)
-    writing = asyncio.ensure_future(write(east, "d/", 400, 2))
-    pause(pid)
-    await until_shared([first], 4)
-    await writing
-    await write(east, "d/", 400, 3)
-    resume(pid)
-    await until_shared(west.nodes, 2, 2)
+    async with counting_exactly(first, east):
+        writing = asyncio.ensure_future(write(east, "d/", 400, 2))
+        pause(pid)
+        await until_shared([first], 4)
+        await writing
+        await write(east, "d/", 400, 3)
+        resume(pid)
+        await until_shared(west.nodes, 2, 2)
     for node in west.nodes:
         await until_all(node, "d/", 400, 3)
     assert second_before["holds"]

@@ -210,3 +210,21 @@ async def test_a_node_of_the_previous_release_gets_rows_that_it_can_join(us_east
     ):
         (row,) = (await response.json())["topics"]
     assert (row["state"], row["lag_s"]) == expected
+
+
+async def test_conditions_keys_and_filters_reach_the_node(node):
+    async def state(*words):
+        code, text = await run("state", *words, "--json", "--url", node.url)
+        return code, [json.loads(line) for line in text.splitlines() if line.startswith("{")]
+
+    for name, code in (("a", 0), ("b", 0), ("c", 0), ("d", 0), ("a", 3)):
+        assert (await state("put", name, '{"host": "h3"}', "--if-absent"))[0] == code
+    etag = (await state("get", "b"))[1][0]["etag"]
+    for code in (0, 3):
+        assert (await state("patch", "b", "/host=h4", "--if-match", etag.strip('"')))[0] == code
+        assert (await state("add", "c", "/n=1", "--idempotency-key", "k"))[0] == 0
+    _, page = await state("dump", "--where", "/host=h3", "--after", "a", "--limit", "1")
+    _, (refusal,) = await state("add", "c", "/n=1", "--ttl-s", "30")
+
+    assert [(line["entity"], line["document"]["n"]) for line in page] == [("c", 1)]
+    assert "ttl_s = 30: expiry needs state.merge_rules: 2" in refusal["error"]["message"]

@@ -92,3 +92,18 @@ async def test_a_region_that_left_is_waited_for_and_one_that_was_evicted_is_not(
     peers[0]["links"] = [up]
 
     assert (await erased(region, None, peers=peers))[1]["waiting"] == ["left"]
+
+
+async def test_an_expired_entity_is_erased_too(region):
+    store = region.manager.view.store
+    partition = region.manager.get(store.partition_of(SUBJECT))
+    await partition.switch_rules()
+    async with StateProducer(region.log, region="eu", name="y") as states:
+        await (await states.put(SUBJECT, {"name": "Ann"}, ttl_s=1))
+    await partition.catch_up()
+    assert partition.state.expire(store.get(SUBJECT).deadline_ms, 1)
+
+    _, report = await erased(region, None)
+    await partition.catch_up()
+
+    assert (report["entities"], store.get(SUBJECT).document) == (1, None)
