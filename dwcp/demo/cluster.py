@@ -11,7 +11,8 @@ from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from connectors.embedded.process import GuardedProcess
 from dwcp.certs.authority import Authority
-from dwcp.client.http import get_json, post_json
+from dwcp.client.http import NodeAccess, get_json, post_json
+from dwcp.config.access import SecretConfig
 from dwcp.demo.control import LinkControl
 from dwcp.demo.node import NodeProcess
 from dwcp.demo.shaper import ShapedLink
@@ -107,6 +108,13 @@ class DemoRegion:
         """Where the first node's profile is, if it is the profiled one."""
         return self.nodes[0].profile_path
 
+    def read_access(self) -> NodeAccess:
+        """Return what lets us read from the nodes."""
+        web = self._settings.node_config.get("web", {})
+        secret = web.get("read_token") or web.get("write_token")
+        token = SecretConfig.model_validate(secret).read("web.read_token") if secret else None
+        return NodeAccess(token=token)
+
     async def start_node(self, number: int = 0) -> None:
         """Start a node and wait until it is ready.
 
@@ -125,7 +133,7 @@ class DemoRegion:
 
     async def rules_obstacle(self, wanted: int) -> str:
         """Say why not all partitions follow these merge rules yet; empty if they do."""
-        statuses = [await get_json(node.url, "/status") for node in self.nodes]
+        statuses = [await get_json(node.url, "/status", self.read_access()) for node in self.nodes]
         switched = {
             partition
             for status in statuses

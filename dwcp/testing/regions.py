@@ -150,11 +150,8 @@ class Regions(Mapping[str, Region]):
         return not is_wanted or any(link["state"] == "up" for link in ours["links"])
 
     async def _peer(self, region: str, peer: str) -> Any:
-        from dwcp.client.http import NodeAccess, get_json
-        from dwcp.config.access import SecretConfig
+        from dwcp.client.http import get_json
 
-        web = self._settings.node_config.get("web", {})
-        secret = web.get("read_token") or web.get("write_token")
-        token = SecretConfig.model_validate(secret).read("web.read_token") if secret else None
-        answer = await get_json(self[region].url, "/federation", NodeAccess(token=token))
+        access = self._cluster.regions[region].read_access()
+        answer = await get_json(self[region].url, "/federation", access)
         return next(row for row in answer["peers"] if row["region"] == peer)
