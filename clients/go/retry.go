@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -30,6 +31,7 @@ type request struct {
 	header http.Header
 
 	isIdempotent bool                       // retry it even if a node may have applied it
+	givesUpOn    []string                   // reasons that end the retries, unless it may have been applied
 	timeout      time.Duration              // of the first attempt, if another may follow
 	read         func(*http.Response) error // if nil, the caller reads and closes the response
 }
@@ -68,7 +70,8 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 			timeout *= 2 // all nodes may just be slow
 		}
 		isSafe := isRepeatable || hasOthers && failed.isUnsent || Reason(failed.err) == "TooManyRequests"
-		if !failed.isTransient || !isSafe {
+		givesUp := slices.Contains(r.givesUpOn, Reason(failed.err)) && !mayBeApplied
+		if !failed.isTransient || !isSafe || givesUp {
 			return nil, withOutcome(failed.err, mayBeApplied)
 		}
 		if err := retries.wait(ctx, failed.err); err != nil {

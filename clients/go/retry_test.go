@@ -88,6 +88,14 @@ func TestAWriteIsNotRepeatedWhereItCouldCountTwice(t *testing.T) {
 	}
 }
 
+func TestAnAutomaticKeyIsDroppedOnlyWhileNothingIsStored(t *testing.T) {
+	for first, isDropped := range map[string]bool{noOwner: true, hangUp: false} {
+		client, requests := scripted(t, first, `503 {"error": {"reason": "NotYet"}}`, stored)
+		must(client.Write(t.Context(), increment, ""))
+		equal(t, strings.HasPrefix(requests()[2], "/state []"), isDropped)
+	}
+}
+
 func TestAWriteThatWasNeverTakenIsKnownToBeUnapplied(t *testing.T) {
 	busy, _ := scripted(t, noOwner)
 	for _, url := range []string{busy.URL, goneURL(), "no-scheme"} {

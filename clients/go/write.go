@@ -8,10 +8,16 @@ import (
 	"fmt"
 	"net/http"
 	"regexp"
+	"slices"
 	"strings"
 )
 
 var idempotencyKey = regexp.MustCompile(`^[ -~]{0,255}$`)
+
+// These hold up a write with a key, as behind an open Kafka transaction, but not one without.
+var keyObstacles = []string{"NotYet", "TooManyIdempotencyKeys"}
+
+type written struct{ Token Token }
 
 // Condition guards a write against the other HTTP writers of the same region. It does not hold
 // against other regions, or against a [Producer]. The zero value is no condition.
@@ -50,15 +56,23 @@ func (c *Client) WriteWith(ctx context.Context, change Change, options WriteOpti
 	if options.IdempotencyKey == "" && c.RetryFor >= 0 {
 		header.Set("Idempotency-Key", rand.Text())
 	}
-	token, err := c.post(ctx, change, options.After, header)
+	guarded := writeRequest(change, options.After, header)
+	if !isDemanded {
+		guarded.givesUpOn = keyObstacles
+	}
+	answer, err := ask[written](ctx, c, guarded)
 	var refusal *Error
-	if !errors.As(err, &refusal) || !strings.HasPrefix(refusal.Message, "guarded = ") {
-		return token, err
+	if !errors.As(err, &refusal) || len(header) == 0 {
+		return answer.Token, err
 	}
-	if isDemanded || refusal.isOutcomeUnknown {
-		return "", withOutcome(tooOld("keep a condition or an idempotency key"), refusal.isOutcomeUnknown)
+	isOldNode := strings.HasPrefix(refusal.Message, "guarded = ")
+	switch needsGuards := isDemanded || refusal.isOutcomeUnknown; {
+	case needsGuards && isOldNode:
+		err = withOutcome(tooOld("keep a condition or an idempotency key"), refusal.isOutcomeUnknown)
+	case !needsGuards && (isOldNode || slices.Contains(keyObstacles, refusal.Reason)):
+		answer, err = ask[written](ctx, c, writeRequest(change, options.After, nil))
 	}
-	return c.post(ctx, change, options.After, nil)
+	return answer.Token, err
 }
 
 func (o WriteOptions) header() (http.Header, error) {
@@ -78,7 +92,7 @@ func (o WriteOptions) header() (http.Header, error) {
 	return header, nil
 }
 
-func (c *Client) post(ctx context.Context, change Change, after Token, header http.Header) (Token, error) {
+func writeRequest(change Change, after Token, header http.Header) request {
 	if change.Delete {
 		change = Change{Entity: change.Entity, Document: json.RawMessage("null")}
 	}
@@ -89,8 +103,5 @@ func (c *Client) post(ctx context.Context, change Change, after Token, header ht
 		// Older nodes ignore the headers, but refuse a change with this field.
 		Guarded bool `json:"guarded,omitempty"`
 	}{change, after, change.ttlJSON(), len(header) > 0}
-	answer, err := ask[struct{ Token Token }](ctx, c, request{
-		path: "/state", body: body, header: header, isIdempotent: header.Get("Idempotency-Key") != "",
-	})
-	return answer.Token, err
+	return request{path: "/state", body: body, header: header, isIdempotent: header.Get("Idempotency-Key") != ""}
 }

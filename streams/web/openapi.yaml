@@ -24,6 +24,7 @@ paths:
         - {name: limit, in: query, description: "The size of a page, which is ordered by id", schema: {type: integer, minimum: 1, maximum: 10000}}
         - {name: after, in: query, description: The last id of the page before, schema: {type: string}}
         - {name: deleted, in: query, description: "Also deleted entities, with a null document, until their tombstones are dropped", schema: {type: boolean}}
+        - {name: expired, in: query, description: "Also expired entities, with a null document", schema: {type: boolean}}
         - {name: merged, in: query, description: "Instead, what a deletion only hides: counters, sets and concurrent values", schema: {type: boolean}}
         - {$ref: "#/components/parameters/token"}
         - {$ref: "#/components/parameters/max_staleness_s"}

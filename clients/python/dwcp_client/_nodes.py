@@ -45,6 +45,7 @@ class Request:
 
     Attributes:
         is_idempotent: Retry it even if a node may have applied it.
+        gives_up_on: Reasons that end the retries, unless it may have been applied.
         is_stream: Its answer may go on for ever, but not in silence.
         wait_s: How long the node is asked to wait before it answers.
         answer_s: When to give up on the first node, if another may be asked.
@@ -55,6 +56,7 @@ class Request:
     params: Mapping[str, Any] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     is_idempotent: bool = False
+    gives_up_on: Sequence[str] = ()
     is_stream: bool = False
     wait_s: float = 0.0
     answer_s: float = _ANSWER_S
@@ -149,7 +151,8 @@ class Nodes:
             except DwcpError as error:
                 may_be_applied |= is_write and _may_be_applied(error)
                 error.is_outcome_unknown = may_be_applied and not _is_verdict(error)
-                if not is_transient(error, is_write=is_write):
+                gives_up = error.reason in request.gives_up_on and not may_be_applied
+                if gives_up or not is_transient(error, is_write=is_write):
                     raise
                 node = self._first = (node + 1) % len(self.urls)
                 if isinstance(error.__cause__, TimeoutError):

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from dwcp_client._nodes import LINE_BYTES_MAX, RETRY_S_MAX, Nodes, Request, segment
 from dwcp_client._reads import Reads
@@ -37,6 +37,9 @@ __all__ = [
     "Wait",
     "member_lists",
 ]
+
+# These hold up a write with a key, as behind an open Kafka transaction, but not one without.
+_KEY_OBSTACLES: Final = ("NotYet", "TooManyIdempotencyKeys")
 
 
 class Client(Reads, Writes):
@@ -304,19 +307,25 @@ class Client(Reads, Writes):
     async def _post_change(self, change: dict[str, Any], headers: dict[str, str]) -> str:
         automatic = {"Idempotency-Key": secrets.token_hex(16)} if self._nodes.retry_s > 0 else {}
         if guards := automatic | headers:
-            # Older nodes ignore the headers, but refuse a change with this field.
-            body, is_keyed = change | {"guarded": True}, "Idempotency-Key" in guards
+            request = Request(
+                "/state",
+                change | {"guarded": True},  # older nodes ignore the headers, but refuse this
+                headers=guards,
+                is_idempotent="Idempotency-Key" in guards,
+                gives_up_on=() if headers else _KEY_OBSTACLES,
+            )
             try:
-                answer = await self._ask("/state", body, headers=guards, is_idempotent=is_keyed)
-                return str(answer["token"])
+                return str((await self._nodes.ask(request))["token"])
             except DwcpError as error:
-                if not str(error).startswith("guarded = "):
-                    raise
-                if headers or error.is_outcome_unknown:
+                is_old_node = str(error).startswith("guarded = ")
+                needs_guards = headers or error.is_outcome_unknown
+                if is_old_node and needs_guards:
                     text = "this node cannot keep a condition or an idempotency key: upgrade it"
                     refusal = DwcpError("ModuleOff", text, error.status)
                     refusal.is_outcome_unknown = error.is_outcome_unknown
                     raise refusal from error
+                if needs_guards or not (is_old_node or error.reason in _KEY_OBSTACLES):
+                    raise
         return str((await self._ask("/state", change))["token"])
 
     async def _ask(self, path: str, body: Document | None = None, **options: Any) -> dict[str, Any]:

@@ -22,7 +22,7 @@ class TypedField(TypedDict):
 
 
 class Entity(_Named):
-    """An entity in a list. Its document is null only with `deleted=true`."""
+    """An entity in a list. Its document is null only with `deleted` or `expired`."""
 
     typed_fields: NotRequired[list[TypedField]]
     ttl_s: NotRequired[float]
@@ -78,6 +78,7 @@ class LastWrite(TypedDict):
     time_ms: int
     operation: str
     traces: list[str]
+    ttl_s: NotRequired[float | None]
     fields: NotRequired[list[FieldWrite]]
     document: NotRequired[dict[str, Any] | None]
 

@@ -27,6 +27,8 @@ class Proxy:
         if fault == "older node":
             error = {"reason": "InvalidChange", "message": "guarded = True: known are entity"}
             return web.json_response({"error": error}, status=400)
+        if fault == "behind" and "Idempotency-Key" in request.headers:
+            return web.json_response({"error": {"reason": "NotYet", "message": ""}}, status=503)
         if fault == "forget sessions":
             self.node.agent._group.machine.sessions.clear()
         headers = {name: value for name, value in request.headers.items() if name.startswith("I")}
@@ -80,8 +82,10 @@ async def test_a_write_whose_answer_is_lost_counts_once(proxy, fault):
     [
         (["older node", "hang up"], 60, "Unreachable"),
         (["hang up", "older node"], 60, "ModuleOff"),
+        (["behind", "hang up"], 60, "Unreachable"),
+        (["hang up"] + ["behind"] * 100, 5, "NotYet"),
         (["hang up"], 0, "Unreachable"),
-        (["hang up"] * 2_000, 3_600, "Unreachable"),  # longer than a key is remembered
+        (["stall"] * 25, 3_600, "Unreachable"),  # longer than a key is remembered
     ],
 )
 async def test_a_write_is_not_repeated_where_it_could_count_twice(proxy, faults, retry_s, reason):
