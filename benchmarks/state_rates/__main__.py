@@ -18,6 +18,7 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 from benchmarks.state_rates import kinds, queries
 from benchmarks.state_rates.aims import judge
@@ -28,7 +29,7 @@ from benchmarks.state_rates.tables import show
 from connectors.embedded.jars import KAFKA_VERSION
 from dwcp.machine import machine
 
-DEFAULTS = {
+DEFAULTS: dict[str, dict[str, Any]] = {
     "kinds": {"changes": 30_000, "rounds": 3, "delays": 200},
     "fleet": {"changes": 60_000, "rounds": 1, "delays": 6_000},  # a whole snapshot interval
     "queries": {"changes": 20_000, "rounds": 3, "fleets": [1_000_000]},

@@ -5,22 +5,16 @@ never decrypts. Applying a change only notes the entity's id, and `step` does th
 """
 
 from collections.abc import Collection, Sequence
-from typing import Any, Final
+from typing import Final
 
-from connectors.ciphertext.encrypted_parts import token_of
-from schemas.patching import Missing, segments
-from streams.state.crdt.documents import parse_document
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import Merges, Register
+from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
-from streams.state.crdt.reading import lay_fields
-from streams.state.queries.filters import Equality, resolve
+from streams.state.queries.filters import Equality
+from streams.state.queries.value_hashes import Hashes, ValueHashes, value_hash
 
 STEP_BYTES: Final = 256 << 10  # of documents in one turn of the event loop: a few milliseconds
 PART_BYTES: Final = 200  # what handling an entity or a field costs, in bytes of text
-_ABSENT: Final = Missing.ABSENT
-
-_Hashes = tuple[int | None, ...]  # by path; None where the entity has no value
 
 
 class FieldIndex:
@@ -33,12 +27,11 @@ class FieldIndex:
     def __init__(self, state: PartitionState, paths: Sequence[str], merges: Merges) -> None:
         self.encrypted: set[str] = set()
         self._entities = state.entities
-        self._merges = merges
-        self._roots = {segments(path)[0] for path in paths}
         # Most values of a field such as an address have one entity, which then needs no set.
         self._ids: dict[str, dict[int, str | set[str]]] = {path: {} for path in paths}
-        self._hashes: dict[str, _Hashes] = {}
-        self._no_hashes: _Hashes = (None,) * len(self._ids)
+        self._values = ValueHashes(list(self._ids), merges)
+        self._hashes: dict[str, Hashes] = {}
+        self._no_hashes: Hashes = (None,) * len(self._ids)
         self._changed: set[str] = set()
         self._backlog = list(state.entities)
         state.listeners.append(self._changed.add)
@@ -59,28 +52,17 @@ class FieldIndex:
                 self._move(entity_id, self._no_hashes)
             else:
                 room_bytes -= cost_bytes(entity)
-                self._move(entity_id, self._hashes_of(entity))
+                if (hashes := self._values.of(entity)) is None:
+                    self.encrypted.add(entity_id)
+                self._move(entity.entity_id, hashes or self._no_hashes)
         return bool(self._backlog)
 
     def candidates(self, equality: Equality) -> Collection[str]:
         """Return the ids that may have a value at an indexed path, beside `encrypted`."""
-        ids = self._ids[equality.path].get(_hash(equality.value), ())
+        ids = self._ids[equality.path].get(value_hash(equality.value), ())
         return (ids,) if isinstance(ids, str) else ids
 
-    def _hashes_of(self, entity: Entity) -> _Hashes:
-        document = parse_document(entity.document)
-        is_encrypted = bool(token_of(document))
-        if keys := [key for key in entity.fields if key[0] and segments(key[0])[0] in self._roots]:
-            items = entity.shown(keys)
-            is_encrypted |= any(isinstance(f, Register) and token_of(f.read()) for _, f in items)
-            lay_fields(document, items, self._merges.get(entity.entity_type))
-        if is_encrypted:
-            self.encrypted.add(entity.entity_id)
-            return self._no_hashes
-        values = [resolve(document, path) for path in self._ids]
-        return tuple([None if value is _ABSENT else _hash(value) for value in values])
-
-    def _move(self, entity_id: str, hashes: _Hashes) -> None:
+    def _move(self, entity_id: str, hashes: Hashes) -> None:
         previous = self._hashes.get(entity_id, self._no_hashes)
         if hashes == previous:
             return
@@ -106,9 +88,3 @@ class FieldIndex:
 def cost_bytes(entity: Entity) -> int:
     """Return about how much work it is to read an entity."""
     return len(entity.document or "") + PART_BYTES * (1 + len(entity.fields))
-
-
-def _hash(value: Any) -> int:
-    if isinstance(value, dict):
-        return hash(frozenset((name, _hash(member)) for name, member in value.items()))
-    return hash(tuple(map(_hash, value)) if isinstance(value, list) else value)

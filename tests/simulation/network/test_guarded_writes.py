@@ -10,6 +10,7 @@ from dwcp.client.writes import write_changes
 from schemas.errors import NodeError, OutcomeUnknownError
 from schemas.field_writes import add_to_field
 from streams import topics
+from streams.state.admin.offset_reset import accept
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.snapshots import receipts
 from streams.web.state import guarded_write, writing
@@ -118,6 +119,22 @@ async def test_keys_are_kept_for_the_window_in_bounded_space(region, monkeypatch
     keys = {record.key for record in node.region.stored(topics.SNAPSHOTS, partition)}
 
     assert sum(key.startswith(receipts.PAGE_PREFIX) for key in keys) == 1
+
+
+async def test_a_write_that_kafka_has_lost_is_stored_by_its_repeat():
+    async with WebRegion() as region:
+        node = region.owner(partition := region.partition_of("e"))
+        await node.manager.get(partition).snapshot()
+        _, first = await node.post("/state", add(), KEY)
+        node.manager.get(partition).note_progress()  # stores the receipt
+        await asyncio.sleep(0.1)
+        await node.manager.release(partition)
+    region.cluster.cut_end(topics.STATE, partition, first["stored"][0]["offset"])
+    await accept(node.log, "eu-west", partition, {})
+
+    async with WebRegion(cluster=region.cluster) as region:
+        assert (await region.nodes[0].post("/state", add(), KEY))[0] == 200
+        assert await region.document("e") == {"n": 1}
 
 
 async def test_of_many_creators_one_succeeds(region):

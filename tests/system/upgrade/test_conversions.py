@@ -13,9 +13,11 @@ from streams.state.admin.operators import skip_record
 from streams.state.records.conversion import without_originals
 from streams.state.records.replication import replica_records
 from tests.harness.conversions import Origin, exact, faust_json, framed
+from tests.harness.events import event
 from tests.harness.partitions import DrivenManager
 from tests.harness.releases import SECOND, THIRD, unpack_release
 from tests.harness.repository import ROOT
+from tests.harness.reviewed_regions import avro_change
 
 ADD = add_to_field("/n", 1)
 
@@ -115,3 +117,17 @@ async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_ap
 
     assert ams.document == {"n": 110}
     assert len(ams.records(topics.DEADLETTER)) == 3
+
+
+async def test_before_the_switch_a_lifetime_is_rejected_as_a_release_does(released):
+    changes = [{"add": {"/n": 1}}, {"add": {"/n": 5}, "ttl_s": 9}, {"document": {}, "ttl_s": 9}]
+    as_json = b'{"entity": "", "document": {}, "ttl_s": 9}'
+    ams = await converted(
+        *(event(avro_change("ams", one | {"entity": ""})) for one in changes), as_json
+    )
+
+    old = released("ams", topics.STATE, ams.records())
+
+    assert ams.document == {"n": 1}
+    assert_alike(old, ams)
+    assert [key for key, *_ in old["letters"]] == [r.key for r in ams.records(topics.DEADLETTER)]
