@@ -7,27 +7,14 @@ import math
 import pytest
 from dwcp_client import Client, DwcpError, FakeClient
 
-from streams import topics
-from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.merged.topic import MergedTopic
 from streams.web.state.positions import PositionExpiredError
-from tests.harness.waiting import until
-from tests.harness.web_node import WebNode
+from tests.harness.simulated.web_region import WebRegion
 
 
 @pytest.fixture
-async def server(node):
-    for partition in node.manager.active.values():
-        await partition.switch_rules()
-    merged = MergedTopic(node.manager, pytest.fail)
-    await merged.start(topics.merged_spec(topics.TopicSettings()))
-    merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
-    node.manager.announced = frozenset(node.manager.active)
-    merged.follow_partitions()
-    await until(lambda: not merged.to_json()["waiting"], 60, "the filled topic")
-    async with WebNode(node.region, is_folding=False, merged=merged) as server:
-        yield server
-    await merged.close()
+async def server():
+    async with WebRegion() as region:
+        yield region.nodes[0]
 
 
 @pytest.fixture(params=["node", "fake"])

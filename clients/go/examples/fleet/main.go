@@ -1,4 +1,4 @@
-// Fleet keeps VMs assigned to living hosts, across regions. See docs/state/fleet.md.
+// Fleet keeps VMs assigned to living hosts, across regions. See README.md.
 //
 //	fleet -url URLS host NAME        send a host's heartbeats
 //	fleet -url URLS scheduler NAME   stand for election, and reassign the VMs of dead hosts
