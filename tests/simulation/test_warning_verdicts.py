@@ -154,9 +154,11 @@ async def test_each_warning_has_one_verdict(regions, is_direct, cause):
         assert (await readiness(regions.target))["verdict"] == verdict
         if not is_direct:
             assert (await readiness(regions.source))["topics"][0]["verdict"] == verdict
-        for report in (await drill(regions), await cut_over(regions, **options)):
+        in_plan = "--stranded" if cause == Cause.UNREPLICATED_RECORDS else cause
+        reports = await drill(regions), await cut_over(regions, **options)
+        for report, text in zip(reports, (cause, in_plan), strict=True):
             assert report["ok"] == (verdict == "ready"), report["problems"]
-            assert report["ok"] or cause in report["problems"][0]
+            assert report["ok"] or text in report["problems"][0]
 
         accepted = await cut_over(regions, accept_warnings=True, **options)
         assert accepted["ok"], accepted
