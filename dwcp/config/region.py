@@ -193,7 +193,10 @@ class LinkConfig(Section):
     heartbeat_ms: int = Field(1_000, ge=50, description="time between heartbeats")
     silence_ms: int = Field(5_000, ge=150, description="session timeout; at least three heartbeats")
     credit_mib: int = Field(
-        8, ge=1, le=1_024, description="maximum in-flight raw MiB per incoming link; bounds memory"
+        8,
+        ge=1,
+        le=1_024,
+        description="maximum in-flight raw MiB per incoming link; if unset, it grows up to 64",
     )
     flush_ms: int = Field(
         25,
@@ -207,9 +210,7 @@ class LinkConfig(Section):
         le=16,
         description="minimum TCP streams per session",
     )
-    data_streams_max: int = Field(
-        4, ge=1, le=16, description="maximum TCP streams per session; up to 16 for long, fast links"
-    )
+    data_streams_max: int = Field(16, ge=1, le=16, description="maximum TCP streams per session")
     congestion_control: str = Field(
         "bbr", description="TCP congestion control; cubic if unavailable; empty: the system default"
     )

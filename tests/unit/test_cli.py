@@ -72,7 +72,8 @@ def test_all_that_is_wrong_with_a_configuration_is_said_at_once(tmp_path: Path) 
     ]
     path.write_text(
         "{region: eu, peers: {EU: 'a:1', eu: 'b:1'}, mirror: {topics: [{from: us, topic: o}]},"
-        " link: {heartbeat_ms: 9000, data_streams_min: 9, tls: {ca: a.pem, cert: b.pem}}}"
+        " link: {heartbeat_ms: 9000, data_streams_min: 9, data_streams_max: 4,"
+        " tls: {ca: a.pem, cert: b.pem}}}"
     )
     assert [one.field for one in config_problems(path)] == [
         "link.tls.key",

@@ -347,7 +347,7 @@ def test_a_file_means_what_it_says(tmp_path: Path) -> None:
 
 def test_most_data_streams_are_at_least_the_fewest() -> None:
     with pytest.raises(ConfigError) as caught:
-        parse_config(with_fields(link={"data_streams_min": 5}))
+        parse_config(with_fields(link={"data_streams_min": 5, "data_streams_max": 4}))
 
     assert caught.value.field == "link.data_streams_max"
     assert caught.value.remedy == "give at least link.data_streams_min, 5"
