@@ -17,12 +17,14 @@ GOSSIP: Final = "gossip"
 COMPACT_FRAMES: Final = "compact-frames"  # short headers, differences, reports that wait
 DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
 RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
+WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
 BEHAVIOURS: Final[tuple[str, ...]] = (
     COMPACT_FRAMES,
     DEFLATED_HEARTBEATS,
     GOSSIP,
     MIRROR_WINDOW_RESTART,
     RULES_SWITCH,
+    WIDE_WINDOWS,
 )
 
 KEYED_DELTAS: Final = "keyed-deltas"  # named in `Ack`

@@ -17,6 +17,7 @@ from transport.session.events import LinkSettings
 log = structlog.get_logger(__name__)
 
 EXPIRES_SOON_DAYS: Final = 14
+CREDIT_BYTES_MAX: Final = 64 << 20
 _DAY_S: Final = 86_400
 
 
@@ -73,6 +74,7 @@ def session_settings(link: LinkConfig, hde: HdeConfig) -> LinkSettings:
         heartbeat_ms=link.heartbeat_ms,
         silence_ms=link.silence_ms,
         credit_bytes=link.credit_mib << 20,
+        credit_bytes_max=0 if "credit_mib" in link.model_fields_set else CREDIT_BYTES_MAX,
         flow=FlowSettings(
             level=hde.compression_level if hde.enabled else 0,
             bandwidth_threshold=hde.bandwidth_threshold,

@@ -34,6 +34,7 @@ def taken(made: SendScheduler, stream: int, now_ns: int = 0) -> Piece:
 
 def test_frames_go_out_in_order_and_say_where_a_unit_ends() -> None:
     made = scheduler(1, 2)
+    made.window.size_bytes = 64 << 20
     submit(made, b"x" * (PAYLOAD_BYTES_MAX + 1), b"y")
 
     pieces = [taken(made, 1), taken(made, 2), taken(made, 1)]
@@ -176,6 +177,29 @@ def test_a_report_that_waited_does_not_put_off_the_copy_of_a_later_frame() -> No
     made.poll(400 * MS)
 
     assert made.take(2, 400 * MS) is piece
+
+
+def test_frames_of_a_stream_that_delivers_are_not_copied_until_it_stops():
+    made = scheduler(1, 2, overdue_ms=100)
+    submit(made, b"a", b"b", b"c")
+    _, second = taken(made, 1), taken(made, 1)
+    taken(made, 2, 490 * MS)
+    made.on_report(FLOW, 1, [(2, 3)], 500 * MS)
+
+    made.poll(599 * MS)
+    assert made.take(2, 599 * MS) is None
+    assert made.take(2, 600 * MS) is second
+
+
+def test_a_stuck_stream_holds_only_its_part_of_the_window():
+    made = scheduler(1, 2)
+    submit(made, bytes(1 << 20))
+
+    for stream in (1, 2):
+        held_bytes = 0
+        while (piece := made.take(stream, 0)) is not None:
+            held_bytes += len(piece)
+        assert held_bytes == made.window.size_bytes / 2
 
 
 def test_with_one_stream_nothing_is_sent_twice() -> None:

@@ -33,6 +33,7 @@ def test_two_looks_in_one_moment_make_small_frames() -> None:
 def test_a_unit_is_cut_into_frames_of_the_size_of_now() -> None:
     made = SendScheduler()
     made.open_flow(1, 64 << 20)
+    made.window.size_bytes = 64 << 20
     made.open_stream(1, 0)
     unit = bytes(LARGE + 1)
     made.submit(1, Traffic.STATE, unit)

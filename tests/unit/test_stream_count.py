@@ -12,7 +12,7 @@ MOST = StreamLimits(most=16)
     ("path", "least_share", "counts"),
     [
         (Path(400, 80, 0.001, "bbr"), 0.9, range(2, 7)),
-        (Path(800, 200, 0, "bbr"), 0.9, range(7, 15)),
+        (Path(800, 200, 0, "bbr"), 0.9, range(7, 16)),
         (Path(20, 100, 0, "bbr"), 0.9, range(1, 3)),
         (Path(60, 150, 0, "cubic"), 0.9, range(1, 3)),
         (Path(150, 60, 0.0003, "cubic"), 0.9, range(10, 17)),
@@ -33,12 +33,23 @@ def test_the_rest_of_a_link_that_is_idle_ends() -> None:
     assert counting.count == 16
     path.rate_mbit_s, path.is_starved = 1, True
 
-    assert ride(path, MOST, seconds=40, counting=counting).count < 4
+    assert ride(path, MOST, seconds=40, counting=counting).count == START_COUNT
+
+
+@pytest.mark.parametrize(("rtt_ms", "count"), [(1, 1), (100, START_COUNT)])
+def test_a_quiet_link_keeps_streams_ready_only_on_a_long_path(rtt_ms, count):
+    assert ride(Path(1, rtt_ms, 0, "bbr", is_starved=True), MOST, seconds=30).count == count
+
+
+def test_a_busy_link_gives_up_one_stream_at_a_time():
+    counting = ride(Path(0.5, 100, 0, "bbr"), MOST, seconds=60)
+
+    assert [decision.after for decision in counting.decisions] == [3, 2]
 
 
 def test_a_path_whose_rate_falls_and_comes_back_is_filled_again() -> None:
     path, counting = Path(800, 200, 0, "bbr"), StreamCount(MOST)
-    for rate_mbit_s, counts in ((800, range(7, 15)), (80, range(1, 4)), (800, range(7, 15))):
+    for rate_mbit_s, counts in ((800, range(7, 16)), (80, range(1, 4)), (800, range(7, 16))):
         path.rate_mbit_s = rate_mbit_s
         ride(path, MOST, seconds=60, counting=counting)
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from schemas.errors import CreditExceededError, DwcpError, ProtocolError, UnexpectedMessageError
 from transport.aio.options import wake_at
+from transport.aio.tcp_info import read_tcp_info
 from transport.amst.decoder import Payload, StreamDecoder
 from transport.amst.reassembly import FlowReport, Reassembler, WholeUnit
 from transport.frame import Header
@@ -77,6 +78,11 @@ class ReceiveStreams:
     def received_bytes(self) -> int:
         """What came on data streams so far."""
         return self._ended_bytes + sum(one.received_bytes for one in self.streams.values())
+
+    def quiet_ms(self) -> int | None:
+        """Return how long ago any bytes came, even of a partial frame; None if unknown."""
+        readings = (read_tcp_info(stream.connection) for stream in self.streams.values())
+        return min((reading.quiet_ms for reading in readings if reading), default=None)
 
     def add(self, number: int, connection: socket.socket) -> None:
         """Read frames from a connection that is attached; it is set blocking.

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from transport.aio.options import Granted, SocketOptions, keep_trying, pace, tune
+from transport.aio.tcp_info import read_tcp_info
 from transport.amst.limits import CONTROL_STREAM
 from transport.amst.pacer import Pacer
 from transport.amst.piece import Buffer, Piece
@@ -26,6 +27,7 @@ from transport.frame import Frame
 
 JOINED_BYTES_MAX: Final = 16_384  # of a payload that goes out in one piece with its header
 RECORD_BYTES: Final = 16_384  # of TLS, at most: a header alone would cost one of its own
+STRIPED_BYTES_MIN: Final = 65_536  # queued; less stays on one stream
 POLL_S: Final = 0.1
 JOIN_S: Final = 5.0
 URGENT_AHEAD_S: Final = 1.0  # of the rate limit; beyond it, urgent frames wait for a data stream
@@ -42,6 +44,8 @@ class SendStream:
         granted: Which socket options it got.
         sent_bytes: Bytes handed to the kernel, headers included.
         paced_bytes: Of its frame, what the rate limit still holds back.
+        acked_bytes: What TCP had delivered at the last look.
+        is_idle: Its thread waits for a frame.
         error: Why it ended.
     """
 
@@ -51,6 +55,8 @@ class SendStream:
     granted: Granted
     sent_bytes: int = 0
     paced_bytes: int = 0
+    acked_bytes: int = 0
+    is_idle: bool = False
     is_retiring: bool = False
     is_over: bool = False
     error: str = ""
@@ -252,13 +258,26 @@ class SendStreams:
     def _next(self, stream: SendStream) -> Piece | None:
         with self._changed:
             while not self._is_closed and not stream.is_over:
-                piece = self.scheduler.take(stream.number, time.monotonic_ns())
+                piece = self.scheduler.take(
+                    stream.number, time.monotonic_ns(), copies_only=self._is_spare(stream)
+                )
                 if piece is not None or self.scheduler.may_close(stream.number):
                     return piece
-                since_ns = time.monotonic_ns()
+                since_ns, stream.is_idle = time.monotonic_ns(), True
+                is_held_back = not self.scheduler.has_room(stream.number)
                 self._changed.wait()  # `_on_poll` wakes it soon, so that long waits count, too
-                self._starved_ns += time.monotonic_ns() - since_ns
+                stream.is_idle = False
+                if not is_held_back:
+                    self._starved_ns += time.monotonic_ns() - since_ns
             return None
+
+    def _is_spare(self, stream: SendStream) -> bool:
+        """Keep light traffic on one stream of a path: TCP detects a loss by the next packet."""
+        return sum(self.scheduler.queue_bytes.values()) < STRIPED_BYTES_MIN and any(
+            other.is_idle and self.scheduler.has_room(other.number)
+            for other in list(self.streams.values())  # the loop changes them without the lock
+            if other.number < stream.number and other.path == stream.path
+        )
 
     def _end(self, stream: SendStream) -> None:
         if self._is_closed:
@@ -281,7 +300,10 @@ class SendStreams:
             self._changed.notify_all()
 
     def _on_poll(self) -> None:
+        moving = [number for number, stream in self.streams.items() if _has_moved(stream)]
         with self._changed:
+            for number in moving:
+                self.scheduler.excuse(number, time.monotonic_ns())
             stalled = self.scheduler.poll(time.monotonic_ns())
             self._changed.notify_all()
         for number in stalled:
@@ -311,6 +333,14 @@ def send_frame(connection: socket.socket, header: bytes, payload: Buffer) -> int
         if sent < size:
             connection.sendall(memoryview(payload)[sent - len(header) :])
     return size
+
+
+def _has_moved(stream: SendStream) -> bool:
+    """Tell whether TCP has delivered more of a frame that the stream is still writing."""
+    if stream.is_idle or (reading := read_tcp_info(stream.connection)) is None:
+        return False
+    before_bytes, stream.acked_bytes = stream.acked_bytes, reading.acked_bytes
+    return reading.acked_bytes > before_bytes and reading.unsent_bytes > 0
 
 
 def _is_closed_by_peer(connection: socket.socket) -> bool:

@@ -130,11 +130,23 @@ class StreamPool:
                 match step:
                     case Dial(path=path):
                         self._dialling.add(path)
-                        tasks.create_task(self._try(path))
+                        tasks.create_task(self._dial(path))
                     case Retire(stream=number):
                         self.streams.retire(number)
                     case None:
                         await self._wait()
+
+    async def _dial(self, path: str) -> None:
+        """Attach a path's missing streams at once, because each takes three round trips."""
+        missing = self.target_count - sum(map(len, self._serving().values()))
+        count = 1 if path in self._down else max(1, missing // len(self.paths))
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                for _ in range(count):
+                    tasks.create_task(self._try(path))
+        finally:
+            self._dialling.discard(path)
+            self._changed.set()
 
     async def _try(self, path: str) -> None:
         """Attach one stream; a path that cannot be reached holds no other up."""
@@ -150,9 +162,6 @@ class StreamPool:
                 log.warning("path.down", peer=self._target.region, path=path, error=str(error))
         else:
             self._down.pop(path, None)
-        finally:
-            self._dialling.discard(path)
-            self._changed.set()
 
     async def _attach(self, path: str) -> None:
         self._number += 1

@@ -24,6 +24,7 @@ class Piece:
         holders: Data streams that took it and are not known to be dead.
         copies: How often it was overdue, so that one more stream may take it, too.
         sent_ns: When it was last taken.
+        reported_before_bytes: All that the session had reported by then.
     """
 
     __slots__ = (
@@ -35,6 +36,7 @@ class Piece:
         "is_queued",
         "is_reported",
         "payload",
+        "reported_before_bytes",
         "sent_ns",
         "sequence",
         "takes",
@@ -51,6 +53,7 @@ class Piece:
         self.is_reported = False
         self.takes = 0
         self.sent_ns = 0
+        self.reported_before_bytes = 0
         self._digest = _UNKNOWN
 
     def header(self, *, is_hashed: bool = True) -> bytes:

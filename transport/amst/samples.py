@@ -30,6 +30,7 @@ class StreamReading:
         busy_us: Time with something under way; `send_buffer_limited_us` of it with the send
             buffer full and nothing else in the way, `receive_window_limited_us` likewise.
         full_segment_bytes: What `sent_bytes` would be if every segment had been full.
+        quiet_ms: Since payload last arrived.
     """
 
     congestion_control: str = ""
@@ -45,6 +46,7 @@ class StreamReading:
     send_buffer_limited_us: int = 0
     receive_window_limited_us: int = 0
     full_segment_bytes: int = 0
+    quiet_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ Invariants:
 
 - a frame is kept until it is reported, and sent again only when every stream that held it died, or
   as a copy on another stream when it is overdue, the next copy after twice the time;
+- a copy goes only from streams that deliver nothing to one that is not late itself;
 - what is reported is never sent again;
 - a flow's frames under way are bounded in bytes and in number, so the receiver's buffer is, too;
 - a stream that retires takes nothing more and may be closed when it holds nothing.
@@ -27,6 +28,7 @@ from transport.amst.limits import (
 from transport.amst.piece import Buffer, Piece
 from transport.amst.ranges import Range, RangeSet
 from transport.amst.traffic import DEFAULT_SHARES, Shares, Traffic
+from transport.amst.window import StreamWindow
 from transport.frame import FLAG_LAST
 
 _SMOOTHING: Final = 8  # as RFC 6298 smooths round trips
@@ -35,7 +37,9 @@ _SMOOTHING: Final = 8  # as RFC 6298 smooths round trips
 @dataclass(slots=True)
 class _Stream:
     held: dict[Piece, None] = field(default_factory=dict)  # in the order they were taken
+    held_bytes: int = 0
     heard_ns: int = 0
+    reported_ns: int = 0
     is_retiring: bool = False
 
 
@@ -50,6 +54,7 @@ class SendScheduler:
         counters: Bytes by class.
         queue_bytes: Bytes that wait to be taken, by class.
         frame_size: Of units.
+        window: Bounds the unreported bytes; each data stream has an equal part of it.
         delivery_ns: Smoothed time from taking a frame to its report; 0 before the first.
     """
 
@@ -62,8 +67,9 @@ class SendScheduler:
         self.shares = Shares(shares)
         self.counters = Counters()
         self.queue_bytes = dict.fromkeys(Traffic, 0)
-        self.delivery_ns = 0
+        self.delivery_ns = self._last_delivery_ns = 0
         self.frame_size = FrameSize()
+        self.window = StreamWindow()
         self._queues: dict[Traffic, deque[Piece]] = {traffic: deque() for traffic in Traffic}
         self._copies: list[Piece] = []
         self._out: dict[Piece, None] = {}  # all flows' frames under way, longest ago first
@@ -75,6 +81,11 @@ class SendScheduler:
         """Tell whether all units are reported."""
         return not any(flow.unreported_count for flow in self._flows.values())
 
+    @property
+    def _overdue_ns(self) -> int:
+        delivery_ns = max(self.delivery_ns, self._last_delivery_ns)  # a queue outgrows the mean
+        return max(self.limits.overdue_ms * 1_000_000, 3 * delivery_ns)
+
     def open_flow(self, flow: int, window_bytes: int) -> None:
         """Begin a flow of units with at most about `window_bytes` unreported."""
         assert flow not in self._flows, f"flow {flow} is open"
@@ -83,7 +94,7 @@ class SendScheduler:
     def submit(self, flow: int, traffic: Traffic, unit: Buffer) -> None:
         """Queue one unit; flows keep their order, classes do not wait for each other."""
         state = self._flows[flow]
-        most = self.frame_size.payload_bytes
+        most = self.frame_size.within(self.window.size_bytes)
         for start in range(0, max(1, len(unit)), most):
             end = start + most
             flags = FLAG_LAST if end >= len(unit) else 0
@@ -103,7 +114,7 @@ class SendScheduler:
         self._streams[stream] = _Stream(heard_ns=now_ns)
 
     def excuse(self, stream: int, now_ns: int) -> None:
-        """Note that our own rate limit holds a stream back, so that it has not stalled."""
+        """Note that a stream has not stalled: its bytes move, or our rate limit holds it back."""
         self._streams[stream].heard_ns = now_ns
 
     def retire_stream(self, stream: int) -> None:
@@ -127,12 +138,19 @@ class SendScheduler:
                 piece.copies = 0
                 self._enqueue(piece, at_head=True)
 
-    def take(self, stream: int, now_ns: int) -> Piece | None:
+    def has_room(self, stream: int) -> bool:
+        """Tell whether a data stream holds less than its part of the window."""
+        state, count = self._streams[stream], len(self._streams) - (CONTROL_STREAM in self._streams)
+        return not state.is_retiring and state.held_bytes * count < self.window.size_bytes
+
+    def take(self, stream: int, now_ns: int, *, copies_only: bool = False) -> Piece | None:
         """Return the next frame for a data stream that is free, or None when there is none."""
         state = self._streams.get(stream)
         if state is None or state.is_retiring:
             return None
-        if (piece := self._take_copy(stream)) is None:
+        if (piece := self._take_copy(stream, now_ns)) is None:
+            if copies_only or not self.has_room(stream):
+                return None
             waiting = [traffic for traffic, queue in self._queues.items() if queue]
             for traffic in self.shares.order(waiting):
                 if (piece := self._pop(traffic)) is not None:
@@ -146,7 +164,7 @@ class SendScheduler:
         if CONTROL_STREAM not in self._streams:
             self.open_stream(CONTROL_STREAM, now_ns)
         first = self._first(Traffic.CONTROL)
-        if first is None or len(first) > URGENT_BYTES_MAX:
+        if first is None or len(first) > URGENT_BYTES_MAX or not first.flags & FLAG_LAST:
             return None
         piece = self._pop(Traffic.CONTROL)
         return None if piece is None else self._hand_over(piece, CONTROL_STREAM, now_ns)
@@ -176,12 +194,16 @@ class SendScheduler:
             state.early_bytes += len(piece)
             self._on_reported(piece, now_ns)
         state.move_base(before)
+        if pieces and (newest := pieces[-1]).takes == 1:
+            delivered_bytes = sum(self.counters.reported.values()) - newest.reported_before_bytes
+            self._last_delivery_ns = now_ns - newest.sent_ns
+            self.window.observe(delivered_bytes, self._last_delivery_ns)
 
     def poll(self, now_ns: int) -> list[int]:
         """Queue copies of overdue frames; return streams to give up. Call it now and then."""
         self.frame_size.observe(sum(self.counters.reported.values()), now_ns)
         if len(self._streams) > 1:
-            overdue_ns = max(self.limits.overdue_ms * 1_000_000, 3 * self.delivery_ns)
+            overdue_ns = self._overdue_ns
             is_tail = not any(self.queue_bytes.values())
             for piece in self._out:
                 if now_ns - piece.sent_ns < overdue_ns:
@@ -204,14 +226,19 @@ class SendScheduler:
         (queue.appendleft if at_head else queue.append)(piece)
         self.queue_bytes[piece.traffic] += len(piece)
 
-    def _take_copy(self, stream: int) -> Piece | None:
+    def _take_copy(self, stream: int, now_ns: int) -> Piece | None:
         self._copies = [
             piece
             for piece in self._copies
             if not piece.is_reported and len(piece.holders) <= piece.copies
         ]
+        late_ns = now_ns - self._overdue_ns
+        if not self._copies or any(own.sent_ns <= late_ns for own in self._streams[stream].held):
+            return None
         for at, piece in enumerate(self._copies):
-            if stream not in piece.holders and not piece.is_queued:
+            reports_ns = [self._streams[holder].reported_ns for holder in piece.holders]
+            is_stuck = max([piece.sent_ns, *reports_ns]) <= late_ns
+            if is_stuck and stream not in piece.holders and not piece.is_queued:
                 return self._copies.pop(at)
         return None
 
@@ -248,8 +275,10 @@ class SendScheduler:
         self._out[piece] = None
         piece.takes += 1
         piece.sent_ns = now_ns
+        piece.reported_before_bytes = sum(self.counters.reported.values())
         piece.holders.add(stream)
         self._streams[stream].held[piece] = None
+        self._streams[stream].held_bytes += size
         self.shares.charge(piece.traffic, size)
         self.counters.sent[piece.traffic] += size
         return piece
@@ -257,6 +286,8 @@ class SendScheduler:
     def _on_reported(self, piece: Piece, now_ns: int) -> None:
         for stream in piece.holders:
             self._streams[stream].heard_ns = now_ns
+            if piece.takes == 1:  # else nobody knows which stream delivered it
+                self._streams[stream].reported_ns = now_ns
         self.counters.reported[piece.traffic] += len(piece)
         piece.is_reported = True
         if piece.is_queued:
@@ -268,4 +299,5 @@ class SendScheduler:
         del flow.out[piece.sequence]
         for stream in piece.holders:
             self._streams[stream].held.pop(piece, None)
+            self._streams[stream].held_bytes -= len(piece)
         piece.holders.clear()

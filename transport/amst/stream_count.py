@@ -5,8 +5,11 @@ that takes loss for congestion, what loss leaves of its window. So a link wants
 
     streams = 1.25 x goodput x round trip / what one stream has under way
 
-The quarter is what lets the number grow where more streams carry more. Where a queue stands in the
-path, more of them would only make it longer.
+The quarter is what lets the number grow where more streams carry more; while send buffers are the
+limit, the factor is 2. Where a queue stands in the path, more streams would only make it longer.
+
+A new stream needs a dozen round trips to get up to speed. So a quiet link keeps those that its
+capacity would need, up to the number that it starts with.
 
 Sources: for the window under loss Mathis et al., "The Macroscopic Behavior of the TCP Congestion
 Avoidance Algorithm", 1997, and on long paths RFC 9438, 5.1 (with C = 0.4 and beta = 0.7).
@@ -18,13 +21,19 @@ from dataclasses import dataclass
 from statistics import fmean
 from typing import Final
 
+from transport.amst.capacity import Capacity
 from transport.amst.samples import LinkSample
 
-START_COUNT: Final = 2
+START_COUNT: Final = 4
+ASSUMED_BYTES_S: Final = 62.5e6  # of a link that has shown no limit
 LOSS_BLIND: Final = frozenset({"bbr"})  # paces by measured rate: loss alone does not slow it
 DECISIONS_MAX: Final = 256
 _SECONDS: Final = 10  # that are looked at: a stream's start and a pause are over sooner
+_RETIRE_NS: Final = 4_000_000_000  # on a busy link, the others have to take up each one's share
+_BUSY_COUNT: Final = 2  # one fills the line while bbr drains the other to measure the round trip
 _GROWTH: Final = 1.25
+_BUFFER_GROWTH: Final = 2.0
+_BUFFER_LIMITED_SHARE: Final = 0.1
 _FULL_RTT_RATIO: Final = 1.25  # an empty path shows 1.00 to 1.06, a full one 1.2 to 2
 _USABLE_BUFFER_SHARE: Final = 0.4  # measured: docs/internals/transport.md
 _MSS_BYTES: Final = 1_448
@@ -80,15 +89,24 @@ class StreamCount:
         self._repeated_shares: deque[float] = deque(maxlen=_SECONDS)
         self._wanted: deque[int] = deque([self.count], maxlen=_SECONDS)
 
-    def observe(self, sample: LinkSample, limits: StreamLimits) -> int:
+    def observe(
+        self, sample: LinkSample, limits: StreamLimits, capacity: Capacity | None = None
+    ) -> int:
         """Take the last second into account; return how many data streams are wanted."""
         if sample.min_rtt_us:  # else nothing is known of the path
             self._repeated_shares.append(sample.repeated_share)
             wanted = streams_for(sample, fmean(self._repeated_shares), limits.send_buffer_bytes_max)
+            wanted = max(wanted, _kept_ready(sample, capacity, limits.send_buffer_bytes_max))
             is_full = sample.rtt_ratio > _FULL_RTT_RATIO
             self._wanted.append(min(wanted, self.count) if is_full else wanted)
         # Fewer only when all of the last seconds wanted fewer.
-        count = min(max(limits.least, *self._wanted), limits.most)
+        count = max(self._wanted)
+        if sample.is_saturated:
+            is_due = not self.decisions or sample.at_ns - self.decisions[-1].at_ns >= _RETIRE_NS
+            count = max(
+                count, self.count - 1 if is_due and self.count > _BUSY_COUNT else self.count
+            )
+        count = min(max(limits.least, count), limits.most)
         if count != self.count:
             seen = sample.goodput_bytes_per_s, sample.repeated_share, sample.rtt_ratio
             self.decisions.append(Decision(sample.at_ns, self.count, count, *seen))
@@ -96,8 +114,14 @@ class StreamCount:
         return count
 
 
+def _kept_ready(sample: LinkSample, capacity: Capacity | None, send_buffer_bytes_max: int) -> int:
+    rate = ASSUMED_BYTES_S if capacity is None or capacity.is_lower_bound else capacity.bytes_s
+    path_bytes = _BUFFER_GROWTH * rate * sample.min_rtt_us / 1e6
+    return min(START_COUNT, math.ceil(path_bytes / (_USABLE_BUFFER_SHARE * send_buffer_bytes_max)))
+
+
 def streams_for(sample: LinkSample, loss_share: float, send_buffer_bytes_max: int) -> int:
-    """Return how many streams carry what a link carried in a second, and a quarter more."""
+    """Return how many streams carry what a link carried in a second, with room to grow."""
     rtt_s = sample.min_rtt_us / 1e6
     window_bytes = _USABLE_BUFFER_SHARE * send_buffer_bytes_max
     if loss_share and sample.congestion_control not in LOSS_BLIND:
@@ -105,4 +129,5 @@ def streams_for(sample: LinkSample, loss_share: float, send_buffer_bytes_max: in
         if sample.congestion_control == "cubic":
             segments = max(segments, 1.054 * (rtt_s / loss_share) ** 0.75)
         window_bytes = min(window_bytes, segments * _MSS_BYTES)
-    return max(1, math.ceil(_GROWTH * sample.goodput_bytes_per_s * rtt_s / window_bytes))
+    growth = _BUFFER_GROWTH if sample.send_buffer_limited_share > _BUFFER_LIMITED_SHARE else _GROWTH
+    return max(1, math.ceil(growth * sample.goodput_bytes_per_s * rtt_s / window_bytes))

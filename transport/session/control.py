@@ -30,6 +30,7 @@ from transport.messages import (
     message_frame,
     read_message,
 )
+from transport.session.delays import Delays
 from transport.session.differences import Differences
 from transport.session.events import (
     Event,
@@ -46,6 +47,7 @@ from transport.session.events import (
 
 MIRROR_FLOWS: Final = {Traffic.CONTROL: 3, Traffic.STATE: 4, Traffic.CATCH_UP: 5, Traffic.BULK: 6}
 MIRROR_UNIT_BYTES_MAX: Final = 40 << 20  # the largest batch of a copied topic, and its names
+MIRROR_WINDOW_BYTES_MAX: Final = 128 << 20
 MOVE_FLOW: Final = 7
 MOVE_WINDOW_BYTES: Final = 32 << 20  # of images, unreported
 MOVE_UNIT_BYTES_MAX: Final = 5 << 20
@@ -72,6 +74,7 @@ class ControlConnection:
         long_bytes: Their payloads so far, both ways.
         protocol: The highest version that both ends speak; known after the handshake.
         capabilities: What both ends announced; empty before the handshake.
+        delays: Of the path, by heartbeats.
     """
 
     long_schemas: Mapping[FrameType, tuple[str, str]] = MappingProxyType({})
@@ -84,6 +87,7 @@ class ControlConnection:
         self.is_established = False
         self.protocol = PROTOCOL_MIN
         self.capabilities: frozenset[str] = frozenset()
+        self.delays = Delays()
         # Read from the start: compact frames may come in one piece with WELCOME.
         self._decoder = FrameDecoder(read_compact=CompactFrames(is_hashed=not is_encrypted).read)
         self._compact = CompactFrames(is_hashed=not is_encrypted)
@@ -130,7 +134,7 @@ class ControlConnection:
 
     def hear(self, now_ns: int) -> None:
         """Note that something of the peer came on another connection."""
-        self._heard_ns = now_ns
+        self._heard_ns = max(self._heard_ns, now_ns)
 
     def send_heartbeat(self, digest: Record | None, wall_ms: int, now_ns: int) -> None:
         """Queue a heartbeat; the digest is a `Digest` record, `wall_ms` our wall clock."""
@@ -207,6 +211,7 @@ class ControlConnection:
         if record["echo_ms"] >= 0:
             rtt_ms = float(max(0, now_ns // _MS - record["echo_ms"] - record["echo_delay_ms"]))
             ahead_ms = record["wall_ms"] + rtt_ms / 2 - wall_ms
+        self.delays.observe(now_ns // _MS - record["sent_ms"], rtt_ms)
         return HeartbeatReceived(record["digest"], rtt_ms, ahead_ms)
 
     def _common(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:

@@ -65,6 +65,7 @@ class LinkSettings:
         credit_bytes: Raw bytes that may be under way and not yet durable.
         unit_bytes_max: Largest raw unit; one record of the origin's log has to fit.
         flow: How units are encoded.
+        credit_bytes_max: Up to where the credit grows with bandwidth x delay; 0: it is fixed.
     """
 
     heartbeat_ms: int = 1_000
@@ -72,6 +73,7 @@ class LinkSettings:
     credit_bytes: int = 8 << 20
     unit_bytes_max: int = 16 << 20
     flow: FlowSettings = field(default_factory=FlowSettings)
+    credit_bytes_max: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,6 +20,7 @@ from transport.session.control import (
     BUCKET_UNIT_BYTES_MAX,
     MIRROR_FLOWS,
     MIRROR_UNIT_BYTES_MAX,
+    MIRROR_WINDOW_BYTES_MAX,
     MOVE_FLOW,
     MOVE_UNIT_BYTES_MAX,
     MOVE_WINDOW_BYTES,
@@ -37,6 +38,7 @@ from transport.session.events import (
 )
 from transport.session.handshake import broken_rule, read_hello
 
+CREDIT_ROUND_TRIPS: Final = 4  # until an ACK, with queues, loss and the append
 PROMPT_REPORT_BYTES: Final = 16_384  # a report in a TLS record of its own adds 0.2 % to these
 
 
@@ -77,6 +79,8 @@ class InboundSession(ControlConnection):
         self._sequence = 0
         self._received_bytes = 0
         self._credit_bytes = settings.credit_bytes
+        self._window_bytes = settings.credit_bytes
+        self._stored_bytes, self._stored_since_ns = 0, now_ns
         self._dead_epoch: int | None = None
         self._is_hurried = False
         self._waiting_reports: dict[int, FlowReport] = {}
@@ -100,6 +104,7 @@ class InboundSession(ControlConnection):
                 self.send_reports()
             else:
                 events.append(self._step(frame, now_ns, wall_ms))
+        self._grow_credit(now_ns)
         return events
 
     def use_held(self, find: Find) -> None:
@@ -219,6 +224,18 @@ class InboundSession(ControlConnection):
         self._credit_bytes += sum(unit.raw_bytes for unit in units)
         self._send_ack(units[-1].sequence, cursors)
 
+    def _grow_credit(self, now_ns: int) -> None:
+        """Follow the rate at which units are stored, so that a slow Kafka earns no more credit."""
+        rtt_ms, elapsed_ms = self.delays.least_rtt_ms, (now_ns - self._stored_since_ns) / 1e6
+        if elapsed_ms < max(rtt_ms, self.settings.heartbeat_ms):
+            return
+        stored_bytes = self._credit_bytes - self._window_bytes
+        path_bytes = int((stored_bytes - self._stored_bytes) * rtt_ms / elapsed_ms)
+        wanted_bytes = min(CREDIT_ROUND_TRIPS * path_bytes, self.settings.credit_bytes_max)
+        self._window_bytes = max(self._window_bytes, wanted_bytes)
+        self._credit_bytes = stored_bytes + self._window_bytes
+        self._stored_bytes, self._stored_since_ns = stored_bytes, now_ns
+
     def _send_ack(self, sequence: int, cursors: Mapping[int, int]) -> None:
         record = {
             "sequence": sequence,
@@ -266,9 +283,14 @@ def flow_limits(settings: LinkSettings) -> dict[int, FlowLimits]:
     largest = unit_bytes_max(settings.unit_bytes_max)
     mirror_flows = MIRROR_FLOWS.values()
     return {
-        STATE_FLOW: FlowLimits(settings.credit_bytes + largest, largest),
+        STATE_FLOW: FlowLimits(
+            max(settings.credit_bytes, settings.credit_bytes_max) + largest, largest
+        ),
         BASELINE_FLOW: FlowLimits(BASELINE_WINDOW_BYTES, BASELINE_UNIT_BYTES_MAX),
         MOVE_FLOW: FlowLimits(MOVE_WINDOW_BYTES, MOVE_UNIT_BYTES_MAX),
         BUCKET_FLOW: FlowLimits(BUCKET_UNIT_BYTES_MAX, BUCKET_UNIT_BYTES_MAX),
-        **{flow: FlowLimits(MIRROR_UNIT_BYTES_MAX, MIRROR_UNIT_BYTES_MAX) for flow in mirror_flows},
+        **{
+            flow: FlowLimits(MIRROR_WINDOW_BYTES_MAX, MIRROR_UNIT_BYTES_MAX)
+            for flow in mirror_flows
+        },
     }

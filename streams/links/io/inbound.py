@@ -256,6 +256,9 @@ class InboundLink:
             case HelloReceived():
                 await self._welcome(event)
             case HeartbeatDue():
+                # On a thin link, the peer's heartbeats may queue behind a large frame.
+                if (quiet_ms := self._streams.quiet_ms()) is not None:
+                    self.session.hear(time.monotonic_ns() - quiet_ms * 1_000_000)
                 wall_ms = time.time_ns() // 1_000_000
                 self.session.send_heartbeat(self._channels.digest(), wall_ms, time.monotonic_ns())
             case HeartbeatReceived(_, rtt_ms, ahead_ms):

@@ -25,7 +25,7 @@ from transport.session.handshake import Greeting, unknown_session
 
 # Fewer than the listener lets in: whoever has a session may add data streams to it.
 SESSIONS_MAX: Final = 192
-DATA_STREAMS_MAX: Final = 512  # one thread each
+DATA_STREAMS_MAX: Final = 1_024  # one thread each; every session starts with four
 
 
 class LinkListener:

@@ -18,6 +18,7 @@ from transport.aio.wire import Wire
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
+from transport.messages import WIDE_WINDOWS
 from transport.session.control import (
     BASELINE_FLOW,
     BASELINE_WINDOW_BYTES,
@@ -25,6 +26,7 @@ from transport.session.control import (
     BUCKET_UNIT_BYTES_MAX,
     MIRROR_FLOWS,
     MIRROR_UNIT_BYTES_MAX,
+    MIRROR_WINDOW_BYTES_MAX,
     MOVE_FLOW,
     MOVE_WINDOW_BYTES,
     STATE_FLOW,
@@ -42,6 +44,8 @@ from transport.session.outbound import OutboundSession
 log = structlog.get_logger(__name__)
 
 UNBOUNDED: Final = 1 << 62  # the state flow: the peer's credit bounds it
+# With queues, loss and a commit, an acknowledgement takes four; a partition has a quarter.
+WANTED_ROUND_TRIPS: Final = 16
 
 
 class OutboundLink:
@@ -69,8 +73,6 @@ class OutboundLink:
         scheduler = SendScheduler(outgoing.streams.limits)
         scheduler.open_flow(STATE_FLOW, UNBOUNDED)
         scheduler.open_flow(BASELINE_FLOW, BASELINE_WINDOW_BYTES)
-        for flow in MIRROR_FLOWS.values():
-            scheduler.open_flow(flow, MIRROR_UNIT_BYTES_MAX)
         scheduler.open_flow(MOVE_FLOW, MOVE_WINDOW_BYTES)
         scheduler.open_flow(BUCKET_FLOW, BUCKET_UNIT_BYTES_MAX)
         self.peer, self.peer_node = outgoing.status.peer, ""
@@ -87,6 +89,7 @@ class OutboundLink:
         self._stopping = asyncio.Event()
         self._is_stopping = ""
         self._wire_noted = 0
+        self._path_bytes = 0
 
     @property
     def drain_s(self) -> float:
@@ -153,6 +156,13 @@ class OutboundLink:
         if traffic is Traffic.CONTROL:  # only these may take the control connection
             self.flush()
 
+    def wanted_bytes(self) -> int:
+        """See `OutboundPort`."""
+        path_bytes = self.status.rate_bytes_s * self.session.delays.least_rtt_ms / 1_000
+        # The peak: what a stuck partition took of a large window would fill a smaller one for good.
+        self._path_bytes = max(self._path_bytes, int(path_bytes))
+        return WANTED_ROUND_TRIPS * self._path_bytes
+
     async def _open(self, tasks: asyncio.TaskGroup) -> bool:
         """Open the session; not when another one was opened meanwhile, perhaps with this node."""
         outgoing, status = self._outgoing, self.status
@@ -185,6 +195,8 @@ class OutboundLink:
                 self.session.send_heartbeat(self._channels.digest(), wall_ms, time.monotonic_ns())
             case HeartbeatReceived(_, rtt_ms, ahead_ms):
                 self.status.rtt_ms, self.status.clock_ahead_ms = rtt_ms, ahead_ms
+                if rtt_ms is not None:
+                    self._follow_path(rtt_ms)
             case PeerLeft(text=text):
                 self.status.state = "down"  # in order, not cut
                 raise LinkClosedError(f"the peer closed the session: {text}")
@@ -203,6 +215,10 @@ class OutboundLink:
         assert self._control is not None, "an answer on a connection"
         self.peer_node, self.partitions = event.node, frozenset(event.cursors)
         self._streams.is_compact = self.session.is_compact
+        is_wide = WIDE_WINDOWS in self.session.capabilities
+        window_bytes = MIRROR_WINDOW_BYTES_MAX if is_wide else MIRROR_UNIT_BYTES_MAX
+        for flow in MIRROR_FLOWS.values():
+            self._streams.scheduler.open_flow(flow, window_bytes)
         self._channels.extend(make(self) for make in self._outgoing.channels)
         for channel in self._channels:
             await channel.admit(event.log_id)
@@ -213,6 +229,12 @@ class OutboundLink:
         if event.config_differs:
             log.warning("link.config_differs", peer=event.region)
         self._opened.set()
+
+    def _follow_path(self, rtt_ms: float) -> None:
+        scheduler, delays = self._streams.scheduler, self.session.delays
+        scheduler.window.observe_heartbeat(
+            rtt_ms, delays.incoming_queue_ms, is_idle=scheduler.is_drained
+        )
 
     def _note_wire(self) -> None:
         sent = self._streams.sent_bytes

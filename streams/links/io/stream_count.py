@@ -127,7 +127,7 @@ class LinkSteering:
         limits = replace(
             limits, least=max(limits.least, path_count), most=max(limits.most, path_count)
         )
-        count = self.counting.observe(sample, limits)
+        count = self.counting.observe(sample, limits, status.control.capacity)
         if count != session.keeper.target_count:
             session.keeper.set_data_streams(count)
 

@@ -9,6 +9,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Final
 
+from transport.amst.capacity import CapacityEstimator
 from transport.amst.samples import LinkSample
 from transport.amst.stream_count import StreamCount, StreamLimits
 
@@ -126,6 +127,8 @@ def ride(
 ) -> StreamCount:
     """Let a link choose its streams on a path for some time."""
     counting = counting or StreamCount(limits)
+    estimator = CapacityEstimator()
     for _ in range(seconds):
-        counting.observe(path.step(counting.count), limits)
+        estimator.observe(sample := path.step(counting.count))
+        counting.observe(sample, limits, estimator.capacity)
     return counting

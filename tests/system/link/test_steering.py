@@ -51,14 +51,14 @@ async def test_samples_stand_in_the_topic_with_their_classes() -> None:
 
 async def test_what_is_known_of_a_link_is_json() -> None:
     source, target = Region("eu-west"), Region("us-east")
-    steering = a_steering(source, StreamLimits(least=3, most=4))
+    steering = a_steering(source, StreamLimits(least=5, most=6))
     async with target.listening(), steered(source, target.address, steering) as status:
         await until(lambda: bool(steering.samples), WAIT_S, "a sample")
-        await until(lambda: steering.samples[-1].stream_count == 3, WAIT_S, "three data streams")
+        await until(lambda: steering.samples[-1].stream_count == 5, WAIT_S, "five data streams")
     shown = json.loads(json.dumps(steering.to_json()))
 
     assert shown["node"] == status.node == "us-east-1"
-    assert shown["streams_wanted"] == 3
+    assert shown["streams_wanted"] == 5
     assert shown["decisions"] == []
     assert shown["samples"][-1]["at_s"] <= shown["now_s"]
     assert steering.samples.maxlen == SAMPLES_MAX
@@ -66,7 +66,7 @@ async def test_what_is_known_of_a_link_is_json() -> None:
 
 async def test_the_next_session_goes_on_with_the_count_of_the_last() -> None:
     source, target = Region("eu-west"), Region("us-east")
-    steering = a_steering(source, StreamLimits(least=3, most=4))
+    steering = a_steering(source, StreamLimits(least=5, most=6))
     async with steered(source, target.address, steering) as status:
         async with target.listening():
             await until(lambda: bool(steering.samples), WAIT_S, "a sample")
@@ -75,7 +75,7 @@ async def test_the_next_session_goes_on_with_the_count_of_the_last() -> None:
             await until(lambda: status.sessions == 2, WAIT_S, "the second session")
             await until(lambda: bool(steering.samples), WAIT_S, "its first sample")
 
-    assert steering.counting.count == 3
+    assert steering.counting.count == 5
     assert not steering.counting.decisions
 
 

@@ -27,6 +27,7 @@ async def send_more_than_any_buffer_holds(
 
     scheduler = SendScheduler()
     scheduler.open_flow(FLOW, 1 << 30)
+    scheduler.window.size_bytes = 1 << 30
     streams = SendStreams(scheduler, SocketOptions((), dead_ms=120_000), note)
     streams.add(1, sender, "here")
     for _ in range(UNITS):
