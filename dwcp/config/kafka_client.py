@@ -136,6 +136,12 @@ class KafkaClientConfig(Section):
         max_length=1_000,
         description="client.rack: the mirror fetches from a replica there; none: from leaders",
     )
+    max_idle_ms: int | None = Field(
+        None,
+        ge=1_000,
+        le=86_400_000,
+        description="connections.max.idle.ms: keep it below a NAT's idle limit; none: 3 minutes",
+    )
     compression: Literal["zstd", "gzip", "lz4", "snappy", "none"] = Field(
         "zstd", description="codec of DWCP's own records: zstd, gzip, lz4, snappy, none"
     )

@@ -23,6 +23,8 @@ _MECHANISMS: Final = (
     "OAUTHBEARER",
     "AWS_MSK_IAM",
 )
+_MAX_IDLE: Final = "connections.max.idle.ms"
+_IDLE_LIMITS_MS: Final = (1_000, 86_400_000)
 _UNSUPPORTED_OPTIONS: Final = re.compile(
     r"tokenauth|awsRoleAccessKeyId|oauth\.(refresh|password|client\.assertion).*"
 )
@@ -55,6 +57,10 @@ class ClientTranslator:
         if _EVENT_HUBS in self._settings.text("bootstrap.servers"):
             client["compression"] = "gzip"  # the only codec that it takes
         client |= {"client_id": self._client_id(), "rack": self._settings.text("client.rack")}
+        if _MAX_IDLE in self._settings:
+            idle_ms = self._settings.number(_MAX_IDLE, -1)
+            least_ms, most_ms = _IDLE_LIMITS_MS  # a negative value means never
+            client["max_idle_ms"] = max(least_ms, idle_ms) if 0 <= idle_ms < most_ms else most_ms
         return _without_blanks(client)
 
     def _client_id(self) -> str:

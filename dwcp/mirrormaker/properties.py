@@ -37,7 +37,7 @@ def dedicated_flows(file: Scope) -> list[Flow]:
             own.under("consumer.") | at_source.under("consumer.") | own.under("source.consumer.")
         )
         producer = producer_id(own) | at_target.under("producer.") | own.under("producer.override.")
-        client = common_client | (file | own).matching(r"client\.id")
+        client = common_client | (file | own).matching(r"client\.id|connections\.max\.idle\.ms")
         flows.append(
             Flow(
                 Cluster(source, client | at_source | own.under("source.cluster.") | consumer),

@@ -191,13 +191,18 @@ def _target_connection(flows: Sequence[Flow], result: Translation) -> dict[str, 
 
 
 def _is_same(cluster: Cluster, connection: Mapping[str, Any], first: Mapping[str, Any]) -> bool:
-    """Tell whether the first connection to a cluster can stand for another; warn of its id."""
+    """Tell whether the first connection to a cluster can stand for another; warn of its id.
+
+    The first one takes the shorter idle time of the two.
+    """
     client, client_id = dict(connection["client"]), first["client"].get("client_id")
     if client.pop("client_id", client_id) != client_id:
         used = f"{client_id} is used" if client_id else "the first flow has none"
         cluster.settings.warn("client.id", f"ignored: a cluster gets one client id, and {used}")
     if client_id:
         client["client_id"] = client_id
+    if idle_ms := [c["max_idle_ms"] for c in (client, first["client"]) if "max_idle_ms" in c]:
+        client["max_idle_ms"] = first["client"]["max_idle_ms"] = min(idle_ms)
     shares_brokers = {*connection["bootstrap"].split(",")} & {*first["bootstrap"].split(",")}
     rest = {**connection, "client": client, "bootstrap": first["bootstrap"]}
     return bool(shares_brokers) and rest == first

@@ -37,6 +37,8 @@ def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
         settings["client_id"] = client.client_id
     if client.rack is not None:
         settings["client_rack"] = client.rack
+    if client.max_idle_ms is not None:
+        settings["connections_max_idle_ms"] = client.max_idle_ms
     if client.is_encrypted:
         settings["ssl_context"] = rotating_context(f"{name}.client", client)
     if client.is_sasl:

@@ -16,6 +16,9 @@ def use_credentials(app: faust.App, client: Mapping[str, Any]) -> None:
     """
     if "client_id" in client:
         app.conf.broker_client_id = client["client_id"]
+    if idle_ms := client.get("connections_max_idle_ms"):
+        app.conf.consumer_connections_max_idle_ms = idle_ms
+        app.conf.producer_connections_max_idle_ms = idle_ms
     protocol, context = client.get("security_protocol", "PLAINTEXT"), client.get("ssl_context")
     mechanism = client["sasl_mechanism"] if protocol.startswith("SASL") else None
     if mechanism == "OAUTHBEARER":

@@ -7,6 +7,7 @@ from typing import Any, Final
 from aiokafka import errors
 
 from connectors.kafka.clients import Producer
+from connectors.kafka.connections import IDLE_MS
 from connectors.kafka.errors import mapped
 from connectors.kafka.producer.batches import BATCH_BYTES
 
@@ -22,7 +23,11 @@ def codec_id_of(client: Mapping[str, Any]) -> int:
 
 async def start_producer(client: Mapping[str, Any]) -> Producer:
     """Start an idempotent producer; raises aiokafka's errors and `TimeoutError`."""
-    settings = {"compression_type": DEFAULT_COMPRESSION, **client}
+    settings = {
+        "compression_type": DEFAULT_COMPRESSION,
+        "connections_max_idle_ms": IDLE_MS,
+        **client,
+    }
     settings.pop("client_rack", None)  # only consumers have one
     producer: Producer = Producer(
         **settings,

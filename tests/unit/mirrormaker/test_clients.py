@@ -3,9 +3,10 @@
 import pytest
 
 from dwcp.config.key_stores import broker_context
-from dwcp.config.region import parse_config
+from dwcp.config.region import KafkaConfig, parse_config
 from dwcp.mirrormaker.model import Verdict
 from dwcp.mirrormaker.translation import translate
+from dwcp.node.access import kafka_client
 from tests.harness.certs import Certificates
 
 SECURITY = "org.apache.kafka.common.security"
@@ -179,3 +180,10 @@ def test_config_providers(login, variable, tmp_path, monkeypatch):
 def test_the_source_is_read_from_a_rack(flow, prefix):
     config = flow(f"{prefix}client.rack = zone-b").config
     assert config["mirror"]["sources"]["a"]["client"]["rack"] == "zone-b"
+
+
+@pytest.mark.parametrize("prefix", ["", "B.", "B.producer.", "A->B.producer.override."])
+@pytest.mark.parametrize(("value", "idle_ms"), [(30_000, 30_000), (0, 1_000), (-1, 86_400_000)])
+def test_the_idle_time_reaches_the_client(flow, prefix, value, idle_ms):
+    kafka = flow(f"{prefix}connections.max.idle.ms = {value}").config["kafka"]
+    assert kafka_client(KafkaConfig(**kafka))["connections_max_idle_ms"] == idle_ms
