@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from connectors.batches.record_batch import read_header, read_records
 from connectors.log import Log, PartitionOffsets, TopicDescription, TopicPartition
+from connectors.stalls import stall_timeout
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
 from streams.mirror.inspection.alignment import Digest, Window
 from streams.mirror.inspection.checksums import checksum, digest
@@ -129,7 +130,7 @@ class Inspector:
         try:
             reader.follow(topic, partition, offset)
             while offset < end:
-                async with asyncio.timeout(FETCH_S):
+                async with stall_timeout(FETCH_S):
                     fetches = await reader.read()
                 for fetched in fetches:
                     for batch in fetched.batches:
