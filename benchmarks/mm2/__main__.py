@@ -1,6 +1,6 @@
 """What does copying a topic cost, with MirrorMaker 2 and with DWCP's mirror?
 
-    python -m benchmarks.mm2 [shapes|wan|live|copy|backlog ...] [--rows FILE] [--json]
+    python -m benchmarks.mm2 [shapes|wan|live|thin|copy|backlog ...] [--rows FILE] [--json]
     python -m benchmarks.mm2 wide [--help]
     python -m benchmarks.mm2 aims FILE... [--json]
 
@@ -17,6 +17,10 @@ counts is all from the first bytes on the line.
 live: region `b` is behind the emulated WAN: 20 Mbit/s, 100 ms, 0.1 % loss each way. JSON documents
 come at a steady rate, compressed with zstd. The delay runs from `produce()` to a consumer of
 committed records at `b`. `DWCP state` gets them as changes of `dwcp.state`, and merges them, too.
+
+thin: a TCP proxy that queues 1 MiB carries 64, 250 and 1,000 kB/s: before the source, before the
+target, or between linked nodes. A backlog of random records in 24 partitions, worth --seconds, is
+timed from its first write to its last read. Meanwhile another topic gets a record each second.
 
 copy: no WAN; a replicator starts on a full topic. Once random records of 1 KB, once JSON documents
 that their producer compressed with zstd. What counts is the middle of the copying.
@@ -39,7 +43,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks import wide
-from benchmarks.mm2 import backlogs, full_topics, live
+from benchmarks.mm2 import backlogs, full_topics, live, thin
 from benchmarks.mm2.aims import has_failed, judge
 from benchmarks.mm2.programs import go_programs
 from benchmarks.mm2.replicators import LOOPBACK_SETTINGS, MM2_VERSION, NAMES, WAN_SETTINGS, mm2_jars
@@ -54,6 +58,7 @@ PARTS: Final = {
     "shapes": backlogs.on_loopback,
     "wan": backlogs.over_wan,
     "live": live.run,
+    "thin": thin.run,
     "copy": full_topics.copy,
     "backlog": full_topics.backlog,
 }

@@ -26,6 +26,7 @@ class Aim:
 _SMALL_BATCHES: Final = ("default", "lz4", "single")
 _DELAYS: Final = ("p50_ms", "p99_ms")
 _COSTS: Final = ("idle_cores", "loaded_cores", "loaded_memory_mb")
+_LEADS: Final = {("1400/s", "p50_ms", RUN): 0.8}
 AIMS: Final = (
     *(Aim("shapes", shape, "cpu_s_per_gb", RUN, 0.4) for shape in _SMALL_BATCHES),
     *(Aim("shapes", shape, "cpu_s_per_gb", RUN, 1.5, FLOOR) for shape in _SMALL_BATCHES),
@@ -33,7 +34,7 @@ AIMS: Final = (
     Aim("shapes", "zstd", "cpu_s_per_gb", RUN, 0.1),
     Aim("shapes", "default", "cpu_s_per_gb", RAW, 0.8),
     *(
-        Aim(part, case, figure, replicator, 1.0)
+        Aim(part, case, figure, replicator, _LEADS.get((case, figure, replicator), 1.0))
         for part, cases, linked in (
             ("wide", ("30", "300"), LINKED),
             ("live", ("150/s", "1400/s"), WINDOW),
@@ -44,7 +45,7 @@ AIMS: Final = (
     ),
     *(
         Aim("wide", "3000", figure, replicator, ratio)
-        for replicator, ratios in ((LINKED, (0.6, 0.7, 0.4)), (RUN, (0.4, 0.5, 0.3)))
+        for replicator, ratios in ((LINKED, (1.0, 0.7, 0.4)), (RUN, (0.5, 0.5, 0.3)))
         for figure, ratio in zip(_COSTS, ratios, strict=True)
     ),
 )

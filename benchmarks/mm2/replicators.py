@@ -166,7 +166,7 @@ def write_properties(site: Site, job: Job, variant: Mapping[str, str]) -> None:
         **variant,
         "SOURCE->b.topics": job.expression,
         "SOURCE.bootstrap.servers": site.source_from_b,
-        "b.bootstrap.servers": site.target.bootstrap,
+        "b.bootstrap.servers": site.target_for_replicator,
         "replication.factor": str(site.replication_factor),
     }
     text = "".join(f"{key}={value}\n" for key, value in settings.items())
@@ -183,9 +183,12 @@ async def _start_nodes(
     topics = [] if name == STATE else [{"from": job.region, "topic": job.topics}]
     with site.inside("a"):
         config = node_config(job.region, site.source.bootstrap, {f"b-{job.region}": b})
+        if site.proxies:  # the source's node dials the link that carries its records
+            port = await site.proxy("link", int(b.link_address.rpartition(":")[2]))
+            config["peers"] = {f"b-{job.region}": f"{LOOPBACK}:{port}"}
         await a.start(config | {"mirror": mirror})
     with site.inside("b"):
-        config = node_config(f"b-{job.region}", site.target.bootstrap, {job.region: a})
+        config = node_config(f"b-{job.region}", site.target_for_replicator, {job.region: a})
         await b.start(config | {"mirror": mirror | {"topics": topics}})
     return [a.process, b.process]
 

@@ -25,6 +25,8 @@ from confluent_kafka.admin import (
 from benchmarks.wan.emulator import A_ADDRESS, B_ADDRESS, EmulatedWan, LinkShape, Side
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import LOOPBACK, free_port
+from connectors.embedded.settings import front
+from dwcp.demo.shaper import ShapedLink
 from tests.harness.three_brokers import ThreeBrokers
 
 Row = dict[str, Any]
@@ -62,6 +64,8 @@ class Site:
         source: Kafka of region `a`.
         target: Kafka of region `b`.
         source_from_b: Address of the source for who comes from `b`.
+        target_for_replicator: Address of the target for a replicator.
+        proxies: Before `source`, `target` and the nodes' `link`, if the site has any.
     """
 
     def __init__(
@@ -94,6 +98,26 @@ class Site:
             else KafkaBroker(folder / "b", port=free_port(), settings=BROKER)
         )
         self.source_from_b = f"{A_ADDRESS}:{wide}" if wan else self.source.bootstrap
+        self.target_for_replicator = self.target.bootstrap
+        self.proxies: dict[str, ShapedLink] = {}
+
+    async def add_proxies(self) -> None:
+        """Let replicators reach both brokers through proxies; call it before these start."""
+        self.source, self.source_from_b = await self._behind_proxy("source")
+        self.target, self.target_for_replicator = await self._behind_proxy("target")
+
+    async def proxy(self, place: str, port: int) -> int:
+        """Put a proxy before a port on loopback, and return its own port."""
+        if place in self.proxies:
+            await self.proxies[place].stop()
+        self.proxies[place] = ShapedLink(LOOPBACK, port, delay_ms=0)
+        return await self.proxies[place].start()
+
+    async def _behind_proxy(self, place: str) -> tuple[KafkaBroker, str]:
+        proxy_port = await self.proxy(place, port := free_port())
+        settings = BROKER | front(port, proxy_port)
+        broker = KafkaBroker(self.folder / place, port=free_port(), settings=settings)
+        return broker, f"{LOOPBACK}:{proxy_port}"
 
     @property
     def kafka_pids(self) -> list[int]:
@@ -156,7 +180,9 @@ def _denial(topic: str | None) -> tuple[Any, ...]:
 
 
 @contextlib.asynccontextmanager
-async def open_site(line: LinkShape | None = None, **options: Any) -> AsyncIterator[Site]:
+async def open_site(
+    line: LinkShape | None = None, *, has_proxies: bool = False, **options: Any
+) -> AsyncIterator[Site]:
     """Run the brokers of a new `Site` during the block."""
     with (
         tempfile.TemporaryDirectory(prefix="dwcp-mm2-") as folder,
@@ -164,6 +190,8 @@ async def open_site(line: LinkShape | None = None, **options: Any) -> AsyncItera
     ):
         site = Site(Path(folder), wan, **options)
         try:
+            if has_proxies:
+                await site.add_proxies()
             if wan:  # a thread is in one namespace at a time
                 with site.inside("a"):
                     await site.source.start()
@@ -178,6 +206,7 @@ async def open_site(line: LinkShape | None = None, **options: Any) -> AsyncItera
                 if isinstance(broker, KafkaBroker) and broker.data_dir.is_relative_to(site.folder):
                     broker.kill()  # an orderly stop flushes every partition
             await asyncio.gather(site.source.stop(), site.target.stop())
+            await asyncio.gather(*(proxy.stop() for proxy in site.proxies.values()))
 
 
 def say(text: str) -> None:

@@ -15,6 +15,7 @@ FIGURES: Final = {
     "wan": (*_COPY, "wire_bytes_per_event", "batch_bytes", "seconds", "compiler_cores"),
     "copy": _COPY,
     "backlog": ("since_start_s", "since_topic_s"),
+    "thin": ("useful_percent", "quiet_p50_s", "quiet_max_s"),
     "live": ("p50_ms", "p99_ms", "wire_bytes_per_event", "cpu_s_per_1000"),
 }
 _WITH_RATIO: Final = (*_COPY, "p50_ms", "p99_ms")
