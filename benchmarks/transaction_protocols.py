@@ -27,11 +27,12 @@ from connectors.kafka.connections import Address, Lane
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.producer.producer_errors import ProduceRow
 from connectors.kafka.producer.transactions import Transactions
-from connectors.kafka.producer.writer import KafkaWriter, SizeLimit
+from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.capabilities import Api
 from connectors.kafka.protocol.requests import by_topic
 from connectors.kafka.protocol.versioned import Version, VersionedRequest, schema
 from connectors.log import Append, NewRecord, TopicPartition, TopicSpec
+from connectors.throughput import Throughput
 from tests.harness.three_brokers import REPLICATED, ThreeBrokers
 
 BACKOFF: Final = "add.partitions.to.txn.retry.backoff.ms"
@@ -114,7 +115,7 @@ class _TimedWriter:
 
     async def start(self, name: str) -> None:
         await self.producer.start([name])
-        self.writer = KafkaWriter(self.producer, TIMEOUT_MS / 1_000, SizeLimit())
+        self.writer = KafkaWriter(self.producer, TIMEOUT_MS / 1_000, Throughput())
 
     async def take_turn(self, pause_s: float) -> None:
         batches = [build_batch([RECORD])]

@@ -447,6 +447,10 @@ class AtomicWriter(FencedWriter, Protocol):
         """
         ...
 
+    def slow_bytes_per_s(self) -> int | None:
+        """Return the rate of its requests, if one has lately been under way for long."""
+        ...
+
     def is_writable(self, topic: str, partition: int) -> bool:
         """Tell whether `check_partition` would pass without asking Kafka."""
         ...
@@ -494,6 +498,14 @@ class BatchReader(Protocol):
         """Return the outcome of the last fetch, even an empty one; paused partitions get none."""
         ...
 
+    def slow_bytes_per_s(self) -> int | None:
+        """Return the rate at which records arrive, if the path has lately been the limit."""
+        ...
+
+    def gathering_s(self) -> float:
+        """Return how long records gather between two fetches even if they are read at once."""
+        ...
+
     def unfollow(self, topic: str, partition: int) -> None:
         """Stop, and forget what of it waits."""
         ...
@@ -515,6 +527,16 @@ class BatchReader(Protocol):
 
     async def close(self) -> None:
         """Release all connections."""
+        ...
+
+
+class OffsetWatch(Protocol):
+    """`Log.partition_offsets` for one caller that keeps asking about mostly idle partitions."""
+
+    async def offsets(
+        self, partitions: Collection[TopicPartition], written: Collection[TopicPartition]
+    ) -> Mapping[TopicPartition, PartitionOffsets | LogError]:
+        """Return their present bounds. Naming those `written` since the last call saves bytes."""
         ...
 
 
@@ -750,6 +772,10 @@ class Log(Protocol):
         self, partitions: Collection[TopicPartition]
     ) -> dict[TopicPartition, PartitionOffsets | LogError]:
         """Return the bounds of each partition, or why its leader does not report them."""
+        ...
+
+    def watch_offsets(self) -> OffsetWatch:
+        """Return a new watch; it uses the log's connections."""
         ...
 
     async def check_positions(

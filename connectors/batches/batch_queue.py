@@ -4,6 +4,7 @@ A Produce request carries one batch of a partition, so a backlog of one-record b
 a round trip for each record.
 """
 
+import contextlib
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
@@ -25,6 +26,7 @@ from connectors.errors import RecordRefusedError, UnreadableBatchError
 from connectors.kernel.layout import CODEC_MASK, LENGTH, LENGTH_AT, LENGTH_END, Offsets
 from connectors.kernel.selection import kernel
 from connectors.log import EpochOffset, TopicPartition, Written
+from schemas.errors import LogError
 
 _SMALL_WHEN_OPEN: Final = (SMALL_EXPANDED_BYTES,) * 5  # by codec; it is compressed anyway
 
@@ -72,6 +74,21 @@ class BatchQueue:
         count = read_header(self._rest[0]).record_count
         return count > self._records_max or (count > 1 and len(self._rest[0]) > self._bytes_max)
 
+    @property
+    def next_bytes(self) -> int:
+        """About the most that the next offer holds."""
+        size_bytes = len(self._rest[0])
+        if size_bytes > max(SMALL_BYTES):
+            return size_bytes
+        joined_bytes = min(sum(map(len, self._rest)), JOINED_BYTES, self._bytes_max // 2)
+        return max(size_bytes, joined_bytes)
+
+    def prepare(self) -> None:
+        """Split the next batch now if it has to be, so that `next_bytes` is that of a piece."""
+        with contextlib.suppress(LogError):  # `offer` meets it again, and reports it
+            while self.must_split:
+                self._split_first()
+
     def offer(self) -> bytes | None:
         """Return the batch that follows the offers in flight; None if none can be made.
 
@@ -79,14 +96,15 @@ class BatchQueue:
         """
         while self.must_split:
             try:
-                split = self._split(self._rest[0])
+                self._split_first()
             except UnreadableBatchError as error:
+                if self._bytes_max < self._limit_bytes:  # a slow path is no reason to refuse it
+                    self._bytes_max = self._limit_bytes
+                    continue
                 cause = f"its batch has to be split, but {error}"
                 if not self._in_flight:
                     self.refused = RecordRefusedError(*self._tp, error.offset, cause)
                 return None
-            self._rest.popleft()
-            self._rest.extendleft(reversed(split))
         first = self._rest[0]
         self._offered = [read_header(first).record_count]
         if len(first) > self._limit_bytes:
@@ -123,6 +141,11 @@ class BatchQueue:
     def result(self, end: EpochOffset | None) -> Written:
         """Return how far it got."""
         return Written(self._written, self.offsets, [*self._rest], end, self.refused)
+
+    def _split_first(self) -> None:
+        split = self._split(self._rest[0])
+        self._rest.popleft()
+        self._rest.extendleft(reversed(split))
 
     def _split(self, batch: bytes) -> Sequence[bytes]:
         if read_header(batch).record_count > self._records_max:

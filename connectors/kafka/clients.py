@@ -21,7 +21,7 @@ from typing import Any, Final
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, errors
 from aiokafka.client import AIOKafkaClient
 from aiokafka.cluster import ClusterMetadata
-from aiokafka.conn import AIOKafkaConnection, CloseReason, create_conn
+from aiokafka.conn import AIOKafkaConnection, AIOKafkaProtocol, CloseReason, create_conn
 from aiokafka.consumer.fetcher import Fetcher
 from aiokafka.producer.sender import Sender, SendProduceReqHandler
 from aiokafka.protocol.coordination import FindCoordinatorRequest
@@ -29,7 +29,6 @@ from aiokafka.protocol.group import HeartbeatRequest, JoinGroupRequest, SyncGrou
 from aiokafka.protocol.metadata import MetadataRequest
 from aiokafka.protocol.produce import ProduceRequest
 from aiokafka.protocol.transaction import InitProducerIdRequest
-from aiokafka.util import wait_for
 
 from connectors.kafka.auth.credentials import RotatingContext, RotatingPassword
 from connectors.kafka.auth.kerberos import KerberosExchange, KerberosLogin
@@ -39,6 +38,7 @@ from connectors.kafka.protocol.error_codes import error_class
 from connectors.kafka.protocol.frames import FrameReceiver
 from connectors.kafka.protocol.requests import Produce
 from connectors.kafka.protocol.versioned import Prepared
+from connectors.kafka.transfers import Inflow, Transfer, drop_unsent, tcp_round_trip_s
 
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
@@ -82,12 +82,42 @@ def using(function: Any, **replacements: Any) -> Any:
     return copied
 
 
+class _CountingProtocol(AIOKafkaProtocol):  # type: ignore[misc] # aiokafka is untyped
+    @cached_property
+    def inflow(self) -> Inflow:
+        return Inflow()
+
+    def data_received(self, data: bytes) -> None:
+        self.inflow.note(len(data))
+        super().data_received(data)
+
+
 class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untyped
-    """Logs in with current credentials, closes before its session ends, and creates no topic."""
+    """Logs in with current credentials, closes before its session ends, and creates no topic.
+
+    A request times out only when nothing moves; see `transfers`.
+    """
 
     _sasl_plain_password: str | None
     _ssl_context: Any
     _replace_at_s = math.inf
+    _connect_counting = using(AIOKafkaConnection.connect, AIOKafkaProtocol=_CountingProtocol)
+    _send_untimed = using(AIOKafkaConnection.send, wait_for=lambda response, _: response)
+
+    @property
+    def inflow(self) -> Inflow:
+        """What it has received."""
+        return self._protocol.inflow  # type: ignore[no-any-return]
+
+    @property
+    def tcp_round_trip_s(self) -> float:
+        """To the broker, or to a proxy before it; 0 if unknown."""
+        return 0.0 if self._writer is None else tcp_round_trip_s(self._writer.transport)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether nobody waits for a response."""
+        return all(response.done() for *_, response in self._requests)
 
     @property
     def versions(self) -> Versions:
@@ -105,7 +135,13 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             self._sasl_plain_password = self._sasl_plain_password.current()
         if isinstance(self._ssl_context, RotatingContext):
             self._ssl_context = self._ssl_context.current()
-        return await super().connect()
+        return await self._connect_counting()
+
+    def close(self, reason: CloseReason | None = None, exc: Exception | None = None) -> Any:
+        """Close, and send no more of the requests that thereby fail."""
+        if self._writer is not None and self._requests:
+            drop_unsent(self._writer.transport)
+        return super().close(reason, exc)
 
     def authenticator_oauth(self) -> Any:
         """Return our exchange for our tokens; a service may have given a provider of its own."""
@@ -154,7 +190,8 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
                 reader.set_exception(error)
 
         if reader is not None:  # else the broker has closed it already
-            self._writer.transport.set_protocol(FrameReceiver(self._protocol, on_frame))
+            receiver = FrameReceiver(self._protocol, on_frame, self.inflow.note)
+            self._writer.transport.set_protocol(receiver)
 
     def send(self, request: Any, expect_response: bool = True) -> Any:  # noqa: FBT001, FBT002 - aiokafka's signature
         """Send a request, and return what awaits its response."""
@@ -164,8 +201,9 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             request._allow_auto_topic_creation = False  # aiokafka has no setting
         try:
             if isinstance(request, Produce) and self._writer is not None:
-                return self._send_in_parts(request.prepare(self._versions))
-            return super().send(request, expect_response=expect_response)
+                return self._send_in_parts(request.prepare(self._versions), request.arrival_s)
+            response = self._send_untimed(request, expect_response=expect_response)
+            return self._transfer().wait(response) if expect_response else response
         except (NotImplementedError, errors.KafkaError):  # both are a `RuntimeError`, too
             raise
         except RuntimeError as error:
@@ -176,7 +214,7 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
                 f"Connection at {self.host}:{self.port} broken: {error}"
             ) from error
 
-    def _send_in_parts(self, request: Prepared) -> Awaitable[Any]:
+    def _send_in_parts(self, request: Prepared, arrival_s: float) -> Awaitable[Any]:
         """As aiokafka's `send`, which would copy the records three times."""
         correlation_id = self._next_correlation_id()
         header = request.build_request_header(correlation_id, self._client_id).encode()
@@ -184,7 +222,12 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
         self._writer.writelines([size.to_bytes(4) + header, *request.parts])
         response = self._loop.create_future()
         self._requests.append((correlation_id, request, response))
-        return wait_for(response, self._request_timeout)  # type: ignore[no-any-return]
+        transfer = self._transfer()
+        transfer.allow_for(size, arrival_s)
+        return transfer.wait(response)
+
+    def _transfer(self) -> Transfer:
+        return Transfer(self._writer.transport, self.inflow, self._request_timeout)
 
 
 open_connection: Callable[..., Awaitable[Connection]] = using(

@@ -7,6 +7,7 @@ hides why a login failed, and ignores throttling.
 import asyncio
 import contextlib
 import enum
+import math
 import ssl
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Any, Final, TypeVar
@@ -33,6 +34,11 @@ class Lane(enum.Enum):
     RECORDS = enum.auto()
     CHECKPOINTS = enum.auto()
     ADMIN = enum.auto()
+    ENDS = enum.auto()
+
+
+AnyLane = Lane | int
+"""A reader numbers its connections to a broker."""
 
 
 def shared_task(work: Awaitable[_T]) -> asyncio.Future[_T]:
@@ -63,7 +69,9 @@ class Connections:
         on_broken: Called when a connection fails: leaders may be changing.
 
     Attributes:
-        break_count: How often that has happened.
+        least_response_s: The shortest time that a request has taken: about a round trip.
+        tcp_round_trip_s: Of the newest connection. The load of a broker does not change it.
+        break_count: How often a connection has failed.
         capabilities: Of the brokers that it has connected to, as they last announced them. Before
             the first connection, those of current Kafka.
     """
@@ -76,12 +84,14 @@ class Connections:
             **{name: value for name, value in settings.items() if name.startswith(_SETTINGS)},
         }
         self.break_count = 0
+        self.least_response_s = math.inf
+        self.tcp_round_trip_s = 0.0
         self.capabilities = Capabilities()
         self._announced: dict[Address, Capabilities] = {}
         self._on_broken = on_broken
-        self._open: dict[tuple[Address, Lane], Connection] = {}
-        self._opening: dict[tuple[Address, Lane], asyncio.Future[Connection]] = {}
-        self._throttled_until_s: dict[tuple[Address, Lane], float] = {}
+        self._open: dict[tuple[Address, AnyLane], Connection] = {}
+        self._opening: dict[tuple[Address, AnyLane], asyncio.Future[Connection]] = {}
+        self._throttled_until_s: dict[tuple[Address, AnyLane], float] = {}
 
     @property
     def throttled_until_s(self) -> float:
@@ -97,13 +107,13 @@ class Connections:
         }:
             self._announced, self.capabilities = kept, Capabilities.common(kept.values())
 
-    def is_connected(self, address: Address, lane: Lane) -> bool:
+    def is_connected(self, address: Address, lane: AnyLane) -> bool:
         """Tell whether `connect` would return at once."""
         connection = self._open.get((address, lane))
         # A program may use one log in several event loops, one after the other.
         return bool(connection and connection.connected() and not connection._loop.is_closed())  # noqa: SLF001
 
-    async def connect(self, address: Address, lane: Lane) -> Connection:
+    async def connect(self, address: Address, lane: AnyLane) -> Connection:
         """Return the connection, and open it if necessary."""
         key = (address, lane)
         if self.is_connected(address, lane):
@@ -112,16 +122,29 @@ class Connections:
             self._opening[key] = shared_task(self._connect(address, lane))
         return await asyncio.shield(self._opening[key])
 
-    async def send(self, address: Address, request: Any, lane: Lane) -> Any:
-        """Send a request once, as soon as the broker's quota allows it (KIP-219)."""
+    async def send(
+        self,
+        address: Address,
+        request: Any,
+        lane: AnyLane,
+        on_bytes: Callable[[int], None] | None = None,
+    ) -> Any:
+        """Send a request once, as soon as the broker's quota allows it (KIP-219).
+
+        `on_bytes` hears of each piece of the response, on a lane with one request at a time.
+        """
         loop = asyncio.get_running_loop()
         if (wait_s := self._throttled_until_s.get((address, lane), 0.0) - loop.time()) > 0:
             await asyncio.sleep(wait_s)
         connection = await self.connect(address, lane)
+        sent_s, connection.inflow.on_bytes = loop.time(), on_bytes
         try:
             response = await connection.send(request)
         except TimeoutError as error:
             connection.close(reason=CloseReason.CONNECTION_TIMEOUT)
+            for (other_address, _), other in self._open.items():
+                if other_address == address and other.is_idle:  # a NAT forgets them all at once
+                    other.close(reason=CloseReason.IDLE_DROP)
             raise errors.RequestTimedOutError(
                 f"no answer from {address[0]}:{address[1]}"
             ) from error
@@ -129,10 +152,12 @@ class Connections:
             raise unsupported(type(request), connection.versions) from error
         except asyncio.CancelledError:
             # Otherwise callers with short deadlines would queue behind a lost request for ever.
-            waiting = connection._requests  # noqa: SLF001 - nothing public tells
-            if all(future.done() for *_, future in waiting):
+            if connection.is_idle:
                 connection.close(reason=CloseReason.SHUTDOWN)
             raise
+        finally:
+            connection.inflow.on_bytes = None
+        self.least_response_s = min(self.least_response_s, loop.time() - sent_s)
         if throttle_ms := getattr(response, "throttle_time_ms", 0):
             self._throttled_until_s[address, lane] = loop.time() + throttle_ms / 1_000
         return response
@@ -155,7 +180,7 @@ class Connections:
             with contextlib.suppress(RuntimeError):  # its event loop has ended
                 connection._loop.call_soon_threadsafe(connection.close)  # noqa: SLF001
 
-    async def _connect(self, address: Address, lane: Lane) -> Connection:
+    async def _connect(self, address: Address, lane: AnyLane) -> Connection:
         try:
             connection = await open_connection(*address, on_close=self._on_close, **self._settings)
         except ssl.SSLError:
@@ -165,8 +190,9 @@ class Connections:
             raise errors.KafkaConnectionError(
                 f"cannot connect to {address[0]}:{address[1]} ({str(error) or 'no answer'})"
             ) from error
-        if lane is Lane.RECORDS:
+        if lane is Lane.RECORDS or isinstance(lane, int):
             connection.receive_in_place()
+        self.tcp_round_trip_s = connection.tcp_round_trip_s
         self._open[address, lane] = connection
         self._announced[address] = connection.capabilities
         self.capabilities = Capabilities.common(self._announced.values())

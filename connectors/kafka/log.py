@@ -49,6 +49,7 @@ from connectors.kafka.clients import FETCH_WAIT_MS, Producer, require_versions
 from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
 from connectors.kafka.consumer import offsets as leaders
 from connectors.kafka.consumer.batch_reader import KafkaBatchReader, ReaderOptions
+from connectors.kafka.consumer.offset_watch import KafkaOffsetWatch
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.producer.batches import (
     BATCH_BYTES,
@@ -65,7 +66,7 @@ from connectors.kafka.producer.partitions import UNTOLD_BYTES
 from connectors.kafka.producer.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.producer.receipts import written_keys
 from connectors.kafka.producer.transactions import Transactions
-from connectors.kafka.producer.writer import KafkaWriter, SizeLimit
+from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import (
     Appended,
@@ -82,6 +83,8 @@ from connectors.log import (
     TransactionalProducer,
 )
 from connectors.records import group_ranges
+from connectors.stalls import stall_timeout
+from connectors.throughput import Throughput
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
 
@@ -123,7 +126,7 @@ class KafkaLog:
         weakref.finalize(self, self._cluster.connections.abandon)
         self._readers = ClusterPool(self._client)
         weakref.finalize(self, self._readers.abandon)
-        self._size_limits: dict[str, SizeLimit] = {}  # by writer name: they outlive a failed one
+        self._throughputs: dict[str, Throughput] = {}  # by writer name: they outlive a failed one
         self._writers = weakref.WeakSet[KafkaWriter]()
         self._starting = asyncio.Lock()
 
@@ -269,7 +272,7 @@ class KafkaLog:
     ) -> set[bytes]:
         """See `Log`."""
         with mapped(f"read {topic}/{partition} uncommitted"):
-            async with asyncio.timeout(self._append_timeout_s):
+            async with stall_timeout(self._append_timeout_s):
                 return await written_keys(
                     self._cluster, (topic, partition), range(from_offset, to_offset)
                 )
@@ -324,6 +327,10 @@ class KafkaLog:
         """See `Log`."""
         with mapped("ask for offsets"):
             return await leaders.partition_offsets(self._cluster, partitions)
+
+    def watch_offsets(self) -> KafkaOffsetWatch:
+        """See `Log`."""
+        return KafkaOffsetWatch(self._cluster)
 
     async def check_positions(
         self, positions: Mapping[tuple[str, int], EpochOffset]
@@ -456,9 +463,9 @@ class KafkaLog:
             await asyncio.gather(self._cluster.close(), self._readers.close())
 
     def _writer_over(self, producer: IdempotentProducer, name: str) -> KafkaWriter:
-        size_limit = self._size_limits.setdefault(name, SizeLimit())
+        throughput = self._throughputs.setdefault(name, Throughput())
         codec_id = codec_id_of(self._client)
-        return KafkaWriter(producer, self._append_timeout_s, size_limit, codec_id, name)
+        return KafkaWriter(producer, self._append_timeout_s, throughput, codec_id, name)
 
     async def _say_so(self) -> None:
         before_write, KafkaLog.before_write = KafkaLog.before_write, None
@@ -471,7 +478,7 @@ class KafkaLog:
         written: list[Any] = []
         sent: asyncio.Future[Any] | None = None
         try:
-            async with asyncio.timeout(self._append_timeout_s):
+            async with stall_timeout(self._append_timeout_s):
                 for batch in batches:  # one after the other: none may stand behind a lost one
                     sent = await producer.send_batch(batch, place.topic, partition=place.partition)
                     written.append(await sent)

@@ -46,7 +46,7 @@ from connectors.log import (
     claim_record,
 )
 from connectors.memory.cluster import MemoryCluster
-from connectors.memory.reader import MemoryBatchReader
+from connectors.memory.reader import MemoryBatchReader, MemoryOffsetWatch
 from connectors.records import group_ranges
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import (
@@ -255,6 +255,10 @@ class MemoryLog:
             except LogError as error:
                 results[tp] = error
         return results
+
+    def watch_offsets(self) -> MemoryOffsetWatch:
+        """See `Log`."""
+        return MemoryOffsetWatch(self)
 
     async def check_positions(
         self, positions: Mapping[TopicPartition, EpochOffset]
@@ -564,6 +568,10 @@ class MemoryWriter:
         del wanted_bytes  # the limit is always the present one
         self._cluster.bounds((topic, partition))
         return self._cluster.size_limit(topic)
+
+    def slow_bytes_per_s(self) -> int | None:
+        """See `AtomicWriter`."""
+        return None
 
     def is_writable(self, topic: str, partition: int) -> bool:
         """See `AtomicWriter`; it remembers nothing."""

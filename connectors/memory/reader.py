@@ -1,8 +1,10 @@
-"""The `BatchReader` of `MemoryLog`."""
+"""The `BatchReader` and the `OffsetWatch` of `MemoryLog`."""
 
 import asyncio
 from collections.abc import (
+    Collection,
     Iterator,
+    Mapping,
 )
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -14,7 +16,9 @@ from connectors.errors import (
 from connectors.log import (
     EpochOffset,
     FetchedBatches,
+    Log,
     LogRecord,
+    PartitionOffsets,
     ReadStatus,
     TopicPartition,
 )
@@ -31,6 +35,19 @@ class _Position(NamedTuple):
     offset: int
     topic_id: str
     leader_epoch: int | None
+
+
+class MemoryOffsetWatch(NamedTuple):
+    """See `OffsetWatch`."""
+
+    log: Log
+
+    async def offsets(
+        self, partitions: Collection[TopicPartition], written: Collection[TopicPartition]
+    ) -> Mapping[TopicPartition, PartitionOffsets | LogError]:
+        """See `OffsetWatch`."""
+        del written
+        return await self.log.partition_offsets(partitions)
 
 
 class MemoryBatchReader:
@@ -66,6 +83,14 @@ class MemoryBatchReader:
     def status(self, topic: str, partition: int) -> ReadStatus:
         """See `BatchReader`."""
         return self._statuses.get((topic, partition), ReadStatus())
+
+    def slow_bytes_per_s(self) -> int | None:
+        """See `BatchReader`."""
+        return None
+
+    def gathering_s(self) -> float:
+        """See `BatchReader`."""
+        return 0.0
 
     def pause(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""

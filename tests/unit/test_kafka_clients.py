@@ -47,7 +47,7 @@ async def test_a_client_opens_connections_of_its_kind(kind, opens, monkeypatch):
         opened.append(type(connection))
         raise ConnectionRefusedError
 
-    monkeypatch.setattr(AIOKafkaConnection, "connect", refuse)
+    monkeypatch.setattr(opens, "connect", refuse)
     owner = kind()
     client = owner._client if kind is Consumer else owner.client
     monkeypatch.setattr(client.cluster, "broker_metadata", lambda _: Mock())

@@ -21,7 +21,7 @@ def feed(receiver, data, piece_bytes):
 @pytest.mark.parametrize("piece_bytes", [1, 3, 4_096, 1 << 20])
 async def test_whole_frames_arrive_in_order_and_a_cut_one_never(piece_bytes):
     frames, stream = [], Mock()
-    receiver = FrameReceiver(stream, frames.append)
+    receiver = FrameReceiver(stream, frames.append, Mock())
 
     feed(receiver, b"".join(len(f).to_bytes(4) + f for f in FRAMES)[:-1], piece_bytes)
     receiver.connection_lost(error := ConnectionResetError())
@@ -34,4 +34,4 @@ async def test_whole_frames_arrive_in_order_and_a_cut_one_never(piece_bytes):
 @pytest.mark.parametrize("size", [0, -1])
 async def test_an_impossible_size_is_a_connection_error(size):
     with pytest.raises(ConnectionError, match=f"a response of {size} bytes"):
-        feed(FrameReceiver(Mock(), print), size.to_bytes(4, signed=True), 4)
+        feed(FrameReceiver(Mock(), print, Mock()), size.to_bytes(4, signed=True), 4)

@@ -28,7 +28,7 @@ THEIRS = {
     AIOKafkaConnection: "connect connected send authenticator_oauth authenticator_gssapi _loop"
     " _do_sasl_handshake _requests _ssl_context _sasl_plain_password _sasl_oauth_token_provider"
     " _sasl_kerberos_service_name _reader _writer _protocol _handle_frame _versions _client_id"
-    " _next_correlation_id _request_timeout",
+    " _next_correlation_id _request_timeout close",
     AIOKafkaClient: "bootstrap force_metadata_update _get_conn _metadata_update _conns _sync_task"
     " _md_update_fut",
     ClusterMetadata: "_brokers",
@@ -61,7 +61,8 @@ THEIRS = {
 }
 # The files that reach into them, each with its own private names.
 OURS = {
-    "connectors/kafka/clients.py": "_replace_at_s _send_in_parts _versions_of",
+    "connectors/kafka/clients.py": "_replace_at_s _send_in_parts _versions_of _transfer"
+    " _connect_counting _send_untimed",
     "connectors/kafka/faust_transport.py": "_is_abort_marker",
     "connectors/kafka/producer/batches.py": "_compressed _replace",
     "connectors/kafka/producer/producers.py": "_give_up _end_waiting",

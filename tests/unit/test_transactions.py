@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from unittest.mock import AsyncMock
 
 import pytest
 from aiokafka import errors
@@ -200,9 +201,34 @@ async def test_a_backlog_that_outlasts_a_transaction_is_committed_in_parts(broke
 
 
 async def test_a_batch_that_outlasts_a_transaction_is_split_after_one_abort(broker):
-    broker.bytes_per_s, broker.request_timeout_s = len(BATCH) / 15, 30
+    broker.bytes_per_s, broker.request_timeout_s = len(BATCH) / 12, 30
     _, aborts = await drain(broker, [BATCH] * 5)
     assert aborts == 1
+
+
+@pytest.mark.parametrize("timeout_max_ms", [900_000, 25_000])
+async def test_only_the_transaction_of_a_slow_record_gets_a_longer_timeout(broker, timeout_max_ms):
+    broker.bytes_per_s, broker.timeout_max_ms = 64_000, timeout_max_ms
+    large = build_batch([NewRecord(None, os.urandom(900_000))])
+    assert await drain(broker, [large, BATCH]) == (2, 0)
+    assert broker._transactions[IDS[0]].timeout_s == 10
+
+
+async def test_taking_a_longer_timeout_does_not_undo_a_fence(broker, writer):
+    successor = await broker.open_writer(*IDS)
+    large = Append("orders", 0, (), [build_batch([NewRecord(None, os.urandom(900_000))])])
+    with pytest.raises(WriterFencedError):
+        await writer.append_some([large], [], lambda _: [])
+    assert await write(successor) == [0]
+
+
+async def test_a_coordinator_with_followers_gets_a_request_after_a_commit(broker, writer):
+    await write(writer)
+    writer._producer.cluster.brokers[2] = ("127.0.0.1", 2)
+    await write(writer)
+    broker.send = AsyncMock()
+    await asyncio.sleep(0.1)
+    assert broker.send.await_count
 
 
 async def test_a_quota_is_waited_out_between_transactions(broker):

@@ -1,8 +1,8 @@
 """Follows partitions of Kafka and hands over their record batches unopened.
 
-One fetch per broker is in flight at a time. After a small response the next one is sent when that
-has been read: what comes meanwhile arrives together. A partition is left out while `RESULTS_MAX`
-results of it wait to be read: that bounds memory.
+One fetch per connection is in flight at a time; `rounds` plans them. After a small response from
+nearby, the next one is sent when that has been read: what comes meanwhile arrives together. A
+partition is left out while two results of it wait to be read: that bounds memory.
 
 A fetch costs the broker time for each partition, even in a session. So unless records are waiting,
 fetches of many partitions are sent less often.
@@ -18,8 +18,10 @@ whatever it refuses is asked of the leader.
 """
 
 import asyncio
+import itertools
 import math
-from collections.abc import Container, Mapping
+from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from aiokafka import errors
@@ -31,26 +33,26 @@ from connectors.errors import (
     LogDivergedError,
 )
 from connectors.kafka.cluster import Cluster, ClusterPool
-from connectors.kafka.connections import FAILURES, Address, Lane
+from connectors.kafka.connections import FAILURES, Address
+from connectors.kafka.consumer.backlog import BatchSizes
 from connectors.kafka.consumer.by_name import ids_at, is_by_name
 from connectors.kafka.consumer.fetch_session import SESSION_ERRORS, FetchSession
 from connectors.kafka.consumer.followed import Followed, FollowedPartitions
 from connectors.kafka.consumer.leader_finder import LeaderFinder
+from connectors.kafka.consumer.rounds import Channel, Fetches, Round, Rounds
 from connectors.kafka.errors import leader_error
 from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.fetch import NO_REPLICA, PartitionData, PartitionFetch
 from connectors.kernel.selection import KERNEL_NAME, KernelName
 from connectors.log import FetchedBatches, ReadStatus, TopicPartition
+from connectors.stalls import PROGRESS, ProgressListener, ignore_progress
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, LogUnavailableError
 
-SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
 SMALL_BYTES: Final = 256 << 10  # after a larger response, the next fetch is sent before it is read
-RESPONSE_BYTES_MIN: Final = 65_536
 FETCH_BYTES: Final = 1 << 20  # of one partition; one larger batch still passes
 # A response is scanned at once; in Python, 16 MiB of tiny batches would hold the loop for seconds.
 RESPONSE_BYTES: Final = (16 if KERNEL_NAME is KernelName.COMPILED else 4) << 20
-RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
 WAITING_BYTES_MAX: Final = 32 << 20  # of all results that wait to be read
 PACE_S: Final = 0.000_3  # between two fetches from a broker, for each partition in them
 PACE_MAX_S: Final = 0.5
@@ -76,9 +78,6 @@ class ReaderOptions(NamedTuple):
     joined_bytes: int = JOINED_BYTES
 
 
-_Fetches = dict[TopicPartition, tuple[Followed, PartitionFetch]]
-
-
 class KafkaBatchReader:
     """See `BatchReader`.
 
@@ -96,15 +95,22 @@ class KafkaBatchReader:
     ) -> None:
         self._pool = pool
         self._cluster = pool.take() if pool else Cluster(client)
-        self._sessions: dict[
-            Address, FetchSession
-        ] = {}  # with each broker that has led a partition
+        self._sessions: dict[Channel, FetchSession] = {}
         self._added_s = 0.0
-        self._response_bytes = RESPONSE_BYTES
         self._options = options or ReaderOptions()
         self._rack: str = client.get("client_rack", "") if self._options.is_for_producing else ""
         self._followed = FollowedPartitions()
+        self._rounds = Rounds(
+            self._cluster,
+            self._followed,
+            self._options.partition_bytes or FETCH_BYTES,
+            RESPONSE_BYTES,
+            is_copying=self._options.is_for_producing,
+        )
+        self._numbers = itertools.count()
+        self._on_progress: ProgressListener = ignore_progress  # of whoever last called `read`
         self._is_behind = self._is_closed = False
+        self._changes = 0
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -134,13 +140,16 @@ class KafkaBatchReader:
         """See `BatchReader`."""
         self.unfollow(topic, partition)
         ends_on_error = topic_id == NO_TOPIC_ID
-        self._followed[topic, partition] = Followed(offset, topic_id, leader_epoch, ends_on_error)
+        self._followed[topic, partition] = Followed(
+            offset, topic_id, leader_epoch, ends_on_error, next(self._numbers)
+        )
         self._followed.needs_leaders.set()
 
     def unfollow(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
         self._followed.pop((topic, partition), None)
         self._followed.unread.pop((topic, partition), None)
+        self._changes += 1
 
     def status(self, topic: str, partition: int) -> ReadStatus:
         """See `BatchReader`."""
@@ -150,10 +159,19 @@ class KafkaBatchReader:
         watermarks = followed.high_watermark, followed.last_stable_offset
         return ReadStatus(*watermarks, followed.answered_s, followed.error)
 
+    def slow_bytes_per_s(self) -> int | None:
+        """See `BatchReader`."""
+        return self._rounds.slow_rate.at(asyncio.get_running_loop().time())
+
+    def gathering_s(self) -> float:
+        """See `BatchReader`."""
+        return self._cluster.connections.tcp_round_trip_s if self._rounds.spread > 1 else 0.0
+
     def pause(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
         if followed := self._followed.get((topic, partition)):
             followed.is_paused = True
+            self._changes += 1
 
     def resume(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
@@ -164,6 +182,7 @@ class KafkaBatchReader:
 
     async def read(self) -> list[FetchedBatches]:
         """See `BatchReader`."""
+        self._on_progress = PROGRESS.get()
         while True:
             self._changed.set()
             results: list[FetchedBatches] = []
@@ -197,27 +216,29 @@ class KafkaBatchReader:
         finally:
             await (self._pool.give_back(self._cluster) if self._pool else self._cluster.close())
 
-    def _on_leader(self, address: Address) -> None:
+    def _on_leader(self) -> None:
         self._added_s = asyncio.get_running_loop().time()
-        self._sessions.setdefault(address, FetchSession())
+        self._rounds.channels.clear()
         self._changed.set()
 
     async def _fetch_all(self) -> None:
-        """Keep one fetch in flight at every broker that leads a partition we can take more of."""
-        in_flight: dict[Address, asyncio.Task[None]] = {}
+        """Keep one fetch in flight on every channel with a partition that we can take more of."""
+        in_flight: dict[Channel, asyncio.Task[None]] = {}
+        rounds = self._rounds
         try:
             while True:
                 await self._changed.wait()
                 self._changed.clear()
-                for address in [address for address, task in in_flight.items() if task.done()]:
-                    in_flight.pop(address).result()
-                is_all_busy = in_flight.keys() >= self._sessions.keys()
-                if (self._followed.is_wanted or self._is_behind) and not is_all_busy:
+                self._changes += 1
+                for channel in [channel for channel, task in in_flight.items() if task.done()]:
+                    in_flight.pop(channel).result()
+                    rounds.channels.clear()
+                is_due = self._followed.is_wanted or self._is_behind or rounds.spread > 1
+                if is_due and not (rounds.channels and in_flight.keys() >= rounds.channels):
                     self._make_room()
-                    by_broker, wait_ms = self._next_fetches(in_flight)
-                    for address, fetches in by_broker.items():
-                        task = in_flight[address] = asyncio.create_task(
-                            self._fetch(address, fetches, wait_ms)
+                    for channel, round_ in rounds.plan(in_flight, self._wait_ms()).items():
+                        task = in_flight[channel] = asyncio.create_task(
+                            self._run(channel, round_, self._changes)
                         )
                         task.add_done_callback(lambda _: self._changed.set())
         finally:
@@ -225,28 +246,12 @@ class KafkaBatchReader:
                 task.cancel()
             await asyncio.gather(*in_flight.values(), return_exceptions=True)
 
-    def _next_fetches(self, busy: Container[Address]) -> tuple[dict[Address, _Fetches], int]:
-        """Return what to ask each idle broker for, and how long it may wait for records."""
-        by_broker: dict[Address, _Fetches] = {}
+    def _wait_ms(self) -> int:
+        """Return how long a broker may wait for records."""
         wait_ms = self._options.wait_ms
         if asyncio.get_running_loop().time() > self._added_s + SETTLED_S:
             wait_ms = max(wait_ms, min(len(self._followed), WAIT_MAX_MS))
-        wait_ms = min(wait_ms, int(self._cluster.timeout_s * 500))
-        usual_bytes = self._options.partition_bytes or FETCH_BYTES
-        for tp, followed in self._followed.items():
-            leader = followed.leader
-            if leader is None or followed.is_paused or len(followed.results) >= RESULTS_MAX:
-                wait_ms = SOME_WAIT_MS
-            elif (
-                address := followed.replica[1] if followed.replica else leader.address
-            ) not in busy:
-                if (fetch := followed.fetch) is None:
-                    position = (followed.offset, followed.leader_epoch)
-                    size = max(usual_bytes, followed.large_bytes)
-                    fetch = PartitionFetch(*tp, leader.topic_id, leader.epoch, *position, size)
-                    followed.fetch = fetch
-                by_broker.setdefault(address, {})[tp] = (followed, fetch)
-        return by_broker, wait_ms
+        return min(wait_ms, int(self._cluster.timeout_s * 500))
 
     def _make_room(self) -> None:
         """Drop the results of paused partitions if too much waits; they are fetched again."""
@@ -262,47 +267,74 @@ class KafkaBatchReader:
                 followed.results.clear()
                 del self._followed.unread[tp]
 
-    async def _fetch(self, address: Address, fetches: _Fetches, wait_ms: int) -> None:
-        loop, session = asyncio.get_running_loop(), self._sessions[address]
+    async def _run(self, channel: Channel, round_: Round, changes: int) -> None:
+        def on_progress(bytes_per_s: float) -> None:
+            self._rounds.note_progress(channel)
+            self._on_progress(bytes_per_s)
+
+        PROGRESS.set(on_progress)
+        for followed, _ in round_.fetches.values():
+            followed.is_asked = True
+        is_idle = False
+        while is_idle := await self._fetch(channel, round_, was_idle=is_idle):
+            if changes != self._changes or round_.wait_ms != self._wait_ms() or self._rack:
+                break  # otherwise a new plan would be the same
+        for followed, _ in round_.fetches.values():
+            followed.is_asked = False
+
+    async def _fetch(self, channel: Channel, round_: Round, *, was_idle: bool) -> bool:
+        """Fetch once; returns whether a session has said that nothing has changed."""
+        (address, lane), (fetches, wait_ms, *_) = channel, round_
+        loop, rounds = asyncio.get_running_loop(), self._rounds
+        session = self._sessions.setdefault(channel, FetchSession(is_wanted=not round_.is_backlog))
         began_s = loop.time()
-        due_s = began_s + min(PACE_MAX_S, PACE_S * len(fetches))
+        due_s = began_s + min(PACE_MAX_S, PACE_S * len(fetches) * rounds.spread)
         ordered = [fetch for _, fetch in fetches.values()]
         unusual = [f for f, _ in fetches.values() if f.large_bytes or f.wait_ms]
         if has_large := any(followed.large_bytes for followed in unusual):
-            ordered.sort(key=lambda f: -f.bytes_max)  # only the first batch may exceed the limits
+            # Only the first batch may exceed the limits.
+            ordered.sort(key=lambda fetch: -fetches[fetch[:2]][0].large_bytes)
         wait_ms = max([wait_ms, *(followed.wait_ms for followed in unusual)])
         rack = self._rack if began_s >= self._followed.leaders_until_s else ""
-        request = session.request(
-            ordered, wait_ms, self._response_bytes, in_order=has_large, rack=rack
-        )
+        request = session.request(ordered, wait_ms, round_.bytes_max, in_order=has_large, rack=rack)
         try:
-            response = await self._cluster.connections.send(address, request, Lane.RECORDS)
+            on_bytes = partial(rounds.note_bytes, channel)
+            response = await self._cluster.connections.send(address, request, lane, on_bytes)
+            arriving_s = rounds.note_response(channel, round_, response.throttle_time_ms / 1_000)
             if response.error_code in SESSION_ERRORS and session.is_incremental:
-                return  # the next fetch is a full one
+                return False  # the next fetch is a full one
             raise_for(response.error_code)
-            if is_by_name(self._cluster, session.topic_ids):
-                await self._confirm_topics(address, fetches, response.partitions, wait_ms)
+            if has_names := is_by_name(self._cluster, session.topic_ids):
+                await self._confirm_topics(
+                    address, fetches, response.partitions, wait_ms / 1_000 + arriving_s
+                )
         except FAILURES as error:
-            if isinstance(error, errors.RequestTimedOutError):  # perhaps too much for a slow link
-                self._response_bytes = max(RESPONSE_BYTES_MIN, self._response_bytes // 4)
+            rounds.note_failure(channel)
             for tp, (followed, _) in fetches.items():
                 self._followed.retry(tp, followed, leader_error(tp, error))
-            return
-        if not await self._take_all(fetches, session.complete(response), ordered[0]):
-            if due_s > loop.time():
-                await asyncio.sleep(due_s - loop.time())
-        elif loop.time() - began_s < self._cluster.timeout_s / 4:
-            self._response_bytes = min(RESPONSE_BYTES, 2 * self._response_bytes)
+            return False
+        partitions, has_more = session.complete(response), False
+        has_news = response.partitions or response.throttle_time_ms or has_names
+        is_idle = session.is_incremental and not has_news and len(partitions) == len(fetches)
+        if is_idle and was_idle:
+            answered_s = loop.time()
+            for followed, _ in fetches.values():
+                followed.answered_s = answered_s
+        else:
+            has_more = await self._take_all(round_, partitions, ordered[0])
+        if not has_more and due_s > loop.time():
+            await asyncio.sleep(due_s - loop.time())
+        return is_idle and not has_more
 
     async def _confirm_topics(
         self,
         address: Address,
-        fetches: _Fetches,
+        fetches: Fetches,
         partitions: Mapping[TopicPartition, PartitionData],
-        wait_ms: int,
+        took_s: float,
     ) -> None:
         """Fail the partitions that were fetched by name, and may have come from another topic."""
-        since_s = asyncio.get_running_loop().time() - wait_ms / 1_000 - self._cluster.timeout_s
+        since_s = asyncio.get_running_loop().time() - took_s - self._cluster.timeout_s
         answered = set()
         for tp, (followed, _) in fetches.items():
             data = partitions.get(tp)
@@ -318,14 +350,14 @@ class KafkaBatchReader:
 
     async def _take_all(
         self,
-        fetches: _Fetches,
+        round_: Round,
         partitions: Mapping[TopicPartition, PartitionData],
         first: PartitionFetch,
     ) -> bool:
         """Take a response; returns whether the broker has more records than it has sent."""
         answered_s = asyncio.get_running_loop().time()
         size, has_more, starved = 0, False, []
-        for tp, (followed, fetch) in fetches.items():
+        for tp, (followed, fetch) in round_.fetches.items():
             data = partitions.get(tp)
             if not data or followed.offset != fetch.offset or followed.leader is None:
                 continue
@@ -341,7 +373,7 @@ class KafkaBatchReader:
                 if is_old(data.records):  # converting many would hold the loop for seconds
                     await asyncio.sleep(0)
             has_more |= followed.offset < data.last_stable_offset
-        self._is_behind = size > SMALL_BYTES
+        self._is_behind = size > min(SMALL_BYTES, 0 if round_.is_backlog else round_.bytes_max // 2)
         for followed in () if self._is_behind else starved:  # else the response may have been full
             followed.wait_longer(int(self._cluster.timeout_s * 500))
         return has_more
@@ -349,7 +381,6 @@ class KafkaBatchReader:
     def _prefer(self, followed: Followed, replica_id: int) -> None:
         if address := self._cluster.brokers.get(replica_id):
             followed.replica = (replica_id, address)
-            self._sessions.setdefault(address, FetchSession())
         else:
             self._followed.look_up(followed)
 
@@ -410,6 +441,8 @@ class KafkaBatchReader:
             self._followed.queue(tp, followed, result)
             followed.offset, followed.leader_epoch = scan.next_offset, scan.leader_epoch
             followed.large_bytes = 0
+            fetched = data.records if followed.offsets_behind else b""
+            followed.sizes = BatchSizes.of(fetched, scan.next_offset - at)
         elif is_first and followed.large_bytes:
             error = error or CorruptBatchError(at, at + 1, "the broker returns only a part of it")
         else:

@@ -23,12 +23,17 @@ _EPOCH_MAX: Final = (1 << 31) - 1
 
 
 class FetchSession:
-    """Call `request`, then `complete`; a request that is never completed ends the session."""
+    """Call `request`, then `complete`; a request that is never completed ends the session.
 
-    def __init__(self) -> None:
+    Unless a session `is_wanted`, each request is a full one and leaves none at the broker.
+    """
+
+    def __init__(self, *, is_wanted: bool = True) -> None:
+        self._is_wanted = is_wanted
         self._names: dict[str, str] = {}  # of its topics, by id
         self._id = self._next_epoch = self._sent_epoch = 0
         self._fetches: dict[TopicPartition, PartitionFetch] = {}
+        self._ordered: list[PartitionFetch] = []
         self._unchanged: dict[
             TopicPartition, PartitionData
         ] = {}  # what being left out of a response means
@@ -53,13 +58,18 @@ class FetchSession:
         rack: str = "",
     ) -> Fetch:
         """Return a request; `in_order` makes it a full one: sessions have their own order."""
+        if self._next_epoch and not in_order and fetches == self._ordered:  # as while all is idle
+            self._sent_epoch, self._next_epoch = self._next_epoch, 0
+            session = (self._id, self._sent_epoch)
+            return Fetch([], wait_ms, bytes_max, session=session, names=self._names, rack=rack)
+        self._ordered = [*fetches]
         before, self._fetches = self._fetches, {fetch[:2]: fetch for fetch in fetches}
         changed = [fetch for tp, fetch in self._fetches.items() if before.get(tp) != fetch]
         has_new_id = any(before.get(f[:2], f).topic_id != f.topic_id for f in changed)
         epoch, self._next_epoch = 0 if in_order or has_new_id else self._next_epoch, 0
         if not epoch:
             before, changed, self._unchanged, self._names = {}, [*fetches], {}, {}
-            epoch = 0 if len(fetches) >= PARTITIONS_MIN else NO_SESSION[1]
+            epoch = 0 if self._is_wanted and len(fetches) >= PARTITIONS_MIN else NO_SESSION[1]
         self._names.update((fetch.topic_id, fetch.topic) for fetch in changed)
         forgotten = [before[tp] for tp in before.keys() - self._fetches.keys()]
         for fetch in forgotten:
@@ -88,5 +98,7 @@ class FetchSession:
                 self._unchanged.pop(tp, None)
             else:
                 watermarks = (data.high_watermark, data.last_stable_offset)
-                self._unchanged[tp] = PartitionData(0, *watermarks, [], b"", None)
+                self._unchanged[tp] = PartitionData(
+                    0, *watermarks, [], b"", None, start_offset=data.start_offset
+                )
         return self._unchanged | response.partitions

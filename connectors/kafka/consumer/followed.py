@@ -7,6 +7,7 @@ from typing import Final
 from connectors.errors import for_partition
 from connectors.kafka.cluster import Leader
 from connectors.kafka.connections import Address
+from connectors.kafka.consumer.backlog import BatchSizes
 from connectors.kafka.protocol.fetch import PartitionData, PartitionFetch
 from connectors.log import FetchedBatches, TopicPartition
 from schemas.access_errors import UnsupportedApiError
@@ -22,6 +23,8 @@ class Followed:
 
     Attributes:
         ends_on_error: Its topic has no id, so after an error it may be another one of that name.
+        number: Counts those that the reader has followed, and so chooses its connection.
+        is_asked: A fetch of it is in flight.
         leader: None until it is looked up, and after an error.
         replica: The id and address of the follower that is read in the leader's place.
         fetch: Its entry in requests; reset when its leader or position changes.
@@ -34,6 +37,9 @@ class Followed:
     topic_id: str
     leader_epoch: int | None
     ends_on_error: bool = False
+    number: int = 0
+    is_asked: bool = False
+    sizes: BatchSizes = field(default_factory=BatchSizes)
     leader: Leader | None = None
     replica: tuple[int, Address] | None = None
     fetch: PartitionFetch | None = None
@@ -47,6 +53,23 @@ class Followed:
     wait_ms: int = 0
     missing_since_s: float | None = None
     results: list[tuple[FetchedBatches, int | None]] = field(default_factory=list)
+
+    @property
+    def address(self) -> Address:
+        """Where it is read, while it has a leader."""
+        assert self.leader is not None, "it has been looked up"
+        return self.replica[1] if self.replica else self.leader.address
+
+    @property
+    def offsets_behind(self) -> int:
+        """How much its broker is known to have for us."""
+        return max(0, (self.last_stable_offset or 0) - self.offset)
+
+    def fetch_of(self, tp: TopicPartition, bytes_max: int) -> PartitionFetch:
+        """Return its entry for a request."""
+        assert self.leader is not None, "it has been looked up"
+        position, size = (self.offset, self.leader_epoch), max(bytes_max, self.large_bytes)
+        return PartitionFetch(*tp, self.leader.topic_id, self.leader.epoch, *position, size)
 
     def note_answer(self, data: PartitionData, answered_s: float) -> None:
         """Keep the parts of a `ReadStatus`; most are replaced before anybody asks for them."""

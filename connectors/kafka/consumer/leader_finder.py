@@ -8,7 +8,7 @@ from connectors.errors import (
     TopicIdChangedError,
 )
 from connectors.kafka.cluster import Cluster, Leader
-from connectors.kafka.connections import FAILURES, Address
+from connectors.kafka.connections import FAILURES
 from connectors.kafka.consumer.by_name import confirming_leaders, is_by_name
 from connectors.kafka.consumer.followed import Followed, FollowedPartitions
 from connectors.kafka.consumer.offsets import outdated_leader
@@ -27,7 +27,7 @@ class LeaderFinder:
         cluster: The reader's connections.
         followed: The reader's partitions.
         missing_s: After how long a partition that Kafka does not know counts as deleted.
-        on_found: Told where a partition can be fetched now.
+        on_found: Told when a partition can be fetched now.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class LeaderFinder:
         cluster: Cluster,
         followed: FollowedPartitions,
         missing_s: float,
-        on_found: Callable[[Address], None],
+        on_found: Callable[[], None],
     ) -> None:
         self._cluster = cluster
         self._followed = followed
@@ -106,7 +106,7 @@ class LeaderFinder:
 
     def _assign(self, followed: Followed, leader: Leader) -> None:
         followed.leader, followed.topic_id, followed.fetch = leader, leader.topic_id, None
-        self._on_found(leader.address)
+        self._on_found()
 
     async def watch_replicas(self) -> None:
         """A follower that has lost its leader goes on answering that there is nothing new."""

@@ -22,6 +22,7 @@ from connectors.kafka.protocol.requests import (
     by_topic,
 )
 from connectors.log import EpochOffset, PartitionOffsets, TopicPartition
+from connectors.stalls import stall_timeout
 from schemas.errors import LogError, LogUnavailableError, NoLeaderError
 
 LATEST: Final = -1
@@ -56,7 +57,7 @@ async def ask_leaders(
 
     async def ask_broker(address: Address, leaders: Leaders) -> None:
         try:
-            async with asyncio.timeout(answer_s):
+            async with stall_timeout(answer_s):
                 results.update(await ask(address, leaders))
         except FAILURES as error:
             cluster.doubt(topic for topic, _ in leaders)
@@ -66,7 +67,7 @@ async def ask_leaders(
     deadline_s = loop.time() + (cluster.timeout_s if is_patient else PATIENCE_S)
     while partitions:
         try:
-            async with asyncio.timeout(answer_s):
+            async with stall_timeout(answer_s):
                 await cluster.ensure(topic for topic, _ in partitions)
         except FAILURES as error:
             return results | dict.fromkeys(partitions, log_error("find partition leaders", error))

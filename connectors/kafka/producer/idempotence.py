@@ -11,6 +11,7 @@ orders batches by their sequence numbers. So a partition has one batch in flight
 """
 
 import asyncio
+import math
 from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
@@ -32,7 +33,9 @@ from connectors.kafka.producer.receipts import Receipt
 from connectors.kafka.protocol.error_codes import explain
 from connectors.kafka.protocol.requests import InitProducerId, Produce
 from connectors.log import TopicPartition
+from connectors.throughput import FIRST_BYTES_PER_S, Throughput
 
+SENDING_SHARE: Final = 0.3  # of the timeout, for what is sent at once, at the estimated rate
 _SEQUENCES: Final = 1 << 31
 
 
@@ -57,7 +60,7 @@ class IdempotentProducer:
     Attributes:
         name: Its transactional id; empty if it has none.
         receipts: Of the batches written since `begin`.
-        largest_batch_bytes: Of those sent since then.
+        throughput: Of the path to the cluster; a writer hands it on to its successor.
     """
 
     def __init__(
@@ -68,16 +71,26 @@ class IdempotentProducer:
         self.timeout_ms = timeout_ms
         self.partitions = partitions or Partitions(cluster)
         self.receipts: dict[TopicPartition, list[Receipt]] = {}
-        self.largest_batch_bytes = 0
+        self.throughput = Throughput()
         self._identity = (-1, -1)  # producer id and epoch
         self._sequences = Counter[TopicPartition]()
         self._in_flight_max = 1
+        self._sending_s = self._arrival_s = 0.0
         self._watched: Collection[TopicPartition] = ()
 
     @property
     def producer_id(self) -> int:
         """Known once it has begun to write."""
         return self._identity[0]
+
+    @property
+    def room_bytes(self) -> int:
+        """How much can be sent at once, well within the timeout."""
+        return self.throughput.bytes_in(SENDING_SHARE * self.timeout_ms / 1_000)
+
+    def allow_time(self, sending_s: float) -> None:
+        """Say before `begin` how long the bytes will take that cannot be left for later."""
+        self._sending_s = sending_s
 
     async def begin(self, partitions: Collection[TopicPartition], *, is_patient: bool) -> None:
         """Begin to write.
@@ -86,7 +99,7 @@ class IdempotentProducer:
             partitions: All that it may write to.
             is_patient: Whether to wait for a partition that takes no writes.
         """
-        self.receipts, self.largest_batch_bytes = {}, 0
+        self.receipts = {}
         self._watched = () if is_patient else [*partitions]
         while self.producer_id < 0:
             try:
@@ -119,10 +132,15 @@ class IdempotentProducer:
         while True:
             next_send_s = max(loop.time(), self.cluster.connections.throttled_until_s)
             is_late = deadline_s is not None and next_send_s > deadline_s
-            due = {tp: q for tp, q in queues.items() if q.has_more and not (is_late and q.offsets)}
+            room_bytes = math.inf if deadline_s is None else 0 if is_late else self.room_bytes
+            due = {
+                tp: queue
+                for tp, queue in queues.items()
+                if queue.has_more and (not queue.offsets or queue.next_bytes <= room_bytes)
+            }
             if not due:
                 return
-            offers, began_s = await self._offers(due), loop.time()
+            offers, began_s = await self._offers(due, room_bytes), loop.time()
             request_count = max(map(len, offers.values()), default=0)
             refusals = await self._write_round(offers, due, lane)
             if lane is Lane.RECORDS and request_count:
@@ -154,16 +172,22 @@ class IdempotentProducer:
     async def _send(self, address: Address, request: Any, lane: Lane) -> Any:
         return await self.cluster.connections.send(address, request, lane)
 
+    def _time_left_s(self) -> float | None:
+        """Return for how long more it is of use to send."""
+        return None
+
     def _note_speed(self, request_s: float) -> None:
         """Take the time that one Produce request took."""
 
     async def _offers(
-        self, queues: Mapping[TopicPartition, BatchQueue]
+        self, queues: Mapping[TopicPartition, BatchQueue], room_bytes: float
     ) -> dict[TopicPartition, deque[_Offer]]:
         offers: dict[TopicPartition, deque[_Offer]] = {}
         for tp, queue in queues.items():
             sequence = self._sequences[tp]
             for _ in range(self._in_flight_max if sequence else 1):
+                if (queue.offsets or tp in offers) and queue.next_bytes > room_bytes:
+                    break
                 batch = await asyncio.to_thread(queue.offer) if queue.must_split else queue.offer()
                 if batch is None:
                     break
@@ -173,7 +197,7 @@ class IdempotentProducer:
                 header = read_header(parts[0])
                 offers.setdefault(tp, deque()).append(_Offer(header, parts))
                 sequence += header.record_count
-                self.largest_batch_bytes = max(self.largest_batch_bytes, len(batch))
+                room_bytes -= len(batch)
                 if not queue.has_more:
                     break
         return offers
@@ -188,10 +212,7 @@ class IdempotentProducer:
         refusals, is_repeat = {}, False
         while offers:
             by_broker, _ = self.cluster.by_leader(offers)
-            responses = await gather_or_cancel(
-                self._produce_all(address, {tp: offers[tp] for tp in leaders}, lane)
-                for address, leaders in by_broker.items()
-            )
+            responses = await self._produce_measured(by_broker, offers, lane)
             for leaders, by_request in zip(by_broker.values(), responses, strict=True):
                 for tp, leader in leaders.items():
                     rows = [response.get(tp) for response in by_request[: len(offers[tp])]]
@@ -225,6 +246,37 @@ class IdempotentProducer:
             queue.accept(header.base_offset)
         return len(rows)
 
+    async def _produce_measured(
+        self,
+        by_broker: Mapping[Address, Collection[TopicPartition]],
+        offers: Mapping[TopicPartition, Sequence[_Offer]],
+        lane: Lane,
+    ) -> list[list[dict[TopicPartition, ProduceRow]]]:
+        """Send offers to their brokers once, and learn the path's rate from it."""
+        loop = asyncio.get_running_loop()
+        sent = (offer for tps in by_broker.values() for tp in tps for offer in offers[tp])
+        size_bytes = sum(offer.header.size_bytes for offer in sent)
+        began_s, is_large = loop.time(), size_bytes > FIRST_BYTES_PER_S
+        # They share the line, so any of them may be the last to arrive.
+        self._arrival_s = 2 * min(self._sending_s, size_bytes / self.throughput.bytes_per_s)
+        responses = None
+        try:
+            async with asyncio.timeout(self._time_left_s() if is_large else None):
+                responses = await gather_or_cancel(
+                    self._produce_all(address, {tp: offers[tp] for tp in tps}, lane)
+                    for address, tps in by_broker.items()
+                )
+        except TimeoutError:
+            text = f"{size_bytes:,} bytes did not arrive within the transaction; less is sent now"
+            raise TimeoutError(text) from None
+        finally:
+            if responses is not None and all(map(all, responses)):
+                self.throughput.note(size_bytes, loop.time() - began_s)
+            elif is_large:
+                self.throughput.note_failure(size_bytes, loop.time() - began_s)
+                self._sending_s = max(self._sending_s, loop.time() - began_s)
+        return responses
+
     async def _produce_all(
         self, address: Address, offers: Mapping[TopicPartition, Sequence[_Offer]], lane: Lane
     ) -> list[dict[TopicPartition, ProduceRow]]:
@@ -243,7 +295,9 @@ class IdempotentProducer:
         """Return the response for each partition; nothing if the request has to be repeated."""
         name: Any = self.name or None
         try:
-            response = await self._send(address, Produce(name, self.timeout_ms, batches), lane)
+            response = await self._send(
+                address, Produce(name, self.timeout_ms, batches, self._arrival_s), lane
+            )
         except FAILURES as error:
             if not is_transient(error):
                 raise

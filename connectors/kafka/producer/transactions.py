@@ -14,9 +14,13 @@ of the last commit gets an empty transaction before it gets new records.
 
 Several batches of a partition may be in flight; the broker keeps their order by sequence numbers.
 It checks these only for a producer that it knows, so a partition's first batch goes alone.
+
+A record cannot be split, and may need longer than the transaction timeout on a slow path. The
+timeout belongs to the producer epoch, so such a transaction begins with a new one, too.
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
@@ -31,12 +35,13 @@ from aiokafka.protocol.transaction import (
 
 from connectors.errors import NoTransactionsError
 from connectors.kafka.cluster import RETRY_S, Cluster
-from connectors.kafka.connections import FAILURES, Address, Lane
+from connectors.kafka.connections import FAILURES, Address, Lane, shared_task
 from connectors.kafka.errors import is_transient
 from connectors.kafka.producer.idempotence import IdempotentProducer
 from connectors.kafka.producer.producer_errors import partition_error, raise_for_producer
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from connectors.kafka.protocol.requests import InitProducerId, by_topic
+from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import TopicPartition
 
 log = structlog.get_logger(__name__)
@@ -45,6 +50,8 @@ MARKERS_S: Final = 0.002  # the markers of a transaction take about so long on a
 BLOCKED_S: Final = 2.0  # for an id's last transaction to end, if there is a spare id
 IN_FLIGHT_MAX: Final = 5  # batches of a partition: a broker recognizes no older duplicate
 ROUND_SHARE: Final = 0.05  # of the transaction timeout, for all requests that are in flight at once
+TIMEOUT_MAX_MS: Final = 900_000  # Kafka's default transaction.max.timeout.ms
+WAKE_S: Final = (0.025, 0.07)  # after EndTxn was sent; see `_wake_followers`
 
 
 class Transactions(IdempotentProducer):
@@ -66,6 +73,10 @@ class Transactions(IdempotentProducer):
         self._added: Collection[TopicPartition] = ()
         self._breaks_before_commit = 0  # `Connections.break_count` when the last one was sent
         self._perhaps_unmarked: set[TopicPartition] = set()
+        self._granted_ms, self._timeout_max_ms = timeout_ms, max(timeout_ms, TIMEOUT_MAX_MS)
+        self._expires_s = math.inf
+        self._wake_timers: list[asyncio.TimerHandle] = []
+        self._waking: set[asyncio.Future[Any]] = set()
 
     @property
     def epoch(self) -> int:
@@ -104,11 +115,13 @@ class Transactions(IdempotentProducer):
         Raises:
             LogUnavailableError: Such a partition holds up this transaction or the last one.
         """
-        self.receipts, self.largest_batch_bytes = {}, 0
+        self.receipts = {}
+        self._stop_waking()
         self._watched = () if is_patient else {*self._added, *partitions}
-        if self._needs_new_epoch:
+        if self._needs_new_epoch or self._wanted_ms() != self._granted_ms:
             await self._take_epoch()
         await self._add(partitions)
+        self._expires_s = asyncio.get_running_loop().time() + self._granted_ms / 1_000
         if self.cluster.connections.break_count != self._breaks_before_commit:
             self._perhaps_unmarked.update(self._added)
         self._added = [*partitions]
@@ -131,7 +144,45 @@ class Transactions(IdempotentProducer):
                 no writes. Whether the transaction is committed is unknown then.
         """
         self._breaks_before_commit = self.cluster.connections.break_count
+        if len(self.cluster.brokers) > 1:
+            loop = asyncio.get_running_loop()
+            self._wake_timers += (loop.call_later(s, self._wake_followers) for s in WAKE_S)
         await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
+
+    async def close(self) -> None:
+        """See `IdempotentProducer`."""
+        self._stop_waking()
+        for task in self._waking:
+            task.cancel()
+        await super().close()
+
+    def _wake_followers(self) -> None:
+        """Send the coordinator a request whose answer does not matter.
+
+        It completes a commit once its followers have fetched the last entry, but wakes their
+        waiting fetches only after handling a request. On a quiet broker that would be our next
+        AddPartitionsToTxn, which it refuses first.
+        """
+        connections, address = self.cluster.connections, self._coordinator
+        if address is not None and connections.is_connected(address, Lane.QUICK):
+            task = shared_task(connections.send(address, TopicQuestion([]), Lane.QUICK))
+            self._waking.add(task)
+            task.add_done_callback(self._waking.discard)
+
+    def _stop_waking(self) -> None:
+        while self._wake_timers:
+            self._wake_timers.pop().cancel()
+
+    def _wanted_ms(self) -> int:
+        """Return the usual timeout, doubled until sending takes at most half of it."""
+        timeout_ms = self.timeout_ms
+        while timeout_ms < 2_000 * self._sending_s:
+            timeout_ms *= 2
+        return min(timeout_ms, self._timeout_max_ms)
+
+    def _time_left_s(self) -> float:
+        """A coordinator aborts some seconds late, so a transaction gets half its time on top."""
+        return self._expires_s + self.timeout_ms / 2_000 - asyncio.get_running_loop().time()
 
     async def _add(self, partitions: Collection[TopicPartition]) -> None:
         if topics := by_topic({tp: tp[1] for tp in partitions}):
@@ -140,8 +191,17 @@ class Transactions(IdempotentProducer):
 
     async def _take_epoch(self, *, has_spare: bool = False) -> None:
         # Naming the current epoch keeps a fenced producer from fencing its successor.
-        request = InitProducerId(self.name, self.timeout_ms, *self._identity, {})
-        response = await self._coordinate(request, has_spare=has_spare)
+        while True:
+            timeout_ms = self._wanted_ms()
+            request = InitProducerId(self.name, timeout_ms, *self._identity, {})
+            try:
+                response = await self._coordinate(request, has_spare=has_spare)
+                break
+            except errors.InvalidTransactionTimeout:
+                if timeout_ms == self.timeout_ms:
+                    raise
+                self._timeout_max_ms = max(self.timeout_ms, timeout_ms * 3 // 4)
+        self._granted_ms = timeout_ms
         self._identity = (response.producer_id, response.producer_epoch)
         self._sequences.clear()
         self._needs_new_epoch = False

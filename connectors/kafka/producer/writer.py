@@ -10,7 +10,6 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
 from aiokafka import errors
@@ -23,7 +22,7 @@ from connectors.kafka.consumer.offsets import held_back
 from connectors.kafka.errors import mapped, our_error
 from connectors.kafka.producer.batches import BATCH_BYTES, batch_sizes, build_batches, check_size
 from connectors.kafka.producer.claims import Claim
-from connectors.kafka.producer.idempotence import IdempotentProducer
+from connectors.kafka.producer.idempotence import SENDING_SHARE, IdempotentProducer
 from connectors.kafka.producer.producers import STOP_S
 from connectors.kafka.producer.receipts import WrittenEnds, high_watermarks, read_uncommitted
 from connectors.log import (
@@ -35,6 +34,8 @@ from connectors.log import (
     Written,
     claim_record,
 )
+from connectors.stalls import PROGRESS, stall_timeout
+from connectors.throughput import RecentRate, Throughput
 from schemas.errors import (
     LogError,
     LogUnavailableError,
@@ -47,24 +48,12 @@ GROUP_BYTES: Final = 4 << 20  # of one transaction; one larger append has one of
 WRITING_SHARE: Final = 0.1  # of the transaction timeout; then `append_some` sends no more batches
 CLAIM_FETCH_BYTES: Final = 1 << 18
 WATCH_S: Final = 1.0  # between looks whether a connection has broken
-_SIZE_LIMITS: Final = (1 << 10, 1 << 30)
+PIECE_BYTES_MIN: Final = 1 << 10
+WRITING_TRIPS: Final = (
+    30  # a distant broker gets batches for longer: a commit takes five round trips
+)
 
 _T = TypeVar("_T")
-
-
-@dataclass(slots=True)
-class SizeLimit:
-    """How much a writer sends at once: less after a transaction that ran out of time."""
-
-    size_bytes: int = _SIZE_LIMITS[1]
-
-    def shrink(self, attempted_bytes: int) -> None:
-        """Go well below what did not arrive in time."""
-        self.size_bytes = max(_SIZE_LIMITS[0], min(self.size_bytes, attempted_bytes) // 4)
-
-    def grow(self) -> None:
-        """Try more, after a transaction with time to spare."""
-        self.size_bytes = min(_SIZE_LIMITS[1], 2 * self.size_bytes)
 
 
 class _Part(NamedTuple):
@@ -99,7 +88,7 @@ class KafkaWriter:
     Args:
         producer: Started, if it is transactional.
         append_timeout_s: How long a transaction goes on trying.
-        size_limit: Shared with its predecessors.
+        throughput: What its predecessors have learnt of the path.
         codec_id: Compresses the batches that it builds.
         name: For its errors, if the producer has no transactional id.
     """
@@ -108,12 +97,12 @@ class KafkaWriter:
         self,
         producer: IdempotentProducer,
         append_timeout_s: float,
-        size_limit: SizeLimit,
+        throughput: Throughput,
         codec_id: int = ZSTD,
         name: str = "",
     ) -> None:
         self._codec_id = codec_id
-        self._size_limit = size_limit
+        self._sending_rate = RecentRate()
         self._ends = WrittenEnds(producer.cluster, self._check_watched)
         self._turn = asyncio.Lock()  # one transaction at a time
         self._copying: set[asyncio.Future[Any]] = set()
@@ -122,6 +111,7 @@ class KafkaWriter:
         if producer.name:
             shared = (producer.cluster, producer.timeout_ms, producer.partitions)
             self._unfenced = IdempotentProducer(*shared)
+        producer.throughput = self._unfenced.throughput = throughput
         self._name = producer.name or name
         self._append_timeout_s = append_timeout_s
         self._waiting: deque[_Write] = deque()
@@ -166,13 +156,11 @@ class KafkaWriter:
         parts = await self._batch_parts(appends)
         for tp in checkpoint_tps:
             await self._batch_limit(tp, 0)
+        queues = self._queues(parts)
+        for queue in queues.values():
+            if queue.has_more and queue.must_split:
+                await asyncio.to_thread(queue.prepare)
         self._check_open()
-        queues = {
-            part.place: BatchQueue(
-                part.place, part.batches, part.limit_bytes, self._size_limit.size_bytes
-            )
-            for part in parts
-        }
         assert len(queues) == len(appends), "one append for each partition"
         topic_ids = {part.place: part.topic_id for part in parts if part.batches}
         outside = {append[:2] for append in appends if not append.is_transactional}
@@ -180,7 +168,9 @@ class KafkaWriter:
         ends: dict[TopicPartition, EpochOffset] = {}
 
         async def write_some(producer: IdempotentProducer, tps: Collection[TopicPartition]) -> None:
-            budget_s = WRITING_SHARE * producer.timeout_ms / 1_000
+            timeout_s = producer.timeout_ms / 1_000
+            trips_s = WRITING_TRIPS * producer.cluster.connections.least_response_s
+            budget_s = max(WRITING_SHARE * timeout_s, min(SENDING_SHARE * timeout_s, trips_s))
             some = {tp: queue for tp, queue in queues.items() if tp in tps}
             ids = {tp: topic_id for tp, topic_id in topic_ids.items() if tp in tps}
             deadline_s = asyncio.get_running_loop().time() + budget_s
@@ -205,7 +195,14 @@ class KafkaWriter:
 
         partitions = {*topic_ids.keys() - outside, *checkpoint_tps}
         first = write_outside if outside else None
-        return await self._shielded(self._transact(partitions, write, checkpoint_parts, first))
+        least_bytes = sum(queue.next_bytes for queue in queues.values() if queue.has_more)
+        return await self._shielded(
+            self._transact(partitions, write, checkpoint_parts, first, least_bytes)
+        )
+
+    def slow_bytes_per_s(self) -> int | None:
+        """See `AtomicWriter`."""
+        return self._sending_rate.at(asyncio.get_running_loop().time())
 
     async def check_partition(self, topic: str, partition: int, wanted_bytes: int = 0) -> int:
         """See `AtomicWriter`."""
@@ -278,6 +275,17 @@ class KafkaWriter:
         task.add_done_callback(self._copying.discard)
         return await asyncio.shield(task)
 
+    def _queues(self, parts: Sequence[_Part]) -> dict[TopicPartition, BatchQueue]:
+        """Give each partition an equal share if the path is too slow for a batch of each."""
+        room_bytes, share_bytes = self._producer.room_bytes, None
+        sizes = (len(batch) for part in parts for batch in part.batches)
+        if self._producer.throughput.is_limit and sum(sizes) > room_bytes:
+            share_bytes = max(PIECE_BYTES_MIN, room_bytes // len(parts))
+        return {
+            part.place: BatchQueue(part.place, part.batches, part.limit_bytes, share_bytes)
+            for part in parts
+        }
+
     async def _batch_parts(self, appends: Sequence[Append]) -> list[_Part]:
         """Ask Kafka, in one request, only about the partitions that are not known well enough."""
         parts = {}
@@ -328,7 +336,8 @@ class KafkaWriter:
 
     def _take_group(self) -> list[_Write]:
         group = [self._waiting.popleft()]
-        room = min(GROUP_BYTES, self._size_limit.size_bytes) - group[0].size_bytes
+        room = self._producer.room_bytes if self._producer.throughput.is_limit else GROUP_BYTES
+        room = min(GROUP_BYTES, room) - group[0].size_bytes
         while self._waiting and (room := room - self._waiting[0].size_bytes) >= 0:
             group.append(self._waiting.popleft())
         return group
@@ -345,9 +354,15 @@ class KafkaWriter:
             for tp, some in batches.items()
         }
         topic_ids = {part.place: part.topic_id for part in parts if part.topic_id}
+        # These appends do not begin small, so only a measured rate may prolong their timeouts.
+        is_slow = self._producer.throughput.is_limit
+        size_bytes = sum(len(batch) for part in parts for batch in part.batches) if is_slow else 0
         try:
             await self._transact(
-                queues, lambda: self._write(self._producer, queues, topic_ids), parts
+                queues,
+                lambda: self._write(self._producer, queues, topic_ids),
+                parts,
+                least_bytes=size_bytes,
             )
         except Exception as error:  # noqa: BLE001 - those who wait raise it
             for write in group:
@@ -363,41 +378,41 @@ class KafkaWriter:
         write: Callable[[], Awaitable[_T]],
         parts: Sequence[_Part],
         write_outside: Callable[[], Awaitable[None]] | None = None,
+        least_bytes: int = 0,
     ) -> _T:
         """Run one transaction; an error, or a cancellation by `close`, ends the writer.
 
-        When `write` returns, `parts` has the records that the claims guard.
+        When `write` returns, `parts` has the records that the claims guard. The timeouts leave
+        time to send `least_bytes`.
         """
         loop, producer = asyncio.get_running_loop(), self._producer
-        timeout_s = producer.timeout_ms / 1_000
-        began_s, is_ending = None, False
+        is_ending = False
+        PROGRESS.set(lambda bytes_per_s: self._sending_rate.note(bytes_per_s, loop.time()))
         try:
             async with self._turn:
                 if self._failure is not None:
                     raise LogUnavailableError(f"{self._name} ended before")  # noqa: TRY301
                 # A quota is waited out here, where it does not count towards the timeout.
                 await asyncio.sleep(producer.cluster.connections.throttled_until_s - loop.time())
-                async with asyncio.timeout(self._append_timeout_s):
+                sending_s = least_bytes / producer.throughput.bytes_per_s
+                producer.allow_time(sending_s)
+                self._unfenced.allow_time(sending_s)
+                async with stall_timeout(max(self._append_timeout_s, 3 * sending_s)):
                     if write_outside is not None or not producer.name:
                         await self._check_claims_first(partitions)
                     if write_outside is not None:
                         await write_outside()
                     await producer.begin(partitions, is_patient=self._is_patient)
-                    began_s = loop.time()
                     result = await write()
                     for claim in [*self._claims.values()]:
                         await self._check_claim(claim, parts)
                     is_ending = True
                     await producer.end(commit=True)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - raised as ours
-            if began_s is not None and loop.time() - began_s > timeout_s / 2:
-                self._size_limit.shrink(producer.largest_batch_bytes)
             failure = self._our_error(error, is_ending=is_ending)
             self._failure = self._failure or failure
             raise failure from None
         self.transactions += 1
-        if loop.time() - began_s < timeout_s / 4:
-            self._size_limit.grow()
         return result
 
     async def _write(

@@ -59,6 +59,7 @@ class PartitionData(NamedTuple):
         diverging: Set if the leader lacks `last_epoch`, or has less of it than was read: the end
             of that epoch, or of the last one before it.
         preferred_replica: The broker in our rack that the leader sends us to (KIP-392).
+        start_offset: Of the log; read only from fetches by id.
     """
 
     error_code: int
@@ -68,6 +69,7 @@ class PartitionData(NamedTuple):
     records: bytes | memoryview
     diverging: EpochOffset | None
     preferred_replica: int = NO_REPLICA
+    start_offset: int = -1
 
 
 class FetchResponse(NamedTuple):
@@ -169,7 +171,7 @@ def _decode_by_id(names: Mapping[str, str], data: BytesIO) -> FetchResponse:
         topic = names.get(data.read(16).hex(), "")
         for _ in range(_compact_length(data)):
             fixed = data.read(_RESPONSE_PARTITION.size)
-            partition, code, high_watermark, stable, _ = _RESPONSE_PARTITION.unpack(fixed)
+            partition, code, high_watermark, stable, start = _RESPONSE_PARTITION.unpack(fixed)
             aborted = []
             for _ in range(_compact_length(data)):
                 aborted.append(_ABORTED.unpack(data.read(_ABORTED.size)))
@@ -180,7 +182,7 @@ def _decode_by_id(names: Mapping[str, str], data: BytesIO) -> FetchResponse:
             if tagged := TaggedFields.decode(data).get(_DIVERGING_EPOCH_TAG):
                 diverging = EpochOffset(*reversed(_DIVERGING_EPOCH.unpack_from(tagged)))
             partitions[topic, partition] = PartitionData(
-                code, high_watermark, stable, aborted, records, diverging, replica
+                code, high_watermark, stable, aborted, records, diverging, replica, start
             )
         TaggedFields.decode(data)
     return FetchResponse(throttle_time_ms, error_code, partitions, session_id)

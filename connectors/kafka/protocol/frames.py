@@ -17,9 +17,16 @@ class FrameReceiver(asyncio.BufferedProtocol):
     Args:
         stream: The transport's protocol until now.
         on_frame: Gets each frame without its size. It must not raise.
+        on_bytes: Gets the size of each piece that arrives.
     """
 
-    def __init__(self, stream: asyncio.Protocol, on_frame: Callable[[bytes], None]) -> None:
+    def __init__(
+        self,
+        stream: asyncio.Protocol,
+        on_frame: Callable[[bytes], None],
+        on_bytes: Callable[[int], None],
+    ) -> None:
+        self._on_bytes = on_bytes
         self._stream = stream
         self._on_frame = on_frame
         self._loop = asyncio.get_running_loop()
@@ -33,6 +40,7 @@ class FrameReceiver(asyncio.BufferedProtocol):
 
     def buffer_updated(self, nbytes: int) -> None:
         """Take note of received bytes; an error closes the transport."""
+        self._on_bytes(nbytes)
         self._unfilled = self._unfilled[nbytes:]
         if self._unfilled:
             return

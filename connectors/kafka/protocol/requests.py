@@ -35,6 +35,7 @@ class Produce(VersionedRequest):
 
     Args:
         batches: The header and the records of each partition's batch.
+        arrival_s: How long it may take to reach the broker; see `Transfer.allow_for`.
 
     Attributes:
         parts: Its bytes.
@@ -47,7 +48,9 @@ class Produce(VersionedRequest):
         transactional_id: str | None,
         timeout_ms: int,
         batches: Mapping[TopicPartition, tuple[bytes, memoryview]],
+        arrival_s: float = 0.0,
     ) -> None:
+        self.arrival_s = arrival_s
         topics = by_topic({tp: (tp[1], *batch) for tp, batch in batches.items()})
         self.parts: list[bytes | memoryview] = []
         small: list[bytes | memoryview] = [

@@ -31,6 +31,7 @@ class Cause(StrEnum):
     NO_NODE = "NoNode"
     NOT_CHECKED = "NotChecked"
     NO_PROGRESS = "NoProgress"
+    SLOW_LINK = "SlowLink"
     OPEN_TRANSACTION = "OpenTransaction"
 
     DELETES_MAY_BE_MISSING = "DeletesMayBeMissing"
@@ -98,6 +99,12 @@ class Problem(NamedTuple):
         if self.cause in (Cause.REFUSED, Cause.NO_LINK, Cause.NO_MATCHING_TOPIC):
             return self.text  # scripts match the beginning of these
         return f"{self.cause}: {self.text}"
+
+
+def slow_link(bytes_per_s: int) -> Problem:
+    """Return why a partition is behind although records flow."""
+    rate = f"{bytes_per_s / 1_000:,.{0 if bytes_per_s >= 10_000 else 1}f} kB/s"  # noqa: PLR2004
+    return Problem(Cause.SLOW_LINK, f"the link is slow: it carries about {rate}")
 
 
 def without_refill(warning: str) -> str:

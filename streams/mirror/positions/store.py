@@ -92,6 +92,10 @@ class PositionStore:
         """Return a slot's contents if a commit may continue them. Each claim makes new ones."""
         return self.contents[slot] if slot in self._claimed and not self.is_revoked else None
 
+    def slow_bytes_per_s(self) -> int | None:
+        """See `AtomicWriter`."""
+        return None if self._writer is None else self._writer.slow_bytes_per_s()
+
     def offset_map(self, tp: TopicPartition) -> OffsetMap:
         """See `SlotContents.map`."""
         return self.contents[self.duty.slot_of(tp[1])].map(tp)

@@ -90,6 +90,7 @@ def answer(**fields: Any) -> Record:
         "groups": None,
         "schemas": [],
         "kafka_error": None,
+        "slow_bytes_per_s": None,
         **fields,
     }
 

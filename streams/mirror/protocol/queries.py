@@ -11,8 +11,10 @@ import json
 import zlib
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
+from connectors.stalls import PROGRESS, ProgressListener, ignore_progress, stall_timeout
 from schemas.errors import DwcpError, LogUnavailableError, MalformedMessageError
 
 CAPABILITY: Final = "mirror-query"
@@ -39,6 +41,7 @@ class QueryClient:
         self._send = send
         self._ids = itertools.count()
         self._pending: dict[int, asyncio.Future[Json]] = {}
+        self._listeners: dict[int, ProgressListener] = {}
 
     async def ask(self, kind: str, arguments: Json, timeout_s: float) -> Json:
         """Return the result of a query; raises QueryError."""
@@ -46,15 +49,21 @@ class QueryClient:
         future = self._pending[query_id] = asyncio.get_running_loop().create_future()
         try:
             self._send(_encode({**arguments, "id": query_id, "kind": kind, "timeout_s": timeout_s}))
-            async with asyncio.timeout(timeout_s):
+            async with stall_timeout(timeout_s):
+                self._listeners[query_id] = PROGRESS.get()
                 reply: dict[str, Any] = await future
         except TimeoutError:
             raise QueryError(f"{self._region} did not answer in {timeout_s:g} s") from None
         finally:
             del self._pending[query_id]
+            self._listeners.pop(query_id, None)
         if "error" in reply:
             raise QueryError(f"{self._region}: {reply['error']}")
         return reply
+
+    def on_progress(self, query_id: int, bytes_per_s: float) -> None:
+        """Wait on for a query whose records are arriving slowly."""
+        self._listeners.get(query_id, ignore_progress)(bytes_per_s)
 
     def on_reply(self, payload: bytes) -> None:
         """Take a reply; raises MalformedMessageError."""
@@ -71,11 +80,16 @@ class QueryClient:
 
 
 class QueryServer:
-    """The answering end of one session."""
+    """The answering end of one session. Only a client in this process can give `on_progress`."""
 
     def __init__(
-        self, peer: str, handlers: Mapping[str, Handler], send: Callable[[bytes], None]
+        self,
+        peer: str,
+        handlers: Mapping[str, Handler],
+        send: Callable[[bytes], None],
+        on_progress: Callable[[int, float], None] = lambda *_: None,
     ) -> None:
+        self._on_progress = on_progress
         self._peer = peer
         self._handlers = handlers
         self._send = send
@@ -98,8 +112,9 @@ class QueryServer:
     async def _work(self) -> None:
         while True:
             query = await self._waiting.get()
+            PROGRESS.set(partial(self._on_progress, query["id"]))
             try:
-                async with asyncio.timeout(query["timeout_s"]):
+                async with stall_timeout(query["timeout_s"]):
                     reply = await self._handlers[query["kind"]](self._peer, query)
             except DwcpError as error:
                 reply = {"error": f"{error.reason}: {error}"}

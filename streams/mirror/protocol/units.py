@@ -5,8 +5,10 @@ window, and the target joins small batches and compresses again in the producer'
 they travel as they are: less CPU, more bytes. What the window cannot make smaller travels so, too.
 """
 
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Collection, Sequence
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from connectors.batches.batch_queue import compress_joining
@@ -96,6 +98,29 @@ def fitted(ranges: Sequence[Range], bytes_max: int) -> list[Range]:
             rest = rest._replace(from_offset=end)
         found.append(rest)
     return found
+
+
+def split_range(part: Range, bytes_max: int) -> tuple[Range, Range | None]:
+    """Return the leading batches that fit, at least one, and the rest if there is any."""
+    count = max(1, bisect_right([*accumulate(map(len, part.batches))], bytes_max))
+    if count >= len(part.batches):
+        return part, None
+    last = read_header(part.batches[count - 1])
+    head = part._replace(
+        to_offset=last.next_offset,
+        batches=part.batches[:count],
+        too_large_bytes=0,
+        leader_epoch=last.leader_epoch,
+    )
+    return head, part._replace(from_offset=last.next_offset, batches=part.batches[count:])
+
+
+def split_first_batch(part: Range, bytes_max: int) -> Range:
+    """Return the same range with its first batch in pieces; Kafka judges one that is damaged."""
+    try:
+        return part._replace(batches=[*pieces(part.batches[0], bytes_max), *part.batches[1:]])
+    except LogError:
+        return part
 
 
 def unit_modes(encoding: str, capabilities: Collection[str]) -> list[Mode]:

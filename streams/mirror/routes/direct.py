@@ -272,6 +272,6 @@ async def _connect(asker: Queries, asker_region: str, answerer: Queries, region:
         server.on_query(query)
 
     client = QueryClient(region, send)
-    server = QueryServer(asker_region, answerer.handlers, client.on_reply)
+    server = QueryServer(asker_region, answerer.handlers, client.on_reply, client.on_progress)
     with asker.connected(region, client):
         await server.run()

@@ -3,10 +3,12 @@
 from functools import partial
 from typing import Final
 
+from connectors.throughput import ROUND_BYTES_MIN
 from schemas.errors import UnexpectedMessageError
 from schemas.registry import Record
 from streams.links.channel import Channel, InboundPort, OutboundPort
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream
@@ -15,6 +17,7 @@ from transport.frame import FrameType
 from transport.session.control import MIRROR_FLOWS
 from transport.session.events import Event
 
+ARRIVAL_S: Final = 4.0
 _TRAFFIC_OF: Final = {flow: traffic for traffic, flow in MIRROR_FLOWS.items()}
 
 
@@ -28,6 +31,7 @@ class MirrorReceiver(Channel):
         self._mirror = mirror
         self._port = port
         self._upstream: Upstream | None = None
+        self._looked: tuple[float, int] | None = None  # when, and at which count of wire bytes
 
     async def run(self) -> None:
         """See `Channel`."""
@@ -41,12 +45,23 @@ class MirrorReceiver(Channel):
         """See `Channel`."""
         if self._upstream is not None:
             self._upstream.on_answer(record)
+            self._watch_arrival(self._upstream)
 
     def on_unit(self, flow: int, payload: bytes) -> None:
         """See `Channel`."""
         if self._upstream is None:
             raise UnexpectedMessageError("nobody asked for topics")
         self._upstream.on_unit(_TRAFFIC_OF[flow], payload)
+        self._looked = None
+
+    def _watch_arrival(self, upstream: Upstream) -> None:
+        """The source learns the rate from commits, so it knows none while one record takes long."""
+        time_s, wire_bytes = now_s(), self._port.status.wire_bytes
+        looked_s, looked_bytes = self._looked = self._looked or (time_s, wire_bytes)
+        if time_s - looked_s >= ARRIVAL_S:
+            if wire_bytes - looked_bytes >= ROUND_BYTES_MIN:  # more than other flows' heartbeats
+                upstream.arriving.note((wire_bytes - looked_bytes) / (time_s - looked_s), time_s)
+            self._looked = (time_s, wire_bytes)
 
     def _attach(self, upstream: Upstream) -> None:
         self._upstream = upstream

@@ -7,7 +7,7 @@ from typing import Final
 from connectors.log import Log, ReadStatus, TopicInfo, TopicPartition
 from schemas.registry import Record
 from streams.mirror.model import copy_status as status
-from streams.mirror.model.problems import Cause, Problem
+from streams.mirror.model.problems import Cause, Problem, slow_link
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.units import NOTHING
 from streams.mirror.source.lag import Lag
@@ -15,6 +15,8 @@ from streams.mirror.source.peer_lags import WATCH_S, refresh_watermarks
 from streams.mirror.source.shipper import Shipper
 
 EXAMINED_MAX: Final = 1_500  # partitions; more are examined for every second report only
+LINK_BYTES: Final = 2_000  # that a slow link carries for each `MirrorLag`, which has about 40
+RESTS_MAX: Final = 2
 
 
 class LagReporter:
@@ -33,7 +35,8 @@ class LagReporter:
         self._lags = lags
         self._states: dict[TopicPartition, Record] = {}
         self._topics: Mapping[str, TopicInfo] = {}
-        self._is_listed = self._is_resting = False
+        self._is_listed = False
+        self._rests = 0  # coming reports that examine nothing
         self._sent: dict[TopicPartition, Record] = {}
         self._unfetched: dict[TopicPartition, Lag] = {}
 
@@ -95,19 +98,23 @@ class LagReporter:
         for tp, state in self._states.items():
             if (lag := self._lags.get(tp)) is not None:
                 lag.target_state, lag.linked_ms = state, now_ms
-        self._is_resting = not self._is_resting and len(self.requests) > EXAMINED_MAX
-        if self._is_resting:
+        if self._rests > 0:
+            self._rests -= 1
             return []
-        reports, self._unfetched = {}, {}
+        reports, changes, self._unfetched = {}, [], {}
         loop_s = now_s()
         for tp, position in self.requests.items():
             report = self._sent.get(tp)
             if not (shipper and report and _is_confirmed(report, tp, shipper, loop_s, now_ms)):
                 report = self._report_on(tp, position, shipper, now_ms)
+                if report is not None and report != self._sent.get(tp):
+                    changes.append(report)
             if report is not None:
                 reports[tp] = report
-        changes = [report for tp, report in reports.items() if self._sent.get(tp) != report]
         self._sent = reports
+        self._rests = int(len(self.requests) > EXAMINED_MAX)
+        if shipper is not None and (rate := shipper.slow_bytes_per_s()):
+            self._rests = max(self._rests, min(RESTS_MAX, len(changes) * LINK_BYTES // rate))
         return changes
 
     def _report_on(
@@ -119,7 +126,14 @@ class LagReporter:
         if lag is None or (flight is None and position["offset"] != NOTHING):
             return None  # it is about to be read, or the target is about to hear why not
         if shipper is not None and flight is not None and flight.fetching_since_s is not None:
-            is_known = _note_fetch(lag, shipper.reader.status(*tp), flight.fetching_since_s, now_ms)
+            fetch, rate = shipper.reader.status(*tp), shipper.reader.slow_bytes_per_s()
+            waited_s = now_s() - (fetch.answered_s or flight.fetching_since_s)
+            if rate and fetch.error is None and waited_s > WATCH_S:
+                # It waits for its turn, or for a large batch. So may a request for its end.
+                if now_ms - (lag.checked_ms or 0) > WATCH_S * 1_000:
+                    self._unfetched[tp] = lag
+                return _report(position, lag, lag.doubt(now_ms) and slow_link(rate), now_ms)
+            is_known = _note_fetch(lag, fetch, flight.fetching_since_s, now_ms)
         else:
             self._unfetched[tp] = lag
             is_known = lag.checked_ms is not None or lag.problem is not None

@@ -32,7 +32,8 @@ from streams.mirror.source.catalog import Catalog
 from streams.mirror.source.chains import Federation, chain_refusal, merged_refusal
 from streams.mirror.source.lag import Lag
 from streams.mirror.source.lag_reporter import LagReporter
-from streams.mirror.source.shipper import Flight, Outlet, Shipper, Shipping
+from streams.mirror.source.outbox import Flight
+from streams.mirror.source.shipper import Outlet, Shipper, Shipping
 from streams.mirror.topics.mark_store import MarkStore
 from streams.security.residency import Residency
 from transport.amst.traffic import Traffic
@@ -118,8 +119,7 @@ class MirrorSource:
     def on_request(self, request: Record) -> None:
         """Take a `MirrorRequest`."""
         if request["durable"] and self._shipper is not None:  # at once: it lets the next units go
-            for durable in request["durable"]:
-                self._shipper.acknowledge(_tp_of(durable), durable["offset"])
+            self._shipper.acknowledge((_tp_of(d), d["offset"]) for d in request["durable"])
             self._shipper.resume()
         if request["topics"] is not None:
             self._catalog.want(request["topics"], request.get("acls", []))
@@ -310,7 +310,9 @@ class MirrorSource:
                 self._shipper.resume()
             changes = self._reporter.changes(self._shipper)
             if self._catalog.patterns:
-                self._send(answer(lag=changes, kafka_error=self._catalog.error))
+                rate = 0 if self._shipper is None else self._shipper.slow_bytes_per_s()
+                error = self._catalog.error
+                self._send(answer(lag=changes, kafka_error=error, slow_bytes_per_s=rate))
 
     async def _describe_schema(self, asked: Record) -> None:
         if text := self._problem(asked["topic"]).text:

@@ -2,14 +2,13 @@
 
 import asyncio
 import time
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from connectors.log import BatchReader, FetchedBatches, TopicPartition
 from streams.mirror.model.pacing import flush_intervals
-from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.protocol.messages import Start
 from streams.mirror.protocol.units import (
     NO_EPOCH,
@@ -20,14 +19,13 @@ from streams.mirror.protocol.units import (
     raw_unit,
 )
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, PRIORITIES
-from streams.mirror.source.lag import Lag
+from streams.mirror.source.outbox import Flight, Outbox
 from transport.amst.traffic import Traffic
 from transport.hde.controller import EncodingController
 
 UNIT_BYTES: Final = 1 << 20  # a larger batch has a unit of its own
 ENCODED_INLINE_BYTES: Final = 65_536  # more is encoded in a thread
-PARTITION_SHARE: Final = 4  # one partition may fill this part of the window, one in so many
-BURST_S: Final = 1.0  # a topic with a rate limit may be this far ahead of it
+LIMITED_S: Final = 0.25  # between looks whether a topic with a rate limit may go on
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,27 +55,6 @@ Outlet = Callable[[Traffic, bytes], None] | LocalTarget
 """Queues a unit of a class of traffic, unless the target is local."""
 
 
-@dataclass(slots=True)
-class Flight:
-    """One partition that is being shipped.
-
-    Attributes:
-        bytes_per_s: Limit of the whole topic; 0: none.
-        sent: (next offset, bytes) of each range that the target has not acknowledged.
-        failure: The fetch that ended it, kept until all ranges before it are acknowledged.
-        fetching_since_s: When it was last followed or resumed; None while it is not fetched.
-    """
-
-    traffic: Traffic
-    request_id: int
-    lag: Lag
-    bytes_per_s: int = 0
-    sent: deque[tuple[int, int]] = field(default_factory=deque)
-    bytes: int = 0
-    failure: FetchedBatches | None = None
-    fetching_since_s: float | None = None
-
-
 class Shipper:
     """The data path of one session.
 
@@ -104,8 +81,10 @@ class Shipper:
         self._outlet = outlet
         self._on_failure = on_failure
         self._paused: dict[TopicPartition, None] = {}
-        self._paid_until_s: dict[str, float] = {}  # by topic: what was sent of it takes so long
-        self._in_flight = dict.fromkeys(PRIORITIES.values(), 0)
+        self._outboxes = {
+            traffic: Outbox(settings.window_bytes, self._end_of) for traffic in PRIORITIES.values()
+        }
+        self._sendable = Wakeup()
         self._writers = {
             traffic: UnitWriter(has_window=settings.has_window, capabilities=capabilities)
             for traffic in PRIORITIES.values()
@@ -115,9 +94,11 @@ class Shipper:
         """Ship a partition; with `announce`, an empty range first says where it begins."""
         self.flights[tp] = flight
         offset, topic_id, epoch = start
+        flight.read_to = offset
         if announce:
             empty = Range(*tp, flight.request_id, offset, offset, (), leader_epoch=epoch)
-            flight.sent.append((offset, 0))
+            window = self._outboxes[flight.traffic].window
+            flight.sent.append(window.send(offset, 0, now_s(), is_backlog=False))
             if isinstance(self._outlet, LocalTarget):
                 self._outlet.take([empty])
             else:
@@ -132,22 +113,26 @@ class Shipper:
         if flight is not None:
             self.reader.unfollow(*tp)
             self._paused.pop(tp, None)
-            self._in_flight[flight.traffic] -= flight.bytes
+            self._outboxes[flight.traffic].remove(tp, flight)
 
-    def acknowledge(self, tp: TopicPartition, offset: int) -> None:
-        """Free the window up to an offset; call `resume` afterwards."""
-        flight = self.flights.get(tp)
-        if flight is None:
-            return
-        flight.lag.note_durable(max(offset, flight.lag.durable or 0))
-        while flight.sent and flight.sent[0][0] <= offset:
-            size = flight.sent.popleft()[1]
-            flight.bytes -= size
-            self._in_flight[flight.traffic] -= size
-        self._report_failure(tp, flight)
+    def acknowledge(self, offsets: Iterable[tuple[TopicPartition, int]]) -> None:
+        """Free the window up to the offsets of one commit; call `resume` afterwards."""
+        durable = {tp: (self.flights[tp], offset) for tp, offset in offsets if tp in self.flights}
+        for traffic, outbox in self._outboxes.items():
+            outbox.acknowledge(pair for pair in durable.values() if pair[0].traffic is traffic)
+        for tp, (flight, offset) in durable.items():
+            flight.lag.note_durable(max(offset, flight.lag.durable or 0))
+            self._report_failure(tp, flight)
+
+    def slow_bytes_per_s(self) -> int:
+        """Return the rate of the path from Kafka or to the target, if one is the limit; else 0."""
+        onward = sum(box.window.slow_rate.at(now_s()) or 0 for box in self._outboxes.values())
+        return self.reader.slow_bytes_per_s() or onward
 
     def resume(self) -> None:
-        """Read on in the partitions that have room again."""
+        """Send and read on in the partitions that have room again."""
+        if self._has_unsent():
+            self._sendable.set()
         for tp in [tp for tp in self._paused if not self._is_full(tp)]:
             del self._paused[tp]
             self.reader.resume(*tp)
@@ -155,13 +140,17 @@ class Shipper:
 
     async def run(self) -> None:
         """Ship until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._keep_sending())
+            await self._keep_reading()
+
+    async def _keep_reading(self) -> None:
         while True:
             asked_s = now_s()  # records also gather while a distant broker answers
             fetches = await self.reader.read()
             failed = [(fetch, self.flights.get(fetch[:2])) for fetch in fetches if fetch.error]
             for traffic, ranges in self._ranges(fetches).items():
-                for group in _groups(await self._fitted(ranges)):
-                    await self._ship(traffic, group)
+                self._hold(traffic, await self._fitted(ranges))
             for fetch, flight in failed:
                 if flight is not None and self.flights.get(fetch[:2]) is flight:
                     flight.failure = fetch
@@ -169,11 +158,35 @@ class Shipper:
                     self._report_failure(fetch[:2], flight)
             size = sum(len(batch) for fetch in fetches for batch in fetch.batches)
             pause_s = self._settings.flush_s * flush_intervals(len(fetches), size)
-            await asyncio.sleep(asked_s + pause_s - now_s())
+            await asyncio.sleep(asked_s + pause_s - self.reader.gathering_s() - now_s())
+
+    def _hold(self, traffic: Traffic, ranges: Sequence[Range]) -> None:
+        for part in ranges:
+            if (flight := self._flight_of(part)) is not None:
+                self._outboxes[traffic].add(flight, part)
+        self._pause(traffic, ranges)
+        self._sendable.set()
+
+    async def _keep_sending(self) -> None:
+        while True:
+            await (self._sendable.sleep(LIMITED_S) if self._has_unsent() else self._sendable.wait())
+            self._sendable.clear()
+            for traffic, outbox in self._outboxes.items():
+                # A unit is committed only once all of it has arrived.
+                for group in _groups(outbox.take_caught_up(), outbox.window.round_bytes):
+                    await self._ship(traffic, group)
+                for group in _groups(await outbox.take_backlog(), outbox.window.piece_bytes):
+                    await self._ship(traffic, group)
+
+    def _has_unsent(self) -> bool:
+        return any(outbox.waiting for outbox in self._outboxes.values())
+
+    def _end_of(self, tp: TopicPartition) -> int:
+        return self.reader.status(*tp).last_stable_offset or 0
 
     def _report_failure(self, tp: TopicPartition, flight: Flight) -> None:
         """A message overtakes units, and the target drops the ranges of a failed request."""
-        if flight.failure is not None and not flight.sent:
+        if flight.failure is not None and not (flight.sent or flight.unsent):
             self.forget(tp)
             self._on_failure((flight.failure, flight.request_id))
 
@@ -211,16 +224,6 @@ class Shipper:
         return ranges
 
     async def _ship(self, traffic: Traffic, ranges: Sequence[Range]) -> None:
-        for part in ranges:
-            if (flight := self._flight_of(part)) is not None:
-                size = part.size_bytes
-                flight.sent.append((part.to_offset, size))
-                flight.bytes += size
-                self._in_flight[traffic] += size
-                if flight.bytes_per_s:
-                    paid_s = max(now_s(), self._paid_until_s.get(part.topic, 0.0))
-                    self._paid_until_s[part.topic] = paid_s + size / flight.bytes_per_s
-        self._pause(traffic, ranges)
         writer, size = self._writers[traffic], sum(part.size_bytes for part in ranges)
         self.shipped_bytes += size
         if isinstance(self._outlet, LocalTarget):
@@ -228,7 +231,7 @@ class Shipper:
             return
         controller, mode, began_ns = self._settings.controller, None, time.monotonic_ns()
         if controller is not None:
-            controller.note_in_flight(self._in_flight[traffic])
+            controller.note_in_flight(self._outboxes[traffic].size_bytes)
             mode = controller.mode
         if size > ENCODED_INLINE_BYTES:
             unit = await asyncio.to_thread(writer.write, ranges, mode)
@@ -239,31 +242,27 @@ class Shipper:
         self._outlet(traffic, unit)
 
     def _is_full(self, tp: TopicPartition) -> bool:
-        flight, window = self.flights[tp], self._settings.window_bytes
-        if flight.bytes_per_s and self._paid_until_s.get(tp[0], 0.0) - now_s() > BURST_S:
-            return True
-        return self._in_flight[flight.traffic] > window or flight.bytes > window / PARTITION_SHARE
+        flight = self.flights[tp]
+        return self._outboxes[flight.traffic].is_full(tp, flight)
 
-    def _pause(self, traffic: Traffic, shipped: Sequence[Range]) -> None:
-        """Read no more of what the target has not stored; others go on."""
-        affects_others = self._in_flight[traffic] > self._settings.window_bytes or any(
-            part.topic in self._paid_until_s for part in shipped
-        )
-        for tp in self.flights if affects_others else [part[:2] for part in shipped]:
+    def _pause(self, traffic: Traffic, ranges: Sequence[Range]) -> None:
+        """Read no more of what has to wait; partitions that are caught up go on."""
+        affects_others = self._outboxes[traffic].is_crowded
+        for tp in self.flights if affects_others else [part[:2] for part in ranges]:
             flight = self.flights.get(tp)
             if flight is not None and flight.fetching_since_s is not None and self._is_full(tp):
                 self._paused[tp] = flight.fetching_since_s = None
                 self.reader.pause(*tp)
 
 
-def _groups(ranges: Sequence[Range]) -> list[list[Range]]:
-    """Group ranges into units of about `UNIT_BYTES`."""
-    groups: list[list[Range]] = [[]]
-    room = UNIT_BYTES
+def _groups(ranges: Sequence[Range], unit_bytes: int) -> list[list[Range]]:
+    """Group ranges into units of about this size, or of `UNIT_BYTES`."""
+    groups: list[list[Range]] = []
+    room = -1
     for part in ranges:
-        if groups[-1] and part.size_bytes > room:
+        if part.size_bytes > room:
             groups.append([])
-            room = UNIT_BYTES
+            room = min(UNIT_BYTES, unit_bytes)
         groups[-1].append(part)
         room -= part.size_bytes
     return groups

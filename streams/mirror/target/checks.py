@@ -11,6 +11,7 @@ import structlog
 from connectors.batches.record_batch import read_records
 from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdChangedError
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition
+from connectors.stalls import stall_timeout
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.model.problems import Cause, Problem
@@ -48,6 +49,8 @@ class TargetChecks:
         self._check_topics = check_topics
         self._finder = finder
         self._log = log_
+        self._offsets = log_.watch_offsets()
+        self._watched_s = 0.0
         self._id_prefix = f"{group_of(region)}-mirror-"
         self._stores = stores
         self._scans = asyncio.Semaphore(SCANS_MAX)
@@ -152,7 +155,9 @@ class TargetChecks:
     async def _watch(self, partitions: Sequence[Partition]) -> None:
         asked_s = now_s()
         asked = [(p, p.target, p.request_id, p.target_end) for p in partitions]
-        bounds = await self._log.partition_offsets([target for _, target, _, _ in asked])
+        since_s, self._watched_s = self._watched_s, asked_s
+        written = [p.target for p in partitions if p.queue or (p.evidence.checked_s or 0) > since_s]
+        bounds = await self._offsets.offsets([target for _, target, _, _ in asked], written)
         answered, suspects = [], []
         for partition, target, request_id, end in asked:
             offsets, last = bounds[target], partition.evidence.bounds
@@ -318,7 +323,7 @@ class TargetChecks:
         reader = await self._log.open_batches()
         try:
             reader.follow(name, number, start)
-            async with asyncio.timeout(SCAN_S):
+            async with stall_timeout(SCAN_S):
                 while start < end:
                     for fetched in await reader.read():
                         if records := [r for r in _leading(fetched.batches) if r.offset < end]:

@@ -19,7 +19,7 @@ from streams.mirror.target.checks import TargetChecks
 from streams.mirror.target.committer import Committer
 from streams.mirror.target.context import TaskContext
 from streams.mirror.target.partition import Partition
-from streams.mirror.target.partition_status import Surroundings, is_up, status_of
+from streams.mirror.target.partition_status import SlowRates, Surroundings, is_up, status_of
 from streams.mirror.target.router import Router
 from streams.mirror.target.start_finder import StartFinder
 
@@ -50,6 +50,7 @@ class Copier:
         self.router = Router(source, self.partitions)
         self.lagging_topics: set[str] = set()
         self._source, self._region = source, context.settings.region
+        self._stores = context.stores
         self._take_listing = take_listing
         self._logged: set[tuple[str, str]] = set()
         self._ticking = Wakeup()
@@ -137,7 +138,13 @@ class Copier:
 
     def _surroundings(self) -> Surroundings:
         time_s, committed_s = now_s(), self._committer.committed_s
-        return Surroundings(self._region, time_s, self.router.outage_at(time_s), committed_s)
+        upstreams = [upstream for upstream in self.router.upstreams if upstream.is_alive]
+        rates = SlowRates(
+            sum(upstream.slow_bytes_per_s for upstream in upstreams),
+            sum(upstream.arriving.at(time_s) or 0 for upstream in upstreams),
+            (self._stores.of(self._source).slow_bytes_per_s() or 0) if self.partitions else 0,
+        )
+        return Surroundings(self._region, time_s, self.router.outage_at(time_s), committed_s, rates)
 
     def _tick(self) -> None:
         self.on_listing()

@@ -16,6 +16,7 @@ from streams.mirror.model.problems import (
     Cause,
     Problem,
     remedy,
+    slow_link,
     without_refill,
 )
 from streams.mirror.target.partition import Partition, Phase
@@ -24,6 +25,20 @@ from streams.mirror.topics.topic import MirroredTopic
 OVERDUE_S: Final = 10.0  # a start, check or commit that takes longer is reported as `waiting`
 
 Verdict = tuple[str, Problem | None]
+
+
+class SlowRates(NamedTuple):
+    """Bytes a second, where a slow path is moving records; else 0.
+
+    Attributes:
+        reported: By the source's end: of its fetches, or of what we commit.
+        arriving: On links that have delivered no whole unit for a while.
+        writing: Of a long request to this region's Kafka.
+    """
+
+    reported: int = 0
+    arriving: int = 0
+    writing: int = 0
 
 
 class Surroundings(NamedTuple):
@@ -39,6 +54,7 @@ class Surroundings(NamedTuple):
     now_s: float
     outage: Problem | None
     committed_s: Callable[[Partition], float]
+    rates: SlowRates = SlowRates()
 
 
 def status_of(partition: Partition, around: Surroundings) -> CopyStatus:
@@ -172,7 +188,10 @@ def _progress(partition: Partition, lag_s: float, around: Surroundings) -> Verdi
         )
         return status.WAITING if lag_s > OVERDUE_S else state, Problem(Cause.OPEN_TRANSACTION, text)
     idle_s = around.now_s - max(around.committed_s(partition), partition.active_s)
+    rates = around.rates
     if min(lag_s, idle_s) > OVERDUE_S and (partition.queue or not partition.topic.rule.limit_mib_s):
+        if rate := rates.writing or (0 if partition.queue else rates.reported or rates.arriving):
+            return state, slow_link(rate)
         text = (
             "this region's Kafka has not committed"
             if partition.queue
@@ -181,4 +200,5 @@ def _progress(partition: Partition, lag_s: float, around: Surroundings) -> Verdi
         return status.WAITING, Problem(
             Cause.NO_PROGRESS, f"{text} records of {name} for over {OVERDUE_S:.0f} s"
         )
-    return state, None
+    rate = rates.reported or rates.writing
+    return state, slow_link(rate) if rate else None

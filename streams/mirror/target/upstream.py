@@ -8,6 +8,7 @@ from weakref import WeakKeyDictionary
 import structlog
 
 from connectors.log import TopicPartition
+from connectors.throughput import RecentRate
 from schemas.errors import DwcpError, SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.model.copy_status import FRESH_S
@@ -61,6 +62,8 @@ class Upstream:
         heard_s: When it last answered; a node whose mirror is off never does.
         listing: Its topics, as received at `listed_s`.
         kafka_error: Why it cannot list topics now.
+        slow_bytes_per_s: The rate of a path that it says holds records back; else 0.
+        arriving: The rate of its link while a unit takes long.
         reports: Its last report on each partition. It sends only changes, so each answer confirms
             all of them.
         sent_states: What it was last told about each partition.
@@ -83,6 +86,8 @@ class Upstream:
         self.listing: Listing | None = None
         self.listed_s = 0.0
         self.kafka_error = ""
+        self.slow_bytes_per_s = 0
+        self.arriving = RecentRate()
         self.reports: dict[TopicPartition, SourceReport] = {}
         self.sent_states: dict[TopicPartition, Record] = {}
         self.sent_up: dict[TopicPartition, object] = {}
@@ -129,6 +134,8 @@ class Upstream:
         self.heard_s = now_s()
         if answer["kafka_error"] is not None:
             self.kafka_error = answer["kafka_error"]
+        if answer["slow_bytes_per_s"] is not None:
+            self.slow_bytes_per_s = answer["slow_bytes_per_s"]
         if answer["topics"] is not None:
             self.listing, self.listed_s = read_listing(answer), now_s()
             self._task.on_listing()

@@ -31,13 +31,14 @@ from connectors.kafka.errors import mapped
 from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
 from connectors.kafka.producer.idempotence import IdempotentProducer
 from connectors.kafka.producer.transactions import Transactions
-from connectors.kafka.producer.writer import KafkaWriter, SizeLimit
+from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.capabilities import Capabilities
 from connectors.kafka.protocol.error_codes import CORRECTED, broker_error, explain
 from connectors.kafka.protocol.fetch import FetchResponse, PartitionData
 from connectors.kafka.protocol.requests import Produce, by_topic
 from connectors.kernel.layout import HEADER
 from connectors.log import LogRecord, NewRecord
+from connectors.throughput import Throughput
 
 CODES = {explain(broker_error(code)): code for code in {*errors.kafka_errors, *CORRECTED}}
 ADDRESS = ("127.0.0.1", 1)
@@ -109,10 +110,11 @@ class FakeBroker:
         self.request_timeout_s = REQUEST_TIMEOUT_MS / 1_000
         self.throttle_s = self.throttled_until_s = 0.0
         self.produced = []
-        self.break_count = 0
+        self.timeout_max_ms = 900_000
+        self.break_count = self.least_response_s = 0
         self.capabilities = Capabilities()
         self._last_arrival_s = self._line_free_s = 0.0
-        self._size_limits = defaultdict(SizeLimit)
+        self._throughputs = defaultdict(Throughput)
         self._transactions = {}
         self._producer_ids = itertools.count()
         self._producers = defaultdict(partial(defaultdict, _Producer))  # by partition and id
@@ -137,12 +139,12 @@ class FakeBroker:
         with mapped(f"take {name}"):
             async with asyncio.timeout(2 * client.timeout_s):
                 await producer.start([name, *spare_names])
-        return KafkaWriter(producer, APPEND_TIMEOUT_S, self._size_limits[name])
+        return KafkaWriter(producer, APPEND_TIMEOUT_S, self._throughputs[name])
 
     async def open_unfenced_writer(self, name):
         """As `KafkaLog.open_unfenced_writer`."""
         producer = IdempotentProducer(self._client(), TRANSACTION_TIMEOUT_MS)
-        return KafkaWriter(producer, APPEND_TIMEOUT_S, self._size_limits[name], name=name)
+        return KafkaWriter(producer, APPEND_TIMEOUT_S, self._throughputs[name], name=name)
 
     def _client(self):
         client = Cluster(
@@ -197,7 +199,7 @@ class FakeBroker:
             if self.dice.random() < 0.2:  # so that its repetition overtakes it
                 settle(answer.set_exception, errors.KafkaConnectionError("the connection broke"))
         self._last_arrival_s = max(self._last_arrival_s, loop.call_later(delay_s, arrive).when())
-        if delay_s > (timeout_s := self.request_timeout_s):
+        if delay_s > (timeout_s := max(self.request_timeout_s, getattr(request, "arrival_s", 0))):
             loop.call_later(timeout_s, settle, answer.set_exception, errors.RequestTimedOutError())
         return await answer
 
@@ -235,6 +237,8 @@ class FakeBroker:
         transaction = self._transactions.setdefault(request.transactional_id, fresh)
 
         def bump():
+            if request.timeout_ms > self.timeout_max_ms:
+                raise _RefusedError("INVALID_TRANSACTION_TIMEOUT")
             if transaction.is_ongoing:  # whichever epoch the request names
                 self._fence(transaction)
             transaction.require()

@@ -323,7 +323,7 @@ def over_the_wire(schema, message, capabilities):
     return decode_bare(schema, encode_bare(schema, message, capabilities), capabilities)
 
 
-async def session(
+async def session(  # noqa: C901, PLR0913 - both ends and the line between them
     dice: random.Random,
     source: Mirror,
     target: Mirror,
@@ -331,8 +331,13 @@ async def session(
     *,
     is_calm: bool,
     capabilities: frozenset[str] = CAPABILITIES,
+    line: Any = None,
 ) -> None:
-    """Run one session until it is cancelled or fails; the source node holds `partitions`."""
+    """Run one session until it is cancelled or fails; the source node holds `partitions`.
+
+    With a `line`, units travel at its `bytes_per_s`, and messages overtake them.
+    """
+    free_s = 0.0
     ends: dict[str, Any] = {}
     under_way = {end: asyncio.Queue[tuple[float, Callable[[Any], None]]]() for end in SIDES}
     delay_s = dice.random() * 0.1
@@ -360,7 +365,13 @@ async def session(
         send("target", lambda end: end.on_answer(message))
 
     def submit(traffic: Traffic, unit: bytes) -> None:
-        send("target", lambda end: end.on_unit(traffic, unit))
+        nonlocal free_s
+        arrive = partial(send, "target", lambda end: end.on_unit(traffic, unit))
+        if line is None:
+            arrive()
+        else:
+            free_s = max(free_s, loop.time()) + len(unit) / line.bytes_per_s
+            loop.call_at(free_s, arrive)
 
     def begun(end: MirrorSource | Upstream) -> None:
         ends["source" if isinstance(end, MirrorSource) else "target"] = end

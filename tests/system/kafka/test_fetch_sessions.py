@@ -1,9 +1,15 @@
 """A reader of many partitions, whose fetches are incremental."""
 
+from unittest.mock import AsyncMock
+
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient
+
 from connectors.errors import TopicIdChangedError
+from connectors.kafka.consumer import offset_watch
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
-from schemas.errors import UnknownPartitionError
+from schemas.errors import LogError, UnknownPartitionError
 from tests.harness.kafka import unique_topic
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
@@ -54,3 +60,38 @@ async def test_a_session_survives_pauses_and_eviction_and_notices_a_new_topic(ka
         TopicIdChangedError,
         UnknownPartitionError,
     }
+
+
+async def test_a_watch_asks_only_about_partitions_that_have_changed(kafka_broker, monkeypatch):
+    spec, stock = TopicSpec(unique_topic("idle"), COUNT), StockKafka(kafka_broker.bootstrap)
+    partitions = [(spec.name, number) for number in range(COUNT)]
+    asking = AsyncMock(side_effect=offset_watch.partition_offsets)
+    monkeypatch.setattr(offset_watch, "partition_offsets", asking)
+    monkeypatch.setattr(offset_watch, "PARTITIONS_MIN", COUNT)
+
+    async def asked():
+        assert await watch.offsets(partitions, ()) == await log.partition_offsets(partitions)
+        return {number for _, number in asking.call_args.args[1]}
+
+    async def is_settled():
+        return not await asked() and not await asked()
+
+    async def is_deleted():
+        return all(isinstance(o, LogError) for o in (await watch.offsets(partitions, ())).values())
+
+    async with KafkaLog({"bootstrap_servers": kafka_broker.bootstrap}) as log:
+        await log.create_topics([spec])
+        await log.end_offsets(spec.name)
+        watch = log.watch_offsets()
+        await until(is_settled, 60, "the session")
+        await log.append(spec.name, 3, [NewRecord(None, b"v")])
+        assert 3 in await asked()
+        await until(is_settled, 60, "the new end")
+        admin = AdminClient({"bootstrap.servers": kafka_broker.bootstrap})
+        for trimmed in admin.delete_records([TopicPartition(spec.name, 3, 1)]).values():
+            trimmed.result(60)
+        del admin
+        assert 3 in await asked()
+        await until(is_settled, 60, "the new start")
+        stock.delete(spec.name)
+        await until(is_deleted, 60, "the topic's deletion")

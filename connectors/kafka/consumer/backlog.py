@@ -1,0 +1,80 @@
+"""Chooses what one round fetches of the partitions that are behind on a slow path. Pure.
+
+A broker cuts a response at the byte limit, and the cut batch has to be fetched again. So limits
+end just after a batch. The few bytes beyond it tell the size of the next one.
+"""
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from connectors.batches.record_batch import first_batch_bytes
+from connectors.kernel.layout import LENGTH_END, Buffer
+from connectors.log import TopicPartition
+
+PARTITIONS_MAX: Final = 64  # in a round
+NEAR_ROUNDS: Final = 2  # a partition that needs no more than these goes first
+SLACK: Final = 1.02  # batches that a producer has filled differ by less
+MANY_BATCHES: Final = 32  # in a round; then a cut one costs little
+
+
+class BatchSizes(NamedTuple):
+    """What a partition's last response has shown; the defaults stand for unknown."""
+
+    last_bytes: int = 0
+    next_bytes: int = 0
+    bytes_per_offset: float = 1.0
+
+    @classmethod
+    def of(cls, records: Buffer, offset_count: int) -> "BatchSizes":
+        """Read a response whose whole batches cover so many offsets."""
+        at = last_bytes = 0
+        for _ in range(MANY_BATCHES):
+            size = first_batch_bytes(records[at : at + LENGTH_END])
+            if not 0 < size <= len(records) - at:
+                return cls(last_bytes, max(0, size), max(1.0, at / offset_count))
+            at, last_bytes = at + size, size
+        return cls(at // MANY_BATCHES, 0, len(records) / offset_count)
+
+    def limit(self, room_bytes: int, trip_bytes: float) -> int:
+        """Return a limit of at least one batch; the path carries `trip_bytes` in a round trip."""
+        usual_bytes = int(self.last_bytes * SLACK)
+        if usual_bytes * MANY_BATCHES <= room_bytes and self.next_bytes < room_bytes:
+            return room_bytes
+        first_bytes = self.next_bytes or usual_bytes
+        more = max(0, room_bytes - first_bytes) // max(1, usual_bytes)
+        is_even = self.last_bytes / SLACK <= first_bytes <= usual_bytes
+        if not is_even and more * trip_bytes < usual_bytes / 2:
+            more = 0  # asking for each costs less than the half batch that would be cut off
+        return first_bytes + more * usual_bytes + LENGTH_END
+
+
+class Backlog(NamedTuple):
+    """What a partition has yet to deliver."""
+
+    offset_count: int
+    sizes: BatchSizes
+
+    @property
+    def size_bytes(self) -> int:
+        """An estimate."""
+        return max(self.sizes.next_bytes, int(self.offset_count * self.sizes.bytes_per_offset))
+
+
+def plan_round(
+    backlogs: Mapping[TopicPartition, Backlog],
+    round_bytes: int,
+    partition_bytes: int,
+    trip_bytes: float,
+) -> dict[TopicPartition, int]:
+    """Return byte limits: first of the partitions near their end, then of others in their order."""
+    near_bytes = NEAR_ROUNDS * round_bytes
+    ordered = sorted(backlogs.items(), key=lambda item: min(item[1].size_bytes, near_bytes))
+    limits: dict[TopicPartition, int] = {}
+    room_bytes = round_bytes
+    for tp, backlog in ordered[:PARTITIONS_MAX]:
+        limit = backlog.sizes.limit(min(room_bytes, partition_bytes), trip_bytes)
+        if limits and (limit > room_bytes or room_bytes < round_bytes // 8):
+            break
+        limits[tp] = limit
+        room_bytes -= min(limit, backlog.size_bytes)
+    return limits

@@ -1,0 +1,193 @@
+"""Decides which partitions a reader fetches on which connection, and how much of them.
+
+Nearby and on a fast path, one connection to a broker carries everything. Two things change that:
+
+- On a slow path, partitions that are behind take turns on connections of their own, in rounds of
+  about a second. Those that are caught up then never wait behind a backlog.
+- At a distant broker, partitions are spread over several connections. A lost packet then holds up
+  only some of them, as does the lower rate at which the broker's kernel sends afterwards.
+"""
+
+import asyncio
+from collections.abc import Container
+from typing import Final, NamedTuple
+
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.connections import Address
+from connectors.kafka.consumer.backlog import NEAR_ROUNDS, Backlog, plan_round
+from connectors.kafka.consumer.followed import Followed, FollowedPartitions
+from connectors.kafka.protocol.fetch import PartitionFetch
+from connectors.kernel.layout import LENGTH_END
+from connectors.log import TopicPartition
+from connectors.throughput import GROWTH, ROUND_S, RecentRate, Throughput
+
+SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked for soon
+RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
+DISTANT_S: Final = 0.02  # a round trip
+SPREAD: Final = 4  # connections to a distant broker; those for a backlog are numbered after them
+ROUND_TRIPS: Final = 8  # a round lasts at least so many, up to `ROUND_MAX_S`
+ROUND_MAX_S: Final = 4.0
+QUOTA_S: Final = 15.0  # rounds do not grow for so long after a throttle; Kafka averages over 11 s
+
+Channel = tuple[Address, int]
+"""A broker, and the number of a connection to it."""
+Fetches = dict[TopicPartition, tuple[Followed, PartitionFetch]]
+
+
+class Round(NamedTuple):
+    """One fetch; it gets one of `shares` equal parts of the path."""
+
+    fetches: Fetches
+    wait_ms: int
+    bytes_max: int
+    shares: int
+    is_backlog: bool = False
+
+
+class Rounds:
+    """Plans the fetches of one reader, and measures them.
+
+    Args:
+        cluster: The reader's connections.
+        followed: The reader's partitions.
+        partition_bytes: The most of one partition in a response; one larger batch still passes.
+        response_bytes: The most in a response.
+        is_copying: It may read all of a cluster, so it begins with small rounds, and may spread.
+
+    Attributes:
+        channels: Those that partitions belonged to in the last `plan`; empty if that is outdated.
+        spread: Over how many connections to a broker it spread the partitions that are caught up.
+        slow_rate: Of all connections together.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        followed: FollowedPartitions,
+        partition_bytes: int,
+        response_bytes: int,
+        *,
+        is_copying: bool,
+    ) -> None:
+        self.channels: set[Channel] = set()
+        self.spread = 1
+        self.slow_rate = RecentRate()
+        self._connections = cluster.connections
+        self._followed = followed
+        self._partition_bytes, self._response_bytes = partition_bytes, response_bytes
+        self._is_copying = is_copying
+        self._throughput = Throughput() if is_copying else Throughput(response_bytes)
+        self._quota_until_s = 0.0
+        self._received_bytes = 0
+        self._first_bytes: dict[Channel, tuple[float, int]] = {}  # when, and after how many others
+
+    def plan(self, busy: Container[Channel], wait_ms: int) -> dict[Channel, Round]:
+        """Return the next fetch of each idle channel that has something to ask for."""
+        round_bytes = self._throughput.bytes_in(self._round_s)
+        behind: dict[TopicPartition, Followed] = {}
+        if self._throughput.is_limit and round_bytes < self._response_bytes:
+            behind = {tp: f for tp, f in self._followed.items() if f.leader and f.offsets_behind}
+        # Each connection's empty fetches would take some of a line that is full.
+        is_full = any(_backlog(f).size_bytes > NEAR_ROUNDS * round_bytes for f in behind.values())
+        is_distant = self._is_copying and self._connections.tcp_round_trip_s > DISTANT_S
+        self.spread = SPREAD if is_distant and not is_full else 1
+        self.channels = set()
+        rounds = self._backlog_rounds(behind, busy)
+        shares = len(self.channels) + 1
+        by_channel: dict[Channel, Fetches] = {}
+        if behind and not is_full:
+            wait_ms = SOME_WAIT_MS
+        for tp, followed in self._followed.items():
+            if followed.leader is None:
+                wait_ms = SOME_WAIT_MS
+            elif tp not in behind:
+                self.channels.add(channel := (followed.address, followed.number % self.spread))
+                if channel in busy:
+                    continue
+                if _is_ready(followed):
+                    fetch = followed.fetch or followed.fetch_of(tp, self._partition_bytes)
+                    followed.fetch = fetch
+                    by_channel.setdefault(channel, {})[tp] = (followed, fetch)
+                else:
+                    wait_ms = SOME_WAIT_MS
+        bytes_max = min(self._response_bytes, self._throughput.bytes_in(self._round_s / shares))
+        for channel, fetches in by_channel.items():
+            rounds[channel] = Round(fetches, wait_ms, bytes_max, shares)
+        return rounds
+
+    def note_bytes(self, channel: Channel, size_bytes: int) -> None:
+        """Count a piece of a response. Time counts from the first: a broker may have waited."""
+        if channel not in self._first_bytes:
+            self._first_bytes[channel] = (asyncio.get_running_loop().time(), self._received_bytes)
+        self._received_bytes += size_bytes
+
+    def note_progress(self, channel: Channel) -> None:
+        """Take note that a response is still arriving."""
+        size_bytes, took_s = self._arrived(channel)
+        if took_s > ROUND_S / GROWTH:
+            self.slow_rate.note(size_bytes / took_s, asyncio.get_running_loop().time())
+
+    def note_response(self, channel: Channel, round_: Round, throttle_s: float) -> float:
+        """Learn the path's rate, or the one that a quota allows; returns how long it arrived."""
+        now_s, (size_bytes, took_s) = asyncio.get_running_loop().time(), self._arrived(channel)
+        if round_.is_backlog:
+            self.note_progress(channel)
+        self._first_bytes.pop(channel, None)
+        if throttle_s:  # about the time in which the quota would allow what was asked for
+            self._quota_until_s = now_s + throttle_s + QUOTA_S
+            self._throughput.limit_to(round_.bytes_max * round_.shares / max(ROUND_S, throttle_s))
+        elif took_s > ROUND_S / GROWTH:
+            self._throughput.note(size_bytes, took_s, usual_s=ROUND_S / 2)
+        elif now_s > self._quota_until_s:
+            self._throughput.note(min(size_bytes, round_.bytes_max) * round_.shares, took_s)
+        return took_s
+
+    def note_failure(self, channel: Channel) -> None:
+        """Ask for less if a response broke off: some paths keep no connection for long."""
+        self._throughput.note_failure(*self._arrived(channel))
+        self._first_bytes.pop(channel, None)
+
+    @property
+    def _trip_s(self) -> float:
+        return min(self._connections.least_response_s, ROUND_MAX_S / ROUND_TRIPS)
+
+    @property
+    def _round_s(self) -> float:
+        return max(ROUND_S, ROUND_TRIPS * self._trip_s)
+
+    def _arrived(self, channel: Channel) -> tuple[int, float]:
+        """Return what all connections have received since a response began, and in what time."""
+        now_s = asyncio.get_running_loop().time()
+        since_s, before_bytes = self._first_bytes.get(channel, (now_s, self._received_bytes))
+        return self._received_bytes - before_bytes, now_s - since_s
+
+    def _backlog_rounds(
+        self, behind: dict[TopicPartition, Followed], busy: Container[Channel]
+    ) -> dict[Channel, Round]:
+        by_broker: dict[Address, list[TopicPartition]] = {}
+        for tp, followed in behind.items():
+            by_broker.setdefault(followed.address, []).append(tp)
+        count = 2 if self._trip_s > DISTANT_S else 1  # one fills the line while the other asks
+        for address, tps in by_broker.items():
+            self.channels.update((address, SPREAD + n) for n in range(min(count, len(tps))))
+        ready = {tp: _backlog(followed) for tp, followed in behind.items() if _is_ready(followed)}
+        rounds, shares = {}, len(self.channels)
+        trip_bytes = self._throughput.bytes_per_s * self._trip_s
+        for channel in sorted(channel for channel in self.channels if channel not in busy):
+            round_bytes = self._throughput.bytes_in(self._round_s / shares)
+            backlogs = {tp: ready[tp] for tp in by_broker[channel[0]] if tp in ready}
+            if limits := plan_round(backlogs, round_bytes, self._partition_bytes, trip_bytes):
+                fetches = {tp: (behind[tp], behind[tp].fetch_of(tp, limits[tp])) for tp in limits}
+                bytes_max = max(round_bytes + LENGTH_END, *limits.values())
+                rounds[channel] = Round(fetches, SOME_WAIT_MS, bytes_max, shares, is_backlog=True)
+            for tp in limits:
+                del ready[tp]
+        return rounds
+
+
+def _is_ready(followed: Followed) -> bool:
+    return not (followed.is_paused or followed.is_asked or len(followed.results) >= RESULTS_MAX)
+
+
+def _backlog(followed: Followed) -> Backlog:
+    return Backlog(followed.offsets_behind, followed.sizes)

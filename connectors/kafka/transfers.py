@@ -1,0 +1,121 @@
+"""Waits for a response as long as its bytes, or those of its request, are moving.
+
+A request's bytes count as moving until the other end of the TCP connection has acknowledged them.
+That end may be a proxy which takes megabytes at once and passes them on slowly. So a sender that
+knows the path's rate is also given the time that the acknowledged bytes need at that rate.
+"""
+
+import asyncio
+import contextlib
+import socket
+import struct
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+from connectors.stalls import PROGRESS
+
+if sys.platform == "linux":
+    import fcntl
+    import termios
+
+LOOK_S: Final = 0.5  # most responses come sooner, and cost no look at the socket
+_HARMLESS_BYTES: Final = 16 << 10
+_MIN_RTT: Final = struct.Struct("=148xi")  # `tcpi_min_rtt`, in µs; -1 before the first
+_NO_LINGER: Final = struct.pack("ii", 1, 0)
+
+
+class Inflow:
+    """Counts the bytes that a connection has received; `on_bytes` hears of each piece."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+        self.on_bytes: Callable[[int], None] | None = None
+
+    def note(self, size_bytes: int) -> None:
+        """Count bytes that have just come."""
+        self.size_bytes += size_bytes
+        if self.on_bytes is not None:
+            self.on_bytes(size_bytes)
+
+
+class Transfer:
+    """One request that was just written to a transport."""
+
+    def __init__(self, transport: asyncio.WriteTransport, inflow: Inflow, timeout_s: float) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._transport = transport
+        self._inflow = inflow
+        self._timeout_s = timeout_s
+        self._began_s = self._moved_s = self._loop.time()
+        self._received_bytes = inflow.size_bytes
+        self._unsent_bytes: int | None = None
+        self._request_bytes, self._arrival_s = 1, 0.0
+
+    def allow_for(self, size_bytes: int, arrival_s: float) -> None:
+        """Give the size of the request, and the time that it may take to reach the broker."""
+        self._request_bytes, self._arrival_s = size_bytes, arrival_s
+
+    async def wait(self, response: asyncio.Future[Any]) -> Any:
+        """Return the response; raises `TimeoutError` once nothing has moved for the timeout."""
+        timer: asyncio.TimerHandle
+
+        def look() -> None:
+            nonlocal timer
+            if response.done():
+                return
+            if (left_s := self._time_left_s()) > 0:
+                timer = self._loop.call_later(min(LOOK_S, left_s + 0.001), look)
+            else:
+                response.set_exception(TimeoutError())
+
+        timer = self._loop.call_later(min(LOOK_S, self._timeout_s), look)
+        try:
+            return await response
+        finally:
+            timer.cancel()
+
+    def _time_left_s(self) -> float:
+        now_s = self._loop.time()
+        # Once the request is out, acknowledgements of later ones say nothing about the broker.
+        unsent_bytes = 0 if self._unsent_bytes == 0 else unacknowledged_bytes(self._transport)
+        moved_bytes = max(0, (self._unsent_bytes or 0) - unsent_bytes)
+        moved_bytes += self._inflow.size_bytes - self._received_bytes
+        if moved_bytes:
+            PROGRESS.get()(moved_bytes / max(LOOK_S, now_s - self._moved_s))
+            self._moved_s = now_s
+        self._unsent_bytes, self._received_bytes = unsent_bytes, self._inflow.size_bytes
+        # The last byte may have moved right after the look before.
+        silent_since_s = max(self._began_s, self._moved_s - min(LOOK_S, self._timeout_s / 2))
+        passing_s = self._arrival_s * (1 - unsent_bytes / self._request_bytes)
+        return max(silent_since_s + self._timeout_s, self._began_s + passing_s) - now_s
+
+
+def unacknowledged_bytes(transport: asyncio.WriteTransport) -> int:
+    """Return what waits in a transport and, where the system tells, in its socket."""
+    if transport.is_closing():
+        return 0
+    size_bytes = transport.get_write_buffer_size()
+    if sys.platform == "linux" and (connection := transport.get_extra_info("socket")):
+        with contextlib.suppress(OSError, ValueError):
+            queued = fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, bytes(4))
+            size_bytes += int.from_bytes(queued, sys.byteorder)
+    return size_bytes
+
+
+def tcp_round_trip_s(transport: asyncio.BaseTransport) -> float:
+    """Return the least round trip that the kernel has seen; 0 where it does not tell."""
+    if sys.platform == "linux" and (connection := transport.get_extra_info("socket")):
+        with contextlib.suppress(OSError, struct.error):
+            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size)
+            return max(0.0, float(_MIN_RTT.unpack(info)[0]) / 1e6)
+    return 0.0
+
+
+def drop_unsent(transport: asyncio.WriteTransport) -> None:
+    """Reset a connection that still has bytes to send: `close` would fill the line with them."""
+    if unacknowledged_bytes(transport) > _HARMLESS_BYTES:
+        with contextlib.suppress(OSError):
+            connection = transport.get_extra_info("socket")
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        transport.abort()

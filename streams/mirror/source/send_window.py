@@ -1,0 +1,106 @@
+"""How much of a class of traffic may be unacknowledged. Pure: times are passed in.
+
+What was sent cannot be overtaken, neither on the link nor in the target's queue. So the window
+holds only about a second of what the target acknowledges, whichever of the two is the limit.
+
+It also covers the delay that does not depend on size: round trips and the commit. That is the least
+delay seen. It is measured anew whenever a range travels nearly alone, which is where the window
+ends up if that delay has grown.
+"""
+
+from typing import Final, NamedTuple
+
+from connectors.throughput import ROUND_BYTES_MIN, ROUND_S, RecentRate, Throughput
+
+DELAYS: Final = 3  # for the transaction before its own, for that one, and for room to grow
+PIECES: Final = 3  # into which a round is cut, so that the window is refilled before it is empty
+ALONE_BYTES: Final = ROUND_BYTES_MIN * 5 // 4  # the least window, and some caught-up records
+
+
+class Sent(NamedTuple):
+    """A range in flight, with what the window had counted when it left."""
+
+    to_offset: int
+    size_bytes: int
+    is_backlog: bool
+    sent_s: float
+    acknowledged_bytes: int
+    ahead_bytes: int
+
+
+class SendWindow:
+    """Caught-up partitions may overfill it by a piece, so that no backlog locks them out.
+
+    Args:
+        bytes_max: Its size however fast the path is.
+
+    Attributes:
+        slow_rate: Of acknowledgements, while the window holds back a backlog.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self.slow_rate = RecentRate()
+        self._bytes_max = bytes_max
+        self._throughput = Throughput()
+        self._bytes = {True: 0, False: 0}  # in flight, by `is_backlog`
+        self._acknowledged_bytes = 0
+        self._delay_s: float | None = None
+        self._delay_bytes = ROUND_BYTES_MIN  # of the range that it was measured with, if larger
+
+    @property
+    def in_flight_bytes(self) -> int:
+        """All that is not acknowledged."""
+        return sum(self._bytes.values())
+
+    @property
+    def round_bytes(self) -> int:
+        """What the path carries in a round."""
+        return self._throughput.bytes_in(ROUND_S)
+
+    @property
+    def piece_bytes(self) -> int:
+        """How much of one partition is sent in its turn."""
+        return self._throughput.bytes_in(ROUND_S / PIECES)
+
+    def has_room(self, size_bytes: int, *, is_backlog: bool) -> bool:
+        """Tell whether a range may leave; the last one may overfill the window."""
+        limit_bytes = self._throughput.bytes_in(self._span_s(size_bytes))
+        if self.in_flight_bytes < min(limit_bytes, self._bytes_max):
+            return True
+        if is_backlog:  # nor may they lock out a backlog
+            return not self._bytes[True] and self.in_flight_bytes < self._bytes_max
+        return self._bytes[False] + size_bytes <= min(self.piece_bytes, self._bytes_max // PIECES)
+
+    def send(self, to_offset: int, size_bytes: int, now_s: float, *, is_backlog: bool) -> Sent:
+        """Count a range; the result goes to `acknowledge` or `abandon`."""
+        counted = (self._acknowledged_bytes, self.in_flight_bytes)
+        self._bytes[is_backlog] += size_bytes
+        return Sent(to_offset, size_bytes, is_backlog, now_s, *counted)
+
+    def acknowledge(self, ranges: list[Sent], now_s: float) -> None:
+        """Take all ranges that one transaction has committed."""
+        newest = max(ranges, key=lambda sent: (sent.is_backlog, sent.sent_s, sent.ahead_bytes))
+        delay_s = now_s - newest.sent_s
+        is_alone = max(newest.ahead_bytes, self.in_flight_bytes - newest.size_bytes) <= ALONE_BYTES
+        self._acknowledged_bytes += sum(map(self._remove, ranges))
+        size_bytes = self._acknowledged_bytes - newest.acknowledged_bytes
+        self._throughput.note(size_bytes, delay_s, self._span_s(newest.size_bytes))
+        if self._delay_s is None or delay_s < self._delay_s or is_alone:
+            self._delay_s, self._delay_bytes = delay_s, max(ROUND_BYTES_MIN, newest.size_bytes)
+        if newest.is_backlog and delay_s > ROUND_S / 2 and self.round_bytes < self._bytes_max / 2:
+            self.slow_rate.note(size_bytes / delay_s, now_s)
+
+    def abandon(self, sent: Sent, now_s: float) -> None:
+        """Take a range that the target wants no more; if it was overdue, the path has slowed."""
+        if now_s - sent.sent_s > DELAYS * self._span_s(sent.size_bytes):
+            self._throughput.note_failure(self.in_flight_bytes, now_s - sent.sent_s)
+        self._remove(sent)
+
+    def _remove(self, sent: Sent) -> int:
+        self._bytes[sent.is_backlog] -= sent.size_bytes
+        return sent.size_bytes
+
+    def _span_s(self, size_bytes: int) -> float:
+        """The delay of one huge record may be all transfer, so smaller ones get only their part."""
+        part = min(1.0, max(ROUND_BYTES_MIN, size_bytes) / self._delay_bytes)
+        return ROUND_S + DELAYS * (self._delay_s or 0.0) * part

@@ -1,0 +1,148 @@
+"""A link that carries little: before the source's Kafka, between nodes, or before the target's."""
+
+import asyncio
+import math
+import random
+import re
+from types import SimpleNamespace
+
+import pytest
+
+from connectors.log import NewRecord, TopicSpec
+from connectors.memory import MemoryLog
+from streams.mirror.model.timing import now_s
+from streams.mirror.routes.direct import DirectSource
+from streams.mirror.rules.rule import Rule
+from tests.harness.simulated.broker import FakeBroker
+from tests.harness.simulated.mirror_regions import Cluster
+from tests.harness.simulated.thin_source import ThinSource
+from tests.harness.waiting import pause_s
+
+PARTITIONS = 12
+FAST = 1e9
+ROUTES = ["direct source", "direct target", "linked source", "linked link", "linked target"]
+
+
+class ThinMirror:
+    """Mirrors `wide` and `quiet`; `line.bytes_per_s` is the rate at the thin place."""
+
+    def __init__(self, regions, route, **wide_rule):
+        self.regions, self.dice = regions, random.Random(1)
+        regions.east.create(TopicSpec("wide", PARTITIONS, 1, {"max.message.bytes": "9000000"}))
+        regions.east.create(TopicSpec("quiet", 1))
+        kind, place = route.split()
+        source, link = ThinSource(regions.east, FAST), SimpleNamespace(bytes_per_s=FAST)
+        self.broker = FakeBroker(regions.west)
+        self.line = {"source": source, "link": link, "target": self.broker}[place]
+        rules = [Rule("east", "wide", **wide_rule), Rule("east", "quiet")]
+        target = regions.start("west", rules, log=lambda c: self.broker.attach(MemoryLog(c)))
+        regions.target, source_log = target, source.attach(MemoryLog(regions.east))
+        if kind == "direct":
+            regions.run(DirectSource(target, "east", source_log, "west.").run(), target)
+        else:
+            regions.link(regions.start("east", log=lambda _: source_log), target, line=link)
+
+    def values(self, cluster, topic):
+        return [[r.value for r in cluster.records(topic, n)] for n in range(PARTITIONS)]
+
+    async def copy(self, sizes, rate, partitions=PARTITIONS):
+        """Copy records of these sizes, and a quiet one whenever the last has arrived."""
+        regions, west = self.regions, self.regions.west
+        await pause_s(5)
+        self.line.bytes_per_s = rate
+        for number, size in enumerate(sizes):
+            record = NewRecord(None, self.dice.randbytes(size), (), 1)
+            regions.east.append("wide", number % partitions, record)
+        wanted, rows = self.values(regions.east, "wide"), []
+        began_s = written_s = now_s()
+        delay_s = 0.0
+        while self.values(west, "east.wide") != wanted:
+            assert now_s() - began_s < 300, regions.row("wide")
+            delay_s = max(delay_s, now_s() - written_s)
+            if west.values("east.quiet") == regions.east.values("quiet"):
+                regions.east.write("quiet", "a")
+                written_s = now_s()
+            await pause_s(0.25)
+            rows.append(regions.row("wide"))
+        took_s = now_s() - began_s
+        return SimpleNamespace(
+            took_s=took_s, share=sum(sizes) / took_s / rate, quiet_s=delay_s, rows=rows
+        )
+
+
+@pytest.mark.parametrize("rate", [64_000, 1_000_000])
+@pytest.mark.parametrize("route", ROUTES)
+async def test_a_backlog_fills_the_link_beside_a_quiet_topic_and_status_says_so(
+    mirrors, route, rate
+):
+    copy = await ThinMirror(mirrors, route).copy([16_000] * (rate * 25 // 16_000), rate)
+
+    assert copy.share >= 0.85
+    assert copy.quiet_s <= 3
+    assert {row["state"] for row in copy.rows} <= {"up", "catching up"}
+    shown = re.fullmatch(r"SlowLink: .* ([\d,]+) kB/s", copy.rows[60]["reason"])[1]
+    assert 1_000 * int(shown.replace(",", "")) == pytest.approx(rate, rel=0.3)
+    row = await mirrors.settled("wide")
+    assert (row["state"], row["reason"]) == ("up", "")
+
+
+@pytest.mark.parametrize("route", ROUTES)
+async def test_a_record_that_outlasts_every_timeout_crosses_once(mirrors, route):
+    assert (await ThinMirror(mirrors, route).copy([5_000_000], 64_000)).share >= 0.85
+
+
+@pytest.mark.parametrize("partitions", [1, PARTITIONS])
+async def test_batches_of_uneven_size_are_not_fetched_twice(mirrors, partitions):
+    sizes = random.Random(1).choices(range(20_000, 200_000), k=60)
+    copy = await ThinMirror(mirrors, "direct source").copy(sizes, 250_000, partitions)
+    assert copy.share >= 0.85
+
+
+@pytest.mark.parametrize("route", ["direct source", "linked link", "direct target"])
+async def test_rounds_follow_a_link_that_slows_down_and_recovers(mirrors, route):
+    mirror, sizes = ThinMirror(mirrors, route), [50_000] * 150
+    await mirror.copy(sizes, FAST)
+
+    assert (await mirror.copy(sizes, 250_000)).took_s < 100
+    assert (await mirror.copy(sizes[:60], 250_000)).quiet_s <= 4
+    assert (await mirror.copy(sizes, FAST)).took_s < 2
+
+
+async def test_a_rate_limit_is_kept_from_the_first_round_on(mirrors):
+    copy = await ThinMirror(mirrors, "linked link", limit_mib_s=0.25).copy([16_384] * 320, FAST)
+
+    assert 17 <= copy.took_s <= 21
+    assert copy.quiet_s <= 1
+    assert not any(row["cause"] for row in copy.rows)
+
+
+@pytest.mark.parametrize("size", [8_000, 200_000])
+async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(mirrors, size):
+    mirror = ThinMirror(mirrors, "direct target")
+    await mirror.copy([1], math.inf)
+    send = mirror.broker.send
+
+    async def distant(*arguments):
+        await asyncio.sleep(0.4)  # so a transaction takes 2 s, whatever it holds
+        return await send(*arguments)
+
+    mirror.broker.send = distant
+    assert (await mirror.copy([size] * (16_000_000 // size), FAST)).took_s < 45
+
+
+async def test_a_stalled_connection_to_a_distant_broker_holds_up_only_some_partitions():
+    cluster = Cluster("wide", partitions=PARTITIONS)
+    source = ThinSource(cluster, FAST, round_trip_s=0.1)
+    source.stalled.add(0)
+    reader = await source.open_batches()
+    for partition in range(PARTITIONS):
+        cluster.write("wide", "a", partition)
+        reader.follow("wide", partition, 0)
+
+    async with asyncio.timeout(1):
+        fetched = []
+        while len(fetched) < PARTITIONS // 2:
+            fetched += await reader.read()
+    await reader.close()
+
+    assert all(result.to_offset == 1 for result in fetched)

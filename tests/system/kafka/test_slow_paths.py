@@ -1,0 +1,36 @@
+"""A batch that needs longer than the client's timeouts, on real sockets."""
+
+import os
+
+from connectors.batches.record_batch import build_batch, read_records
+from connectors.kafka.log import KafkaLog
+from connectors.log import Append, NewRecord, TopicSpec
+from tests.harness.faults.broker import FrontedBroker
+from tests.harness.regions import running
+
+TIMEOUT_MS = 3_000
+VALUE = os.urandom(900_000)
+RATE = 200_000
+
+
+async def test_a_record_that_outlasts_the_timeouts_crosses_once_in_each_direction(tmp_path):
+    settings = {"transaction.abort.timed.out.transaction.cleanup.interval.ms": "200"}
+    with running(FrontedBroker(tmp_path, settings)) as kafka:
+        async with KafkaLog({"bootstrap_servers": kafka.direct_bootstrap}) as log:
+            await log.create_topics([TopicSpec("large", 1)])
+            await (await log.open_writer("w")).close()  # a cold coordinator is slow
+        client = {"bootstrap_servers": kafka.bootstrap, "request_timeout_ms": TIMEOUT_MS}
+        async with KafkaLog(client, transaction_timeout_ms=TIMEOUT_MS) as log:
+            kafka.proxy.reshape(delay_ms=0, rate_bytes_per_s=RATE)
+            writer, reader = await log.open_writer("w"), await log.open_batches()
+            append = Append("large", 0, (), [build_batch([NewRecord(None, VALUE)])])
+            await writer.append_some([append], [], lambda _: [])
+            await writer.close()
+            reader.follow("large", 0, 0)
+            fetched, *_ = await reader.read()
+            rate = reader.slow_bytes_per_s()
+            await reader.close()
+
+        assert [record.value for record in read_records(fetched.batches[0])] == [VALUE]
+        assert rate is not None
+        assert all(lane.arrived_bytes < 1.1 * len(VALUE) for lane in kafka.proxy.lanes())
