@@ -1,15 +1,17 @@
 """Looks at the topics of any region: ours in Kafka, the others' through their nodes.
 
-Only metadata and hashes cross the link, and none of a topic that may not go to the asking region.
+Nothing crosses the link of a topic that may not go to the asking region. Only `page` carries
+records; the rest is metadata and hashes.
 """
 
 import asyncio
+import base64
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
-from connectors.batches.record_batch import read_header, read_records
-from connectors.log import Log, PartitionOffsets, TopicDescription, TopicPartition
+from connectors.batches.record_batch import pieces, read_header, read_records
+from connectors.log import Log, LogRecord, PartitionOffsets, TopicDescription, TopicPartition
 from connectors.stalls import stall_timeout
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
 from streams.mirror.inspection.alignment import Digest, Window
@@ -19,6 +21,7 @@ from streams.mirror.protocol.queries import Json, Queries
 
 RECORDS_MAX: Final = 100_000  # of one window
 BYTES_PER_RECORD: Final = 2_000  # a window of larger records holds fewer
+PAGE_BYTES: Final = 512 << 10  # arrives within a query's time at 64 kB/s
 FETCH_S: Final = 10.0
 CHECKSUM_S: Final = 55.0  # the CLI waits 60 s
 
@@ -33,6 +36,19 @@ class LogRange(NamedTuple):
     partition: int
     start: int
     end: int | None = None
+
+
+class Page(NamedTuple):
+    """The first committed batches of a range. The last one may reach beyond `next_offset`."""
+
+    batches: list[bytes]
+    next_offset: int
+    is_last: bool
+
+    def records(self) -> Iterator[list[LogRecord]]:
+        """Yield the records of each batch."""
+        for batch in self.batches:
+            yield [record for record in read_records(batch) if record.offset < self.next_offset]
 
 
 def or_raise(result: _T | LogError) -> _T:
@@ -55,21 +71,30 @@ class Inspector:
 
     Args:
         refusal: Given one of our topics and a region, says why that region may not see it.
+        record_refusal: Likewise, says why it may not have the records, although it may see it.
     """
 
     def __init__(
-        self, region: str, log_: Log, queries: Queries, refusal: Callable[[str, str], str]
+        self,
+        region: str,
+        log_: Log,
+        queries: Queries,
+        refusal: Callable[[str, str], str],
+        record_refusal: Callable[[str, str], str] = lambda *_: "",
     ) -> None:
         self.region = region
         self.queries = queries
         self.refusal = refusal
+        self.record_refusal = record_refusal
         self._log = log_
         queries.handlers |= {
             "window": self._answer_window,
+            "page": self._answer_page,
             "bounds": self._answer_bounds,
             "offsets_at": self._answer_offsets_at,
             "checksum": self._answer_checksum,
             "partitions": self._answer_partitions,
+            "absent": self._answer_absent,
             "describe": self._answer_describe,
             "readers": self._answer_readers,
             "retained": self._answer_retained,
@@ -91,6 +116,24 @@ class Inspector:
                 room_bytes -= len(batch)
                 await asyncio.sleep(0)  # hashing must not hold up heartbeats
         return Window(digests)
+
+    async def page(self, region: str, range_: LogRange) -> Page:
+        """Return about `PAGE_BYTES` of the records that still exist in a range."""
+        if region != self.region:
+            reply = await self.queries.ask(region, "page", {"range": range_})
+            decoded = [*map(base64.b64decode, reply["batches"])]
+            return Page(decoded, reply["next_offset"], reply["is_last"])
+        range_ = await self.existing(range_)
+        end, room_bytes, taken = range_.end or 0, PAGE_BYTES, list[bytes]()
+        async with contextlib.aclosing(self.batches(range_)) as batches:
+            async for batch in batches:
+                for piece in pieces(batch, 2 * PAGE_BYTES):
+                    if room_bytes <= 0:
+                        offset = min(end, read_header(piece).base_offset)
+                        return Page(taken, offset, is_last=offset == end)
+                    taken.append(piece)
+                    room_bytes -= len(piece)
+        return Page(taken, max(range_.start, end), is_last=True)
 
     async def bounds(self, region: str, topic: str, partition: int) -> PartitionOffsets:
         """Return where a partition starts and ends."""
@@ -171,6 +214,13 @@ class Inspector:
             if isinstance(bounds, PartitionOffsets)
         ]
 
+    async def absent(self, region: str, topics: Collection[str]) -> set[str]:
+        """Return the topics that do not exist; one that may only be hidden is not among them."""
+        if region != self.region:
+            reply = await self.queries.ask(region, "absent", {"topics": [*topics]})
+            return {*topics}.intersection(reply["topics"])
+        return {*topics}.difference(await self._log.inspect_topics([*topics]) if topics else ())
+
     async def describe(self, region: str, topic: str) -> Json:
         """Return a topic's effective settings, replicas and partitions."""
         if region != self.region:
@@ -219,6 +269,13 @@ class Inspector:
         limit = min(query["limit"], RECORDS_MAX)
         return (await self.window(self.region, self._permitted(peer, query), limit))._asdict()
 
+    async def _answer_page(self, peer: str, query: Json) -> Json:
+        range_ = self._permitted(peer, query)
+        if refusal := self.record_refusal(range_.topic, peer):
+            raise ResidencyError(refusal)
+        page = await self.page(self.region, range_)
+        return page._asdict() | {"batches": [base64.b64encode(b).decode() for b in page.batches]}
+
     async def _answer_checksum(self, peer: str, query: Json) -> Json:
         range_ = self._permitted(peer, query)
         return {"sum": await self.checksum(self.region, range_, without_ids=query["without_ids"])}
@@ -226,6 +283,10 @@ class Inspector:
     async def _answer_partitions(self, peer: str, query: Json) -> Json:
         topics = [topic for topic in map(str, query["topics"]) if not self.refusal(topic, peer)]
         return {"rows": await self.partitions(self.region, topics)}
+
+    async def _answer_absent(self, peer: str, query: Json) -> Json:
+        topics = [topic for topic in map(str, query["topics"]) if not self.refusal(topic, peer)]
+        return {"topics": sorted(await self.absent(self.region, topics))}
 
     def _permitted(self, peer: str, query: Json) -> LogRange:
         topic, partition, start, end = query["range"]

@@ -30,6 +30,7 @@ from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.protocol.queries import Json, Queries, QueryClient, QueryServer
+from streams.mirror.rights.ledger import ADDED_ACLS
 from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.routes.restore import LostTopics
 from streams.mirror.rules.naming import is_internal
@@ -101,7 +102,12 @@ class DirectSource:
         self._queries = Queries()
         inspector = Inspector(source, source_log, self._queries, self._refusal)
         translator = Translator(
-            Workload(source_log), self._read_slot, inspector, {}, self._origin_of
+            Workload(source_log),
+            self._read_slot,
+            inspector,
+            {},
+            self._origin_of,
+            reversals=self._source_rules.reversals,
         )
         self._groups = HomeGroups(source, source_log, mirror.homes, translator, self._select)
         self._reverser = Reverser(source_log, self._source_rules, translator)  # answers queries
@@ -169,6 +175,7 @@ class DirectSource:
         loader = RuleLoader(self._source_rules, lambda source: source == self._target)
         view.subscribe(RULES, loader.load)  # a promoted topic is no copy
         view.subscribe(HOMES, self._on_home)
+        view.subscribe(ADDED_ACLS, self._mirror.clusters.ledger.learn)
         await view.follow()
 
     async def _keep_finding_lost(self) -> None:
@@ -212,7 +219,9 @@ class DirectSource:
 
     async def _answer_promoted(self, peer: str, query: Json) -> Json:
         """A reversal begins with this query, and needs the source's rules and count of slots."""
-        if not self._source_peers:  # the right may have been granted since the last try
+        # Every cutover asks whether it is a failback, and most sources have no `dwcp.mirror`.
+        is_worth_waiting = self._is_denied or not query.get("for_failback")
+        if is_worth_waiting and not self._source_peers:  # the right may have been granted since
             self._retry.set()
             await asyncio.sleep(RETRY_S)
         if self._is_denied:

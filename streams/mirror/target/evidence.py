@@ -171,7 +171,11 @@ def bad_record(part: Range, written: Written) -> Problem | None:
     """Return why the record after those that were written cannot be copied, if that is so."""
     if (refused := written.refused) is not None:
         cause = Cause.RECORD_TOO_LARGE if refused.is_too_large else Cause.RECORD_REFUSED
-        return Problem(cause, str(refused), refused.offset + 1)
+        cure = f"change the settings of {refused.topic} to accept it"
+        if refused.is_too_large:
+            cure = f"raise max.message.bytes of {refused.topic}, and segment.bytes if it is lower"
+        text = f"{refused}; mirroring goes on by itself once you {cure}"
+        return Problem(cause, text, refused.offset + 1)
     if written.rest or not part.too_large_bytes:
         return None
     text = (
@@ -179,6 +183,22 @@ def bad_record(part: Range, written: Written) -> Problem | None:
         f"{part.too_large_bytes:,} bytes, more than a link carries ({BATCH_BYTES_MAX:,})"
     )
     return Problem(Cause.RECORD_TOO_LARGE, text, part.to_offset + 1)
+
+
+def unplaced(topic: MirroredTopic, number: int, matched_offset: int | None) -> Problem:
+    """Return why a partition without a position does not start."""
+    text = (
+        f"{topic.target_name} holds records, or has held some, and it is not known which of the "
+        "source they are"
+    )
+    if matched_offset is not None:
+        text = (
+            f"{topic.target_name}/{number} has no stored position, but its last records equal "
+            f"those before offset {matched_offset} of the source"
+        )
+    if (origin := topic.marked_for) is not None:
+        text += f"; it is the mirror topic of {origin[1]} from {origin[0]}"
+    return Problem(Cause.UNKNOWN_POSITION, text, matched_offset)
 
 
 def rollback(before: Position, now: Position) -> Problem | None:

@@ -25,6 +25,8 @@ class MirroredTopic:
     Attributes:
         listed_s: When the task first heard of it.
         target: The mirror topic when it was last inspected.
+        target_settings: Its effective settings after the last correction.
+        deleted_s: When that topic was found deleted, until there is one again.
         is_ours: That topic may be changed and written to. Otherwise its partitions are only
             examined, until one of them gets a position.
         has_records: That topic is known to have held one.
@@ -33,7 +35,7 @@ class MirroredTopic:
         is_provisioned: The mirror topic was checked since the rule was last paused.
         blocker: Why nothing may be written to the mirror topic.
         check_error: Why the last inspection failed; copying goes on meanwhile.
-        refused_settings: Kafka's reason by setting and value, until `retry_settings_s`.
+        refused_settings: Kafka's reason by setting and value, as of `refused_s`.
         followed_acls: Those that the mirror topic was last given.
         acl_error: Why its optional ACLs could not be set.
         conflicts: How other files, or a command, disagree with this file about the topic.
@@ -44,6 +46,8 @@ class MirroredTopic:
     source: SourceTopic
     listed_s: float = 0.0
     target: TopicInfo | None = None
+    target_settings: Settings = field(default_factory=dict)
+    deleted_s: float | None = None
     is_ours: bool = False
     has_records: bool = False
     marked_for: SourceRef | None = None
@@ -53,7 +57,7 @@ class MirroredTopic:
     check_error: Problem | None = None
     warnings: tuple[str, ...] = ()
     refused_settings: dict[tuple[str, str | None], str] = field(default_factory=dict)
-    retry_settings_s: float = 0.0
+    refused_s: float = 0.0
     followed_acls: frozenset[TopicAcl] | None = None
     acl_error: str = ""
     conflicts: tuple[str, ...] = ()

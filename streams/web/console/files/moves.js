@@ -2,7 +2,8 @@
 import { count, html, plural, prose, span } from "./kit.js";
 import { known, State } from "./mirror.js";
 
-const STEPS = ["fence", "transactions", "consumers", "drain", "groups", "promote", "grant", "reverse"];
+const STEPS = ["standby", "fence", "transactions", "consumers", "drain", "reconcile", "groups", "promote", "grant", "reverse"];
+const FAILBACK_STEPS = ["standby", "reconcile"];
 const SILENT_S = 90; // a running command reports more often
 
 const Way = ({ row }) => html`<b>${row.from}</b> <span class="arrow">→</span> ${row.to}`;
@@ -10,6 +11,24 @@ const ofWay = (way) => (row) => row.from === way.from && row.to === way.to;
 
 export const rightText = ({ principal, operations, resource, name, is_prefix: isPrefix }) =>
   `${principal} lacks ${operations.join(", ")} on ${resource} ${name}${isPrefix ? "*" : ""}`;
+
+export const vanishedText = (row) =>
+  row.is_allowed ? rightText(row) : `${row.principal} is no longer denied ${row.operations.join(", ")} on ${row.resource} ${row.name}`;
+
+/** The ACLs of grants and fences that are gone, or cannot be checked. */
+export function AddedAcls({ readiness: { vanished_acls: vanished = [], acl_doubts: doubts = {}, omitted } }) {
+  const lines = [
+    ...vanished.map((row) => `A ${row.purpose} has disappeared from ${row.region}: ${vanishedText(row)}.`),
+    ...(omitted.vanished_acls ? [`And ${count(omitted.vanished_acls)} more.`] : []),
+    ...Object.entries(doubts).map(([region, text]) => `Not checked in ${region}: ${text}.`),
+  ];
+  if (!lines.length) return null;
+  return html`<section class="cutover">
+    <h2>Grants and fences</h2>
+    ${lines.map((line) => html`<p key=${line} class="warn">${line}</p>`)}
+    <p class="note">Restore these ACLs, or accept that with <code>dwcp mirror readiness --forget-acls</code></p>
+  </section>`;
+}
 
 function Rights({ way, first }) {
   if (way.rights_missing === 0) return html`<${State} state="none missing" />`;
@@ -52,11 +71,12 @@ function progress({ step, waiting, reverse, from, age_s: ageS }) {
 }
 
 function Cutover({ cutover }) {
-  const steps = cutover.reverse ? STEPS : STEPS.slice(0, -1);
+  const isFailback = cutover.failback?.length > 0;
+  const steps = (cutover.reverse ? STEPS : STEPS.slice(0, -1)).filter((step) => isFailback || !FAILBACK_STEPS.includes(step));
   const reached = cutover.step === "done" ? steps.length : steps.indexOf(cutover.step);
   const hasEnded = ["done", "aborted"].includes(cutover.step);
   return html`<section class="cutover">
-    <h2>Cutover of ${cutover.topic}, ${cutover.from} → ${cutover.to}</h2>
+    <h2>${isFailback ? "Failback" : "Cutover"} of ${cutover.topic}, ${cutover.from} → ${cutover.to}</h2>
     ${reached >= 0 &&
     html`<ol>
       ${steps.map(
