@@ -15,10 +15,12 @@ from schemas.errors import DwcpError, OffsetOutOfRangeError
 from streams.forecast.catch_up import CatchUp, Outlook, Trend
 from streams.forecast.retention import Headroom, RetentionTrend, headroom
 from streams.mirror.model.copy_status import CATCHING_UP, UP, Row, row_key
+from streams.mirror.model.problems import Cause
 
 log = structlog.get_logger(__name__)
 
 RETENTION_CHECK_S: Final = 10.0
+_REST_FACTOR: Final = 20
 _PARTITIONS_CHECKED: Final = 4  # of each topic: so many by age of the lag, so many by its size
 
 
@@ -115,9 +117,14 @@ class MirrorOutlook:
                 log.warning("mirror.retention_unknown", topic=row["topic"], error=repr(error))
 
     async def _watch_retention(self) -> None:
+        loop, rest_s = asyncio.get_running_loop(), 0.0
         while True:
-            await asyncio.sleep(RETENTION_CHECK_S)
+            await asyncio.sleep(max(RETENTION_CHECK_S, rest_s))
+            began_s = loop.time()
             await self.check_retention()
+            # Its fetches may share a slow link with the backlog.
+            is_slow = any(row.get("cause") == Cause.SLOW_LINK for row in self._rows())
+            rest_s = _REST_FACTOR * min(RETENTION_CHECK_S, loop.time() - began_s) if is_slow else 0
 
     async def _time_to_loss(self, row: Row, backlog: _Backlog, now_s: float) -> float | None:
         topic, lags = row["topic"], _worst_partitions(row["partitions"])
