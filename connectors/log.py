@@ -447,6 +447,10 @@ class AtomicWriter(FencedWriter, Protocol):
         """
         ...
 
+    def slow_bytes_per_s(self) -> int | None:
+        """Return the rate of its requests, if one has lately been under way for long."""
+        ...
+
     def is_writable(self, topic: str, partition: int) -> bool:
         """Tell whether `check_partition` would pass without asking Kafka."""
         ...
@@ -494,6 +498,14 @@ class BatchReader(Protocol):
         """Return the outcome of the last fetch, even an empty one; paused partitions get none."""
         ...
 
+    def slow_bytes_per_s(self) -> int | None:
+        """Return the rate at which records arrive, if the path has lately been the limit."""
+        ...
+
+    def gathering_s(self) -> float:
+        """Return how long records gather between two fetches even if they are read at once."""
+        ...
+
     def unfollow(self, topic: str, partition: int) -> None:
         """Stop, and forget what of it waits."""
         ...
@@ -515,6 +527,16 @@ class BatchReader(Protocol):
 
     async def close(self) -> None:
         """Release all connections."""
+        ...
+
+
+class OffsetWatch(Protocol):
+    """`Log.partition_offsets` for one caller that keeps asking about mostly idle partitions."""
+
+    async def offsets(
+        self, partitions: Collection[TopicPartition], written: Collection[TopicPartition]
+    ) -> Mapping[TopicPartition, PartitionOffsets | LogError]:
+        """Return their present bounds. Naming those `written` since the last call saves bytes."""
         ...
 
 
@@ -752,6 +774,10 @@ class Log(Protocol):
         """Return the bounds of each partition, or why its leader does not report them."""
         ...
 
+    def watch_offsets(self) -> OffsetWatch:
+        """Return a new watch; it uses the log's connections."""
+        ...
+
     async def check_positions(
         self, positions: Mapping[TopicPartition, EpochOffset]
     ) -> dict[TopicPartition, LogError]:
@@ -798,7 +824,11 @@ class Log(Protocol):
         ...
 
     async def change_acls(self, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
-        """Add ACLs, then remove others. After an error, some of that may be done."""
+        """Add ACLs, then remove others, on every broker. After an error, some may be done."""
+        ...
+
+    async def unwritable(self, topics: Collection[str]) -> set[str]:
+        """Return the topics for which Kafka says that our login lacks WRITE."""
         ...
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:

@@ -46,7 +46,7 @@ from connectors.log import (
     claim_record,
 )
 from connectors.memory.cluster import MemoryCluster
-from connectors.memory.reader import MemoryBatchReader
+from connectors.memory.reader import MemoryBatchReader, MemoryOffsetWatch
 from connectors.records import group_ranges
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import (
@@ -256,6 +256,10 @@ class MemoryLog:
                 results[tp] = error
         return results
 
+    def watch_offsets(self) -> MemoryOffsetWatch:
+        """See `Log`."""
+        return MemoryOffsetWatch(self)
+
     async def check_positions(
         self, positions: Mapping[TopicPartition, EpochOffset]
     ) -> dict[TopicPartition, LogError]:
@@ -309,6 +313,11 @@ class MemoryLog:
             [TopicAcl(*acl[1:]) for acl in added if acl.resource == Resource.TOPIC],
             [TopicAcl(*acl[1:]) for acl in removed if acl.resource == Resource.TOPIC],
         )
+
+    async def unwritable(self, topics: Collection[str]) -> set[str]:
+        """See `Log`; only a DENY that names us and the topic counts."""
+        denial = (False, "User:dwcp", "*", "WRITE", False)
+        return {name for name in topics if TopicAcl(name, *denial) in self._cluster.acls}
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""
@@ -474,13 +483,13 @@ class MemoryWriter:
         found: list[list[int]] = []
         firsts: dict[TopicPartition, int] = {}
         for one, records in zip(appends, contents, strict=True):
-            if isinstance(one.records, _Deferred):
-                records.extend(one.records.make(found))
-            if self._is_overtaken(one[:2], records):
+            try:
+                self._complete(one, records, found)
+            except LogError as error:
                 for tp, offset in firsts.items():
                     self._cluster.abort(tp, offset)
-                self._failure = WriterFencedError(f"append by {self._name}: another node took over")
-                raise self._failure
+                self._failure = error
+                raise
             offsets = [self._cluster.append(one.topic, one.partition, r) for r in records]
             if self._has_transactions and one.is_transactional:
                 marker = self._cluster.append(*one[:2], NewRecord(None, None), is_aborted=True)
@@ -518,6 +527,13 @@ class MemoryWriter:
         deferred = [Append(*tp, _Deferred(next_checkpoint)) for tp in checkpoint_tps]
         await self.append_all([*accepted, *deferred])
         return results
+
+    def _complete(self, append: Append, records: list[NewRecord], offsets: list[list[int]]) -> None:
+        """Add a checkpoint's records; raises what aborts the transaction."""
+        if isinstance(append.records, _Deferred):
+            records.extend(append.records.make(offsets))
+        if self._is_overtaken(append[:2], records):
+            raise WriterFencedError(f"append by {self._name}: another node took over")
 
     def _is_overtaken(self, tp: TopicPartition, records: Sequence[NewRecord]) -> bool:
         """Tell whether another writer has written one of the keys since our claim, or may have."""
@@ -564,6 +580,10 @@ class MemoryWriter:
         del wanted_bytes  # the limit is always the present one
         self._cluster.bounds((topic, partition))
         return self._cluster.size_limit(topic)
+
+    def slow_bytes_per_s(self) -> int | None:
+        """See `AtomicWriter`."""
+        return None
 
     def is_writable(self, topic: str, partition: int) -> bool:
         """See `AtomicWriter`; it remembers nothing."""

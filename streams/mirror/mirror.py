@@ -7,14 +7,17 @@ from functools import partial
 from typing import Final
 
 from connectors.log import Log
-from schemas.errors import DwcpError, first_error
+from schemas.errors import DwcpError, LogUnavailableError, first_error
 from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
+from streams.mirror.cutover.acl_watch import AclWatch
 from streams.mirror.cutover.clusters import Clusters
+from streams.mirror.cutover.failback import Failback
 from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.cutover.settling import Settler
 from streams.mirror.cutover.standby_rights import StandbyRights
+from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
@@ -35,6 +38,7 @@ from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.protocol.units import unit_modes
 from streams.mirror.registry.schema_translator import KnownIds, SchemaTranslator
+from streams.mirror.rights.ledger import Ledger
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.store import RuleStore
@@ -47,7 +51,9 @@ from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.source.session import Link, MirrorSource, SourceSettings
 from streams.mirror.status.mirror_status import MirrorStatus
 from streams.mirror.status.rows import Copies
+from streams.mirror.stranded.reconciler import Reconciler
 from streams.mirror.target.context import TaskContext
+from streams.mirror.target.reversal_warnings import clear_reconciled
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.target.trim_check import TrimCheck
 from streams.mirror.target.upstream import Upstream
@@ -101,7 +107,7 @@ class Mirror:
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         copies = Copies(self._tasks)
-        self.inspector = Inspector(region, log_, Queries(), self._refusal)
+        self.inspector = Inspector(region, log_, Queries(), self._refusal, self._record_refusal)
         translator = Translator(
             self._workload,
             stores.look_up,
@@ -109,6 +115,7 @@ class Mirror:
             copies,
             self._origin_of,
             target_of=copies.target_of,
+            reversals=self.rules.reversals,
         )
         self.stored_homes = StoredHomes(log_, view, self.homes)
         self.group_sync = GroupSync(
@@ -119,8 +126,14 @@ class Mirror:
         }
         self.reverser = Reverser(log_, self.rules, translator)
         self.settler = Settler(log_, region, stores, self.rule_store)
-        self.clusters = Clusters(log_, self.inspector, settings.node)
-        self.journal = Journal(view)
+        self.clusters = Clusters(log_, self.inspector, settings, Ledger(view))
+        self.acl_watch = AclWatch(self.clusters, self.inspector, settings.peers)
+        self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
+        self.journal = Journal(view, self.inspector)
+        self.failback = Failback(log_, self.reverser, self.rule_store)
+        self.reconciler = Reconciler(
+            log_, self.inspector, self.rules, self._translate_schemas, settings.node
+        )
         self.standby_rights = StandbyRights(self.clusters, self.rules, self.journal)
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
         self.verification_plan = partial(verification_plan, log_, stores, self.rules, copies)
@@ -140,6 +153,7 @@ class Mirror:
             tasks.create_task(self.status.outlook.run())
             tasks.create_task(self.group_sync.run())
             tasks.create_task(self.standby_rights.run())
+            tasks.create_task(self.acl_watch.run())
             tasks.create_task(self._workload.run())
             tasks.create_task(self._stores.run())
             tasks.create_task(self._trim_check.run())
@@ -276,6 +290,20 @@ class Mirror:
         origin, _ = self._origin_of(topic)
         return inspection_refusal(topic, origin, peer, self.federation(), self.settings.residency)
 
+    def _record_refusal(self, topic: str, peer: str) -> str:
+        """A peer's mirror topic here also holds stranded records, which are under our rules."""
+        if self._origin_of(topic)[0] not in (self.settings.region, peer):
+            return self.rules.refusal(topic, self.settings.peers)
+        return self.settings.residency.refusal(topic, peer)
+
+    async def _translate_schemas(
+        self, rule: Rule, topic: str, batches: Sequence[bytes]
+    ) -> list[bytes]:
+        for upstream in self._task(rule.source).router.upstreams:
+            if upstream.is_alive:
+                return await upstream.schemas.translated(rule, topic, batches)
+        raise LogUnavailableError(f"{rule.source} does not answer, so its schemas are unknown")
+
     def _task(self, source: str) -> MirrorTask:
         if source not in self._tasks:
             settings = self.settings
@@ -306,3 +334,4 @@ class Mirror:
             self._task(rule.source)
         for task in self._tasks.values():
             task.on_rules()
+            clear_reconciled(task.partitions.values(), self.rules.reversals)
