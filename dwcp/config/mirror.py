@@ -97,7 +97,10 @@ class MirrorConfig(Section):
         "it, least CPU; auto: the least CPU that fits the link",
     )
     window_mib: int = Field(
-        16, ge=1, le=1_024, description="maximum in-flight MiB per peer node and priority"
+        16,
+        ge=1,
+        le=1_024,
+        description="maximum in-flight MiB per peer node and priority; if unset, up to 128",
     )
     flush_ms: int = Field(
         100, ge=0, le=10_000, description="wait for more after a small fetch, like linger.ms"
@@ -166,6 +169,7 @@ class MirrorConfig(Section):
             has_window=self.encoding != "raw",
             adapts_encoding=self.encoding == "auto",
             window_bytes=self.window_mib << 20,
+            adapts_window="window_mib" not in self.model_fields_set,
             flush_s=self.flush_ms / 1_000,
             commit_s=self.commit_ms / 1_000,
             replication_factors={name: s.replication_factor for name, s in self.sources.items()},

@@ -54,9 +54,6 @@ class OutboundPort(Port, Protocol):
     def submit(self, flow: int, traffic: Traffic, unit: bytes) -> None:
         """Queue a unit on the data streams. Units of a flow arrive in order."""
 
-    def wanted_bytes(self) -> int:
-        """Return the window that fills the link, by bandwidth x delay; it never shrinks."""
-
 
 class Channel:
     """One feature's part of one session. Override what the feature needs.

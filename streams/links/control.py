@@ -6,11 +6,14 @@ from typing import Any, Final
 from transport.amst.capacity import Capacity, CapacityEstimator
 from transport.amst.samples import SAMPLE_NS, LinkSample
 from transport.hde.controller import THRESHOLD, EncodingController, Mode
+from transport.session.control import MIRROR_WINDOW_BYTES_MAX
 
 STATE: Final = "state"
 MIRROR: Final = "mirror"
 _SHARE_MIN: Final = 0.25  # a flow below this share is not what fills the link
 _SPARE_S: Final = 1.0  # an optional transfer must fit into the spare capacity of this time
+# With queues, loss and a commit, an acknowledgement takes four; a partition gets a quarter.
+_WINDOW_ROUND_TRIPS: Final = 16
 
 
 class LinkControl:
@@ -18,10 +21,13 @@ class LinkControl:
 
     Attributes:
         limit_bytes_s: The link's part of the configured rate; None for no limit.
+        least_rtt_ms: By heartbeats, because TCP sees only as far as the next proxy.
     """
 
     def __init__(self) -> None:
         self.limit_bytes_s: float | None = None
+        self.least_rtt_ms = 0.0
+        self._goodput_bytes_s = 0.0
         self._estimator = CapacityEstimator()
         self.flows: dict[str, EncodingController] = {}
         self._waiting_bytes = 0
@@ -45,6 +51,7 @@ class LinkControl:
     def observe(self, sample: LinkSample, forecast: Capacity | None = None) -> None:
         """Take a sample, and let each flow choose its mode for what the others leave."""
         self._estimator.observe(sample, forecast)
+        self._goodput_bytes_s = sample.goodput_bytes_per_s
         self._waiting_bytes = sample.queue_bytes + sample.unsent_bytes
         limit = _known_limit(self.capacity)
         for controller in self.flows.values():
@@ -53,6 +60,11 @@ class LinkControl:
             room = None if limit is None else max(limit - others, _SHARE_MIN * limit)
             elapsed_s = sample.duration_ns / SAMPLE_NS
             controller.decide(elapsed_s, room, is_behind=self._estimator.is_saturated)
+
+    def window_bytes(self) -> int:
+        """Return how many uncommitted bytes of mirrored topics keep the link full."""
+        path_bytes = self._goodput_bytes_s * self.least_rtt_ms / 1_000
+        return min(int(_WINDOW_ROUND_TRIPS * path_bytes), MIRROR_WINDOW_BYTES_MAX)
 
     def forget_limit(self) -> None:
         """Measure anew, because an operator has changed the link's rate limit."""

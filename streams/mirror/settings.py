@@ -30,6 +30,7 @@ class MirrorSettings:
         node: Its name in the audit log.
         group_id: Its consumer group, unless that is the region's.
         has_strimzi: Strimzi's User Operator may manage the clusters' ACLs.
+        adapts_window: Let `window_bytes` grow with a link's bandwidth x delay.
     """
 
     region: str
@@ -49,6 +50,7 @@ class MirrorSettings:
     node: str = ""
     group_id: str = ""
     has_strimzi: bool = False
+    adapts_window: bool = False
 
     def follows_rules_for(self, source: str) -> bool:
         """Tell whether a source's stored rules hold here, or only for other files' processes."""

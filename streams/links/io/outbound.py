@@ -44,8 +44,6 @@ from transport.session.outbound import OutboundSession
 log = structlog.get_logger(__name__)
 
 UNBOUNDED: Final = 1 << 62  # the state flow: the peer's credit bounds it
-# With queues, loss and a commit, an acknowledgement takes four; a partition has a quarter.
-WANTED_ROUND_TRIPS: Final = 16
 
 
 class OutboundLink:
@@ -89,7 +87,6 @@ class OutboundLink:
         self._stopping = asyncio.Event()
         self._is_stopping = ""
         self._wire_noted = 0
-        self._path_bytes = 0
 
     @property
     def drain_s(self) -> float:
@@ -155,13 +152,6 @@ class OutboundLink:
         self._streams.submit(flow, traffic, unit)
         if traffic is Traffic.CONTROL:  # only these may take the control connection
             self.flush()
-
-    def wanted_bytes(self) -> int:
-        """See `OutboundPort`."""
-        path_bytes = self.status.rate_bytes_s * self.session.delays.least_rtt_ms / 1_000
-        # The peak: what a stuck partition took of a large window would fill a smaller one for good.
-        self._path_bytes = max(self._path_bytes, int(path_bytes))
-        return WANTED_ROUND_TRIPS * self._path_bytes
 
     async def _open(self, tasks: asyncio.TaskGroup) -> bool:
         """Open the session; not when another one was opened meanwhile, perhaps with this node."""
@@ -232,6 +222,7 @@ class OutboundLink:
 
     def _follow_path(self, rtt_ms: float) -> None:
         scheduler, delays = self._streams.scheduler, self.session.delays
+        self.status.control.least_rtt_ms = delays.least_rtt_ms
         scheduler.window.observe_heartbeat(
             rtt_ms, delays.incoming_queue_ms, is_idle=scheduler.is_drained
         )

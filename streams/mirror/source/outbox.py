@@ -75,6 +75,11 @@ class Outbox:
         """Whether a partition may be full because of others."""
         return self.size_bytes > self._window_bytes or self._limited_bytes > 0
 
+    def widen(self, window_bytes: int) -> None:
+        """Let the window grow. It never shrinks, or a stuck partition's share could fill it."""
+        self._window_bytes = max(self._window_bytes, window_bytes)
+        self.window.widen(self._window_bytes)
+
     def is_full(self, tp: TopicPartition, flight: Flight) -> bool:
         """Tell whether to read no more of a partition for now."""
         # What waits for a rate limit must not keep other topics from being read.

@@ -62,6 +62,10 @@ class SendWindow:
         """How much of one partition is sent in its turn."""
         return self._throughput.bytes_in(ROUND_S / PIECES)
 
+    def widen(self, bytes_max: int) -> None:
+        """Raise the upper bound."""
+        self._bytes_max = bytes_max
+
     def has_room(self, size_bytes: int, *, is_backlog: bool) -> bool:
         """Tell whether a range may leave; the last one may overfill the window."""
         limit_bytes = self._throughput.bytes_in(self._span_s(size_bytes))

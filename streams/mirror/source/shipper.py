@@ -37,12 +37,14 @@ class Shipping:
         window_bytes: What may be in flight of one class of traffic and not yet durable.
         flush_s: Least time between small reads, so that small batches travel together.
         controller: Of the session's link; its choice overrides `has_window`.
+        link_window: Returns the bytes that would fill the link; `window_bytes` grows to them.
     """
 
     has_window: bool
     window_bytes: int
     flush_s: float
     controller: EncodingController | None = field(default=None, kw_only=True)
+    link_window: Callable[[], int] | None = field(default=None, kw_only=True)
 
 
 class LocalTarget(NamedTuple):
@@ -131,6 +133,9 @@ class Shipper:
 
     def resume(self) -> None:
         """Send and read on in the partitions that have room again."""
+        if self._settings.link_window is not None:
+            for outbox in self._outboxes.values():
+                outbox.widen(self._settings.link_window())
         if self._has_unsent():
             self._sendable.set()
         for tp in [tp for tp in self._paused if not self._is_full(tp)]:
