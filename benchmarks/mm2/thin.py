@@ -47,6 +47,7 @@ async def run(options: argparse.Namespace) -> AsyncIterator[Row]:
                         finally:
                             site.proxies[place].reshape(delay_ms=0, rate_bytes_per_s=None)
                         row.update(await asyncio.to_thread(topics.drain, replicator))
+                del topics  # its clients would complain about the brokers' end
             for row in rows:
                 yield row
 

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from connectors.kafka.connections import Lane
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from streams.mirror.model.timing import now_s
@@ -56,7 +57,7 @@ class ThinMirror:
         wanted, rows = self.values(regions.east, "wide"), []
         began_s = written_s = now_s()
         delay_s = 0.0
-        while self.values(west, "east.wide") != wanted:
+        while regions.row("wide")["records"] < sum(map(len, wanted)):
             assert now_s() - began_s < 300, regions.row("wide")
             delay_s = max(delay_s, now_s() - written_s)
             if west.values("east.quiet") == regions.east.values("quiet"):
@@ -65,6 +66,8 @@ class ThinMirror:
             await pause_s(0.25)
             rows.append(regions.row("wide"))
         took_s = now_s() - began_s
+        await pause_s(0.1)
+        assert self.values(west, "east.wide") == wanted
         return SimpleNamespace(
             took_s=took_s, share=sum(sizes) / took_s / rate, quiet_s=delay_s, rows=rows
         )
@@ -75,7 +78,8 @@ class ThinMirror:
 async def test_a_backlog_fills_the_link_beside_a_quiet_topic_and_status_says_so(
     mirrors, route, rate
 ):
-    copy = await ThinMirror(mirrors, route).copy([16_000] * (rate * 25 // 16_000), rate)
+    size = min(60 * rate, 22_000_000)  # the larger one exceeds `mirror.window_mib`
+    copy = await ThinMirror(mirrors, route).copy([16_000] * (size // 16_000), rate)
 
     assert copy.share >= 0.85
     assert copy.quiet_s <= 3
@@ -130,19 +134,40 @@ async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(mirrors, s
     assert (await mirror.copy([size] * (16_000_000 // size), FAST)).took_s < 45
 
 
-async def test_a_stalled_connection_to_a_distant_broker_holds_up_only_some_partitions():
+async def test_a_slow_first_commit_leaves_no_long_queue(mirrors):
+    mirror = ThinMirror(mirrors, "linked link")
+    send = mirror.broker.send
+
+    async def cold(address, request, lane):
+        await asyncio.sleep(2 if lane is Lane.CHECKPOINTS and now_s() < 5 else 0)
+        return await send(address, request, lane)
+
+    mirror.broker.send = cold
+    await pause_s(5)
+    copy = await mirror.copy([16_000] * 500, 250_000)
+    assert copy.quiet_s <= 3
+    assert copy.share >= 0.85
+
+
+async def test_a_stalled_connection_to_a_distant_broker_holds_up_few_partitions_and_briefly():
     cluster = Cluster("wide", partitions=PARTITIONS)
     source = ThinSource(cluster, FAST, round_trip_s=0.1)
-    source.stalled.add(0)
     reader = await source.open_batches()
-    for partition in range(PARTITIONS):
-        cluster.write("wide", "a", partition)
-        reader.follow("wide", partition, 0)
 
-    async with asyncio.timeout(1):
-        fetched = []
-        while len(fetched) < PARTITIONS // 2:
-            fetched += await reader.read()
+    async def delays_s():
+        for partition in range(PARTITIONS):
+            cluster.write("wide", "a", partition)
+        began_s, delays = now_s(), []
+        async with asyncio.timeout(5):
+            while len(delays) < PARTITIONS:
+                delays += [now_s() - began_s for _ in await reader.read()]
+        return delays
+
+    for partition in range(PARTITIONS):
+        reader.follow("wide", partition, 0)
+    await delays_s()
+    source.stalled.add(0)
+    delays = await delays_s()
     await reader.close()
 
-    assert all(result.to_offset == 1 for result in fetched)
+    assert delays[PARTITIONS // 2] < 0.15 < delays[-1] < 1

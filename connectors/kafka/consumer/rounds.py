@@ -3,20 +3,22 @@
 Nearby and on a fast path, one connection to a broker carries everything. Two things change that:
 
 - On a slow path, partitions that are behind take turns on connections of their own, in rounds of
-  about a second. Those that are caught up then never wait behind a backlog.
+  under a second. Those that are caught up then never wait behind a backlog.
 - At a distant broker, partitions are spread over several connections. A lost packet then holds up
-  only some of them, as does the lower rate at which the broker's kernel sends afterwards.
+  only some of them; see also `detours`.
 """
 
 import asyncio
+import math
 from collections.abc import Container
 from typing import Final, NamedTuple
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import Address
 from connectors.kafka.consumer.backlog import NEAR_ROUNDS, Backlog, plan_round
+from connectors.kafka.consumer.detours import Channel, Detours
 from connectors.kafka.consumer.followed import Followed, FollowedPartitions
-from connectors.kafka.protocol.fetch import PartitionFetch
+from connectors.kafka.protocol.fetch import FetchResponse, PartitionFetch
 from connectors.kernel.layout import LENGTH_END
 from connectors.log import TopicPartition
 from connectors.throughput import GROWTH, ROUND_S, RecentRate, Throughput
@@ -26,11 +28,10 @@ RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is ask
 DISTANT_S: Final = 0.02  # a round trip
 SPREAD: Final = 4  # connections to a distant broker; those for a backlog are numbered after them
 ROUND_TRIPS: Final = 8  # a round lasts at least so many, up to `ROUND_MAX_S`
+ROUND_MIN_S: Final = 0.6  # where connections share a queue, a new record may wait for three rounds
 ROUND_MAX_S: Final = 4.0
 QUOTA_S: Final = 15.0  # rounds do not grow for so long after a throttle; Kafka averages over 11 s
 
-Channel = tuple[Address, int]
-"""A broker, and the number of a connection to it."""
 Fetches = dict[TopicPartition, tuple[Followed, PartitionFetch]]
 
 
@@ -71,6 +72,7 @@ class Rounds:
     ) -> None:
         self.channels: set[Channel] = set()
         self.spread = 1
+        self.detours = Detours()
         self.slow_rate = RecentRate()
         self._connections = cluster.connections
         self._followed = followed
@@ -101,7 +103,8 @@ class Rounds:
             if followed.leader is None:
                 wait_ms = SOME_WAIT_MS
             elif tp not in behind:
-                self.channels.add(channel := (followed.address, followed.number % self.spread))
+                channel = (followed.address, followed.number % self.spread)
+                self.channels.add(channel := self.detours.get(channel, channel))
                 if channel in busy:
                     continue
                 if _is_ready(followed):
@@ -124,23 +127,38 @@ class Rounds:
     def note_progress(self, channel: Channel) -> None:
         """Take note that a response is still arriving."""
         size_bytes, took_s = self._arrived(channel)
-        if took_s > ROUND_S / GROWTH:
+        if took_s > ROUND_MIN_S / GROWTH:
             self.slow_rate.note(size_bytes / took_s, asyncio.get_running_loop().time())
 
-    def note_response(self, channel: Channel, round_: Round, throttle_s: float) -> float:
+    def note_response(self, channel: Channel, round_: Round, response: FetchResponse) -> float:
         """Learn the path's rate, or the one that a quota allows; returns how long it arrived."""
         now_s, (size_bytes, took_s) = asyncio.get_running_loop().time(), self._arrived(channel)
         if round_.is_backlog:
             self.note_progress(channel)
+        elif self.spread > 1:
+            own_bytes = sum(len(data.records) for data in response.partitions.values())
+            trips = took_s / max(DISTANT_S, self._connections.tcp_round_trip_s)
+            self.detours.note_response(channel, own_bytes, trips, now_s)
         self._first_bytes.pop(channel, None)
-        if throttle_s:  # about the time in which the quota would allow what was asked for
+        if throttle_s := response.throttle_time_ms / 1_000:
+            # That is about the time in which the quota would allow what was asked for.
             self._quota_until_s = now_s + throttle_s + QUOTA_S
-            self._throughput.limit_to(round_.bytes_max * round_.shares / max(ROUND_S, throttle_s))
+            self._throughput.limit_to(
+                round_.bytes_max * round_.shares / max(self._round_s, throttle_s)
+            )
         elif took_s > ROUND_S / GROWTH:
             self._throughput.note(size_bytes, took_s, usual_s=ROUND_S / 2)
         elif now_s > self._quota_until_s:
-            self._throughput.note(min(size_bytes, round_.bytes_max) * round_.shares, took_s)
+            self._throughput.note(size_bytes * round_.shares, took_s * round_.shares, math.inf)
         return took_s
+
+    def divert(self, channel: Channel, received_bytes: int) -> bool:
+        """See `Detours.divert`; the response then says nothing about the path's rate."""
+        now_s, trip_s = asyncio.get_running_loop().time(), self._connections.tcp_round_trip_s
+        if is_diverted := self.detours.divert(channel, received_bytes, trip_s, now_s):
+            self._first_bytes.pop(channel, None)
+            self.channels.clear()
+        return is_diverted
 
     def note_failure(self, channel: Channel) -> None:
         """Ask for less if a response broke off: some paths keep no connection for long."""
@@ -153,7 +171,7 @@ class Rounds:
 
     @property
     def _round_s(self) -> float:
-        return max(ROUND_S, ROUND_TRIPS * self._trip_s)
+        return max(ROUND_MIN_S, ROUND_TRIPS * self._trip_s)
 
     def _arrived(self, channel: Channel) -> tuple[int, float]:
         """Return what all connections have received since a response began, and in what time."""

@@ -4,8 +4,9 @@ What was sent cannot be overtaken, neither on the link nor in the target's queue
 holds only about a second of what the target acknowledges, whichever of the two is the limit.
 
 It also covers the delay that does not depend on size: round trips and the commit. That is the least
-delay seen. It is measured anew whenever a range travels nearly alone, which is where the window
-ends up if that delay has grown.
+delay seen. It is measured anew whenever a piece of a backlog travels nearly alone, which is where
+the window ends up if that delay has grown. A long delay is checked now and then by closing the
+window that far, because the queue that it allows would hide a shorter one.
 """
 
 from typing import Final, NamedTuple
@@ -14,7 +15,10 @@ from connectors.throughput import ROUND_BYTES_MIN, ROUND_S, RecentRate, Throughp
 
 DELAYS: Final = 3  # for the transaction before its own, for that one, and for room to grow
 PIECES: Final = 3  # into which a round is cut, so that the window is refilled before it is empty
-ALONE_BYTES: Final = ROUND_BYTES_MIN * 5 // 4  # the least window, and some caught-up records
+ALONE_BYTES: Final = 2 * ROUND_BYTES_MIN  # the least window, and some caught-up records
+LONG_DELAY_S: Final = 0.3
+UNCHECKED_S: Final = 0.4  # the most that counts of it before the first check
+PROBE_SPANS: Final = 30  # of full windows, between two checks of a long delay
 
 
 class Sent(NamedTuple):
@@ -25,6 +29,7 @@ class Sent(NamedTuple):
     is_backlog: bool
     sent_s: float
     acknowledged_bytes: int
+    acknowledged_s: float
     ahead_bytes: int
 
 
@@ -44,6 +49,8 @@ class SendWindow:
         self._throughput = Throughput()
         self._bytes = {True: 0, False: 0}  # in flight, by `is_backlog`
         self._acknowledged_bytes = 0
+        self._acknowledged_s = self._probe_at_s = 0.0
+        self._is_probing = False
         self._delay_s: float | None = None
         self._delay_bytes = ROUND_BYTES_MIN  # of the range that it was measured with, if larger
 
@@ -60,11 +67,11 @@ class SendWindow:
     @property
     def piece_bytes(self) -> int:
         """How much of one partition is sent in its turn."""
-        return self._throughput.bytes_in(ROUND_S / PIECES)
+        return self._throughput.bytes_in(0 if self._is_probing else ROUND_S / PIECES)
 
     def has_room(self, size_bytes: int, *, is_backlog: bool) -> bool:
         """Tell whether a range may leave; the last one may overfill the window."""
-        limit_bytes = self._throughput.bytes_in(self._span_s(size_bytes))
+        limit_bytes = self._throughput.bytes_in(0 if self._is_probing else self._span_s(size_bytes))
         if self.in_flight_bytes < min(limit_bytes, self._bytes_max):
             return True
         if is_backlog:  # nor may they lock out a backlog
@@ -73,7 +80,9 @@ class SendWindow:
 
     def send(self, to_offset: int, size_bytes: int, now_s: float, *, is_backlog: bool) -> Sent:
         """Count a range; the result goes to `acknowledge` or `abandon`."""
-        counted = (self._acknowledged_bytes, self.in_flight_bytes)
+        if not self.in_flight_bytes:
+            self._acknowledged_s = now_s
+        counted = (self._acknowledged_bytes, self._acknowledged_s, self.in_flight_bytes)
         self._bytes[is_backlog] += size_bytes
         return Sent(to_offset, size_bytes, is_backlog, now_s, *counted)
 
@@ -84,11 +93,19 @@ class SendWindow:
         is_alone = max(newest.ahead_bytes, self.in_flight_bytes - newest.size_bytes) <= ALONE_BYTES
         self._acknowledged_bytes += sum(map(self._remove, ranges))
         size_bytes = self._acknowledged_bytes - newest.acknowledged_bytes
-        self._throughput.note(size_bytes, delay_s, self._span_s(newest.size_bytes))
-        if self._delay_s is None or delay_s < self._delay_s or is_alone:
+        # Some of these bytes were on their way before the newest range left.
+        took_s, self._acknowledged_s = now_s - newest.acknowledged_s, now_s
+        self._throughput.note(size_bytes, took_s, self._span_s(newest.size_bytes))
+        is_measure = is_alone and (newest.is_backlog or self._is_probing)
+        if self._delay_s is None or delay_s < self._delay_s or is_measure:
             self._delay_s, self._delay_bytes = delay_s, max(ROUND_BYTES_MIN, newest.size_bytes)
+        if self._is_probing and is_alone:
+            self._is_probing = False
+            self._probe_at_s = now_s + PROBE_SPANS * self._span_s(0)
+        elif newest.is_backlog and now_s >= self._probe_at_s and delay_s > 1.5 * ROUND_S:
+            self._is_probing = self._is_probing or self._delay_s > LONG_DELAY_S
         if newest.is_backlog and delay_s > ROUND_S / 2 and self.round_bytes < self._bytes_max / 2:
-            self.slow_rate.note(size_bytes / delay_s, now_s)
+            self.slow_rate.note(size_bytes / took_s, now_s)
 
     def abandon(self, sent: Sent, now_s: float) -> None:
         """Take a range that the target wants no more; if it was overdue, the path has slowed."""
@@ -102,5 +119,8 @@ class SendWindow:
 
     def _span_s(self, size_bytes: int) -> float:
         """The delay of one huge record may be all transfer, so smaller ones get only their part."""
+        delay_s = self._delay_s or 0.0
+        if not self._probe_at_s:  # the first commits are often slow
+            delay_s = min(delay_s, UNCHECKED_S)
         part = min(1.0, max(ROUND_BYTES_MIN, size_bytes) / self._delay_bytes)
-        return ROUND_S + DELAYS * (self._delay_s or 0.0) * part
+        return ROUND_S + DELAYS * delay_s * part

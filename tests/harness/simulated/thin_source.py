@@ -20,7 +20,7 @@ PARTITION_BYTES = 40  # of a response, beside its records
 
 
 class ThinSource(FakeBroker):
-    """Each record is a batch. Responses on a connection in `stalled` do not arrive."""
+    """Each record is a batch. The next response on a connection in `stalled` never ends."""
 
     def __init__(self, cluster, bytes_per_s, round_trip_s=0.001):
         super().__init__(cluster)
@@ -54,10 +54,11 @@ class ThinSource(FakeBroker):
                 break
             await asyncio.sleep(0.05)
         partitions = dict(self._respond(request))
-        if lane in self.stalled:
-            await asyncio.Future()
         size = sum(PARTITION_BYTES + len(data.records) for data in partitions.values())
         on_bytes(0)
+        if lane in self.stalled:
+            self.stalled.remove(lane)
+            await asyncio.Future()
         for sent in range(0, size, PACKET_BYTES):
             async with self._line:
                 await asyncio.sleep(min(PACKET_BYTES, size - sent) / self.bytes_per_s)
