@@ -4,7 +4,9 @@ import pytest
 
 from dwcp.config.region import HdeConfig, LinkConfig
 from dwcp.node.link_settings import session_settings
+from streams.links.control import LinkControl
 from tests.harness.sessions import MS, established, ship, tell
+from transport.amst.samples import LinkSampler, StreamReading
 from transport.amst.window import StreamWindow
 from transport.session.delays import Delays
 
@@ -72,3 +74,12 @@ def test_credit_grows_only_where_the_round_trip_limits_it(rtt_ms, bytes_max, exp
 def test_a_configured_credit_stays_the_maximum():
     assert session_settings(LinkConfig(), HdeConfig()).credit_bytes_max == 64 << 20
     assert not session_settings(LinkConfig(credit_mib=8), HdeConfig()).credit_bytes_max
+
+
+@pytest.mark.parametrize(("rtt_ms", "window_bytes"), [(1, 800_000), (100, 80e6), (500, 128 << 20)])
+def test_the_window_for_topics_follows_the_path_up_to_its_bound(rtt_ms, window_bytes):
+    control = LinkControl()
+    control.least_rtt_ms = rtt_ms
+    control.observe(LinkSampler(0).sample(10**9, {1: StreamReading(acked_bytes=50_000_000)}))
+
+    assert control.window_bytes() == window_bytes

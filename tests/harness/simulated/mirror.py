@@ -332,6 +332,7 @@ async def session(  # noqa: C901, PLR0913 - both ends and the line between them
     is_calm: bool,
     capabilities: frozenset[str] = CAPABILITIES,
     line: Any = None,
+    control: Any = None,
 ) -> None:
     """Run one session until it is cancelled or fails; the source node holds `partitions`.
 
@@ -378,7 +379,7 @@ async def session(  # noqa: C901, PLR0913 - both ends and the line between them
 
     async with asyncio.TaskGroup() as tasks:
         regions = (source.settings.region, target.settings.region)
-        tasks.create_task(source.ship(regions[1], (answer, submit), begun, capabilities))
+        tasks.create_task(source.ship(regions[1], (answer, submit), begun, capabilities, control))
         tasks.create_task(
             target.take(
                 SourceNode(regions[0], str(sorted(partitions)), partitions, capabilities),
