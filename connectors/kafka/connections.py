@@ -118,9 +118,14 @@ class Connections:
         key = (address, lane)
         if self.is_connected(address, lane):
             return self._open[key]
+        self.replace(address, lane)
+        return await asyncio.shield(self._opening[key])
+
+    def replace(self, address: Address, lane: AnyLane) -> None:
+        """Open a new connection; the present one is used until then, and finishes its request."""
+        key = (address, lane)
         if key not in self._opening or self._opening[key].done():
             self._opening[key] = shared_task(self._connect(address, lane))
-        return await asyncio.shield(self._opening[key])
 
     async def send(
         self,
@@ -157,6 +162,7 @@ class Connections:
             raise
         finally:
             connection.inflow.on_bytes = None
+            self._close_if_replaced(connection, address, lane)
         self.least_response_s = min(self.least_response_s, loop.time() - sent_s)
         if throttle_ms := getattr(response, "throttle_time_ms", 0):
             self._throttled_until_s[address, lane] = loop.time() + throttle_ms / 1_000
@@ -193,10 +199,18 @@ class Connections:
         if lane is Lane.RECORDS or isinstance(lane, int):
             connection.receive_in_place()
         self.tcp_round_trip_s = connection.tcp_round_trip_s
-        self._open[address, lane] = connection
+        old, self._open[address, lane] = self._open.get((address, lane)), connection
+        if old is not None:
+            self._close_if_replaced(old, address, lane)
         self._announced[address] = connection.capabilities
         self.capabilities = Capabilities.common(self._announced.values())
         return connection
+
+    def _close_if_replaced(self, connection: Connection, address: Address, lane: AnyLane) -> None:
+        if self._open.get((address, lane)) is connection or connection._loop.is_closed():  # noqa: SLF001
+            return
+        if connection.is_idle and connection.connected():  # a broken one closes itself, as a break
+            connection.close(reason=CloseReason.IDLE_DROP)
 
     def _on_close(self, _connection: Connection, reason: CloseReason | None) -> None:
         if reason in (CloseReason.CONNECTION_BROKEN, CloseReason.CONNECTION_TIMEOUT):

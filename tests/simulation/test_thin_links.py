@@ -149,7 +149,7 @@ async def test_a_slow_first_commit_leaves_no_long_queue(mirrors):
     assert copy.share >= 0.85
 
 
-async def test_a_stalled_connection_to_a_distant_broker_holds_up_few_partitions_and_briefly():
+async def test_a_loss_at_a_distant_broker_holds_up_few_partitions_and_ends_their_connection():
     cluster = Cluster("wide", partitions=PARTITIONS)
     source = ThinSource(cluster, FAST, round_trip_s=0.1)
     reader = await source.open_batches()
@@ -165,9 +165,11 @@ async def test_a_stalled_connection_to_a_distant_broker_holds_up_few_partitions_
 
     for partition in range(PARTITIONS):
         reader.follow("wide", partition, 0)
-    await delays_s()
+    for _ in range(5):
+        await delays_s()
     source.stalled.add(0)
     delays = await delays_s()
     await reader.close()
 
-    assert delays[PARTITIONS // 2] < 0.15 < delays[-1] < 1
+    assert delays[PARTITIONS // 2] < 0.15 < delays[-1]
+    assert source.replaced == [0]

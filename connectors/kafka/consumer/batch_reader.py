@@ -18,10 +18,10 @@ whatever it refuses is asked of the leader.
 """
 
 import asyncio
-import contextlib
 import itertools
 import math
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from aiokafka import errors
@@ -36,17 +36,14 @@ from connectors.kafka.cluster import Cluster, ClusterPool
 from connectors.kafka.connections import FAILURES, Address
 from connectors.kafka.consumer.backlog import BatchSizes
 from connectors.kafka.consumer.by_name import ids_at, is_by_name
-from connectors.kafka.consumer.detours import OVERDUE_TRIPS, Channel
 from connectors.kafka.consumer.fetch_session import SESSION_ERRORS, FetchSession
 from connectors.kafka.consumer.followed import Followed, FollowedPartitions
 from connectors.kafka.consumer.leader_finder import LeaderFinder
-from connectors.kafka.consumer.rounds import Fetches, Round, Rounds
+from connectors.kafka.consumer.rounds import Channel, Fetches, Round, Rounds
 from connectors.kafka.errors import leader_error
 from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.fetch import (
     NO_REPLICA,
-    Fetch,
-    FetchResponse,
     PartitionData,
     PartitionFetch,
 )
@@ -288,44 +285,10 @@ class KafkaBatchReader:
                 break  # otherwise a new plan would be the same
         for followed, _ in round_.fetches.values():
             followed.is_asked = False
-        if channel in self._rounds.detours:
-            self._changed.set()
-            with contextlib.suppress(*FAILURES):  # the next fetch reports it
-                await self._cluster.connections.connect(*channel)
-            del self._rounds.detours[channel]
-
-    async def _ask(self, channel: Channel, request: Fetch) -> FetchResponse | None:
-        """Return the response, or None if it was given up for a detour."""
-        loop, connections = asyncio.get_running_loop(), self._cluster.connections
-        received_bytes, giving_up = 0, asyncio.timeout(None)
-        timer: asyncio.TimerHandle | None = None
-
-        def on_bytes(size_bytes: int) -> None:
-            nonlocal received_bytes, timer
-            received_bytes += size_bytes
-            self._rounds.note_bytes(channel, size_bytes)
-            if timer is None and self._rounds.spread > 1:
-                timer = loop.call_later(OVERDUE_TRIPS * connections.tcp_round_trip_s, on_overdue)
-
-        def on_overdue() -> None:
-            if self._rounds.divert(channel, received_bytes):
-                giving_up.reschedule(0)
-
-        try:
-            async with giving_up:  # cancelling its only request closes the connection
-                response: FetchResponse = await connections.send(
-                    channel[0], request, channel[1], on_bytes
-                )
-                return response
-        except TimeoutError:
-            return None
-        finally:
-            if timer is not None:
-                timer.cancel()
 
     async def _fetch(self, channel: Channel, round_: Round, *, was_idle: bool) -> bool:
         """Fetch once; returns whether a session has said that nothing has changed."""
-        address, fetches, wait_ms = channel[0], round_.fetches, round_.wait_ms
+        (address, lane), fetches, wait_ms = channel, round_.fetches, round_.wait_ms
         loop, rounds = asyncio.get_running_loop(), self._rounds
         session = self._sessions.setdefault(channel, FetchSession(is_wanted=not round_.is_backlog))
         began_s = loop.time()
@@ -339,8 +302,8 @@ class KafkaBatchReader:
         rack = self._rack if began_s >= self._followed.leaders_until_s else ""
         request = session.request(ordered, wait_ms, round_.bytes_max, in_order=has_large, rack=rack)
         try:
-            if (response := await self._ask(channel, request)) is None:
-                return False
+            on_bytes = partial(rounds.note_bytes, channel)
+            response = await self._cluster.connections.send(address, request, lane, on_bytes)
             arriving_s = rounds.note_response(channel, round_, response)
             if response.error_code in SESSION_ERRORS and session.is_incremental:
                 return False  # the next fetch is a full one

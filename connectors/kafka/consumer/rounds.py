@@ -5,7 +5,7 @@ Nearby and on a fast path, one connection to a broker carries everything. Two th
 - On a slow path, partitions that are behind take turns on connections of their own, in rounds of
   under a second. Those that are caught up then never wait behind a backlog.
 - At a distant broker, partitions are spread over several connections. A lost packet then holds up
-  only some of them; see also `detours`.
+  only some of them; see also `losses`.
 """
 
 import asyncio
@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import Address
 from connectors.kafka.consumer.backlog import NEAR_ROUNDS, Backlog, plan_round
-from connectors.kafka.consumer.detours import Channel, Detours
 from connectors.kafka.consumer.followed import Followed, FollowedPartitions
+from connectors.kafka.consumer.losses import Losses
 from connectors.kafka.protocol.fetch import FetchResponse, PartitionFetch
 from connectors.kernel.layout import LENGTH_END
 from connectors.log import TopicPartition
@@ -32,6 +32,8 @@ ROUND_MIN_S: Final = 0.6  # where connections share a queue, a new record may wa
 ROUND_MAX_S: Final = 4.0
 QUOTA_S: Final = 15.0  # rounds do not grow for so long after a throttle; Kafka averages over 11 s
 
+Channel = tuple[Address, int]
+"""A broker, and the number of a connection to it."""
 Fetches = dict[TopicPartition, tuple[Followed, PartitionFetch]]
 
 
@@ -72,13 +74,13 @@ class Rounds:
     ) -> None:
         self.channels: set[Channel] = set()
         self.spread = 1
-        self.detours = Detours()
         self.slow_rate = RecentRate()
         self._connections = cluster.connections
         self._followed = followed
         self._partition_bytes, self._response_bytes = partition_bytes, response_bytes
         self._is_copying = is_copying
         self._throughput = Throughput() if is_copying else Throughput(response_bytes)
+        self._losses = Losses()
         self._quota_until_s = 0.0
         self._received_bytes = 0
         self._first_bytes: dict[Channel, tuple[float, int]] = {}  # when, and after how many others
@@ -104,7 +106,7 @@ class Rounds:
                 wait_ms = SOME_WAIT_MS
             elif tp not in behind:
                 channel = (followed.address, followed.number % self.spread)
-                self.channels.add(channel := self.detours.get(channel, channel))
+                self.channels.add(channel)
                 if channel in busy:
                     continue
                 if _is_ready(followed):
@@ -138,7 +140,10 @@ class Rounds:
         elif self.spread > 1:
             own_bytes = sum(len(data.records) for data in response.partitions.values())
             trips = took_s / max(DISTANT_S, self._connections.tcp_round_trip_s)
-            self.detours.note_response(channel, own_bytes, trips, now_s)
+            if own_bytes:
+                self._losses.note_response(channel, own_bytes, trips)
+            if self._losses.take_replacement(channel, now_s):
+                self._connections.replace(*channel)
         self._first_bytes.pop(channel, None)
         if throttle_s := response.throttle_time_ms / 1_000:
             # That is about the time in which the quota would allow what was asked for.
@@ -151,14 +156,6 @@ class Rounds:
         elif now_s > self._quota_until_s:
             self._throughput.note(size_bytes * round_.shares, took_s * round_.shares, math.inf)
         return took_s
-
-    def divert(self, channel: Channel, received_bytes: int) -> bool:
-        """See `Detours.divert`; the response then says nothing about the path's rate."""
-        now_s, trip_s = asyncio.get_running_loop().time(), self._connections.tcp_round_trip_s
-        if is_diverted := self.detours.divert(channel, received_bytes, trip_s, now_s):
-            self._first_bytes.pop(channel, None)
-            self.channels.clear()
-        return is_diverted
 
     def note_failure(self, channel: Channel) -> None:
         """Ask for less if a response broke off: some paths keep no connection for long."""

@@ -387,7 +387,7 @@ class KafkaWriter:
         """
         loop, producer = asyncio.get_running_loop(), self._producer
         is_ending = False
-        PROGRESS.set(lambda bytes_per_s: self._sending_rate.note(bytes_per_s, loop.time()))
+        PROGRESS.set(self._note_progress)
         try:
             async with self._turn:
                 if self._failure is not None:
@@ -430,6 +430,10 @@ class KafkaWriter:
                 await self._ends.check(topic_ids)
             raise
         return await self._ends.confirm(producer.receipts, topic_ids)
+
+    def _note_progress(self, bytes_per_s: float) -> None:
+        if bytes_per_s >= PIECE_BYTES_MIN:  # less is only the response to an earlier request
+            self._sending_rate.note(bytes_per_s, asyncio.get_running_loop().time())
 
     def _check_watched(self) -> None:
         self._producer.check_watched()

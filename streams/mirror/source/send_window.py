@@ -96,7 +96,8 @@ class SendWindow:
         # Some of these bytes were on their way before the newest range left.
         took_s, self._acknowledged_s = now_s - newest.acknowledged_s, now_s
         self._throughput.note(size_bytes, took_s, self._span_s(newest.size_bytes))
-        is_measure = is_alone and (newest.is_backlog or self._is_probing)
+        is_closed = self.round_bytes <= max(ROUND_BYTES_MIN, newest.size_bytes)
+        is_measure = is_alone and (self._is_probing or (newest.is_backlog and is_closed))
         if self._delay_s is None or delay_s < self._delay_s or is_measure:
             self._delay_s, self._delay_bytes = delay_s, max(ROUND_BYTES_MIN, newest.size_bytes)
         if self._is_probing and is_alone:
@@ -118,9 +119,11 @@ class SendWindow:
         return sent.size_bytes
 
     def _span_s(self, size_bytes: int) -> float:
-        """The delay of one huge record may be all transfer, so smaller ones get only their part."""
+        """The delay of one huge record may be all transfer, so only a part of it counts."""
         delay_s = self._delay_s or 0.0
         if not self._probe_at_s:  # the first commits are often slow
             delay_s = min(delay_s, UNCHECKED_S)
         part = min(1.0, max(ROUND_BYTES_MIN, size_bytes) / self._delay_bytes)
+        if self._delay_bytes > ALONE_BYTES:
+            part /= 2
         return ROUND_S + DELAYS * delay_s * part

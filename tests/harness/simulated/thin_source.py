@@ -20,13 +20,13 @@ PARTITION_BYTES = 40  # of a response, beside its records
 
 
 class ThinSource(FakeBroker):
-    """Each record is a batch. The next response on a connection in `stalled` never ends."""
+    """Each record is a batch. The next response on a connection in `stalled` loses a packet."""
 
     def __init__(self, cluster, bytes_per_s, round_trip_s=0.001):
         super().__init__(cluster)
         self.bytes_per_s = bytes_per_s
         self.least_response_s = self.tcp_round_trip_s = round_trip_s
-        self.stalled = set()
+        self.stalled, self.replaced = set(), []
         self._line = asyncio.Lock()
         self._batch = cache(lambda tp, at: rebuilt(cluster.read(*tp, at, at + 1).records, at + 1))
 
@@ -38,6 +38,9 @@ class ThinSource(FakeBroker):
         reader = KafkaBatchReader({}, pool=self)
         reader.start()
         return reader
+
+    def replace(self, _address, lane):
+        self.replaced.append(lane)
 
     def take(self):
         return self._client()
@@ -58,7 +61,7 @@ class ThinSource(FakeBroker):
         on_bytes(0)
         if lane in self.stalled:
             self.stalled.remove(lane)
-            await asyncio.Future()
+            await asyncio.sleep(3 * self.least_response_s)
         for sent in range(0, size, PACKET_BYTES):
             async with self._line:
                 await asyncio.sleep(min(PACKET_BYTES, size - sent) / self.bytes_per_s)

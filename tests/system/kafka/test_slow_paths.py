@@ -1,12 +1,17 @@
-"""A batch that needs longer than the client's timeouts, on real sockets."""
+"""What the client does about slow, lossy and forgetful paths, on real sockets."""
 
 import os
 
+import pytest
+
 from connectors.batches.record_batch import build_batch, read_records
+from connectors.kafka.cluster import Cluster
 from connectors.kafka.log import KafkaLog
+from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import Append, NewRecord, TopicSpec
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.regions import running
+from tests.harness.waiting import until
 
 TIMEOUT_MS = 3_000
 VALUE = os.urandom(900_000)
@@ -34,3 +39,21 @@ async def test_a_record_that_outlasts_the_timeouts_crosses_once_in_each_directio
         assert [record.value for record in read_records(fetched.batches[0])] == [VALUE]
         assert rate is not None
         assert all(lane.arrived_bytes < 1.1 * len(VALUE) for lane in kafka.proxy.lanes())
+
+
+@pytest.mark.parametrize("is_replaced", [True, False], ids=["replaced", "idle"])
+async def test_a_connection_that_we_end_is_no_break(kafka_broker, is_replaced):
+    settings = {"bootstrap_servers": kafka_broker.bootstrap, "request_timeout_ms": 30_000}
+    cluster = Cluster(settings | ({} if is_replaced else {"connections_max_idle_ms": 1_000}))
+    await cluster.refresh([])
+    connections, (address,) = cluster.connections, cluster.brokers.values()
+    old = await connections.connect(address, 0)
+    if is_replaced:
+        connections.replace(address, 0)
+        for _ in range(20):
+            await connections.send(address, TopicQuestion([]), 0)
+    await until(lambda: not old.connected(), 30, "the end of the connection")
+
+    assert (await connections.send(address, TopicQuestion([]), 0)).brokers
+    assert connections.break_count == 0
+    await cluster.close()
