@@ -6,8 +6,8 @@ also keeps the fence short: the plan has read the table, and only its newest rec
 
 import asyncio
 import math
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import pieces, read_header
 from connectors.log import LogRecord, TopicDescription
@@ -15,7 +15,6 @@ from streams.mirror.inspection.inspector import Inspector, LogRange, Page
 from streams.mirror.model.retention import limit, limits_in_force, may_have_lost_tombstones
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
-from streams.mirror.registry.schema_ids import without_id
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, Rule
 from streams.mirror.stranded.difference import Difference
 from streams.mirror.stranded.model import Divergence, Progress
@@ -23,8 +22,23 @@ from streams.mirror.stranded.model import Divergence, Progress
 KEPT_S: Final = 600.0
 
 
+Translate = Callable[[Rule, str, Sequence[bytes]], Awaitable[list[bytes]]]
+"""See `SchemaTranslator.translated`."""
+
+
+class Promoted(NamedTuple):
+    """A partition's topic in the survivor, with the rule and last position of its old mirror."""
+
+    topic: TopicDescription
+    rule: Rule
+    position: Position | None
+
+
 class Comparison:
-    """Of one partition; `rule` and `position` are those of the mirror that was promoted.
+    """Of one partition.
+
+    Args:
+        translate: Gives the home's records our schema ids. Only then can keys be compared.
 
     Attributes:
         end: How far the survivor's log has been read.
@@ -35,10 +49,11 @@ class Comparison:
         self,
         inspector: Inspector,
         divergence: Divergence,
-        rule: Rule,
-        topic: TopicDescription,
-        position: Position | None,
+        promoted: Promoted,
+        translate: Translate,
     ) -> None:
+        topic, rule, position = promoted
+        self._translate = translate
         self.divergence = divergence
         self.rule = rule
         self.end = 0
@@ -49,8 +64,7 @@ class Comparison:
         self._settings = settings = topic.effective_settings
         expires = "retention.ms" in limits_in_force(settings)
         expired_ms = wall_ms() - limit(settings, "retention.ms") if expires else -math.inf
-        key_of = without_id if rule.schema_ids else bytes
-        self.difference = Difference(divergence, key_of, expired_ms)
+        self.difference = Difference(divergence, expired_ms)
         self._next_offsets: dict[tuple[str, LogRange], int] = {}
         self._outage_records = 0
         self._expires_s = now_s() + KEPT_S
@@ -60,6 +74,13 @@ class Comparison:
         asked = divergence.model_copy(update={"commits": self.divergence.commits})
         is_unchanged = asked == self.divergence and topic.effective_settings == self._settings
         return is_unchanged and now_s() <= self._expires_s
+
+    async def page(self, region: str, range_: LogRange) -> Page:
+        """Read records of either region; raises LogError or SchemaRegistryError."""
+        page = await self._inspector.page(region, range_)
+        if not self.rule.schema_ids or region != self.rule.source:
+            return page
+        return page._replace(batches=await self._translate(self.rule, range_.topic, page.batches))
 
     async def advance(self, progress: Progress | None, deadline_s: float) -> bool:
         """Read until the survivor's present end; False if time has run out. Raises LogError."""
@@ -105,7 +126,7 @@ class Comparison:
     ) -> bool:
         offset = self._next_offsets.get((region, range_), range_.start)
         while range_.end is None or offset < range_.end:
-            page = await self._inspector.page(region, range_._replace(start=offset))
+            page = await self.page(region, range_._replace(start=offset))
             if range_ == self._stranded:
                 self._check_sizes(page)
             for records in page.records():
