@@ -17,12 +17,11 @@ from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.stranded.appender import (
     Appender,
-    Translate,
     check_transactions,
     failback_writer,
     read_progress,
 )
-from streams.mirror.stranded.comparison import KEPT_S, Comparison
+from streams.mirror.stranded.comparison import KEPT_S, Comparison, Promoted, Translate
 from streams.mirror.stranded.difference import MEMORY_BYTES_MAX, Reader
 from streams.mirror.stranded.model import (
     Choice,
@@ -100,8 +99,8 @@ class Reconciler:
                     break
                 if count := comparison.difference.append_count(choice):
                     progress = progress or await self._begin(home, divergence, choice, count)
-                    parts = (self._inspector, writer, self._translate, comparison)
-                    if not await (appender := Appender(*parts, progress)).run(deadline_s):
+                    appender = Appender(self._inspector, writer, comparison, progress)
+                    if not await appender.run(deadline_s):
                         break
                     progress = appender.progress
                 findings.append(_finding(comparison, [choice], progress, {}))
@@ -143,8 +142,8 @@ class Reconciler:
         comparison = kept.pop(divergence.tp, None)
         if comparison is None or not comparison.serves(divergence, topic):
             rule = self._rules.rule_of(home, name) or Rule(home, name)
-            position = positions.get(divergence.tp)
-            comparison = Comparison(self._inspector, divergence, rule, topic, position)
+            promoted = Promoted(topic, rule, positions.get(divergence.tp))
+            comparison = Comparison(self._inspector, divergence, promoted, self._translate)
         while sum(other.difference.size_bytes for other in kept.values()) > MEMORY_BYTES_MAX // 2:
             del kept[next(iter(kept))]
         if divergence.may_differ:
@@ -169,6 +168,8 @@ class Reconciler:
                 at_home = LogRange(*tp, home_offset, divergence.from_offset)
                 rewound = unread - await self._count(request.home, at_home)
                 reader = reader._replace(rewound=max(0, rewound))
+                if group in moving and not unread:  # only commit markers are left
+                    reader = reader._replace(survivor_offset=divergence.promoted_at)
             elif offset is not None and may_stay and home_offset <= divergence.to_offset:
                 read = LogRange(*tp, divergence.promoted_at, offset)
                 reader = reader._replace(outage_read=await self._count(region, read))
