@@ -129,8 +129,8 @@ def watched(checker: LinkChecker) -> Iterator[None]:
 
 
 def _told(method: Callable[..., Any], tell: Callable[..., None]) -> Callable[..., Any]:
-    def call(self: Any, *args: Any) -> Any:
-        result = method(self, *args)
+    def call(self: Any, *args: Any, **options: Any) -> Any:
+        result = method(self, *args, **options)
         tell(self, result, *args)
         return result
 

@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from tests.harness.links import WAIT_S, Region, shipping
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 from transport.aio.options import SocketOptions
 from transport.aio.sending import SendStreams
 from transport.amst.limits import SchedulerLimits
@@ -34,7 +34,7 @@ async def test_a_stream_stalls_only_when_its_bytes_stop():
     with receiver:
         for _ in range(60):
             await asyncio.to_thread(receiver.recv, 8_192)
-            await asyncio.sleep(0.05)
+            await pause_s(0.05)
         ended_early = list(ended)
         await until(lambda: bool(ended), WAIT_S, "the stall")
         await streams.close()
@@ -56,6 +56,6 @@ async def test_a_receiver_without_heartbeats_waits_only_while_bytes_arrive(monke
         for byte in encode_frame(Frame(FrameType.UNIT, bytes(100_000), STATE_FLOW))[:60]:
             assert not first.ended.is_set()
             stream.connection.sendall(bytes([byte]))
-            await asyncio.sleep(0.05)
+            await pause_s(0.05)
 
         await until(first.ended.is_set, WAIT_S, "the silence to be noticed")
