@@ -183,6 +183,38 @@ async def test_without_stranded_records_it_asks_for_nothing(loss):
     assert loss.read("east", "billing") == "b c"
 
 
+@either_route
+@pytest.mark.parametrize(("choice", "unread"), [("replay", "x=lost"), ("skip", "x=old")])
+async def test_a_rule_without_transactions_comes_back_as_it_was(loss, choice, unread):
+    loss.options |= {"transactions": False, "limit_mib_s": 5.0}
+    await loss.begin("x=old", COMPACTED, audit=1)
+    rules = loss.regions.target.rules.all()
+    await loss.lose("x=lost", "y=away", read_in_west=["audit"])
+
+    assert (await loss.come_back(stranded=choice)).ok
+
+    assert loss.read("east", "audit") == unread
+    assert (await loss.verdict(), loss.regions.target.rules.all()) == ("ready", rules)
+
+
+@either_route
+async def test_it_refills_a_region_that_has_lost_records_or_a_topic(loss):
+    def damage():
+        loss.regions.east.cut_end("t", 0, 1)
+        loss.write("east", "S")
+        loss.regions.east.delete("u")
+
+    loss.kafka["east"].create("u", 1, {})
+    loss.regions.east.write("u", "kept")
+    await loss.begin("a b c", billing=3)
+    await loss.lose("", "d", meanwhile=damage)
+
+    assert (await loss.come_back(stranded="replay")).ok
+
+    assert (loss.read("east"), loss.read("east", "billing")) == ("a S b c d S", "d S")
+    assert (loss.regions.east.values("u"), await loss.verdict()) == ("kept", "ready")
+
+
 async def test_it_appends_nothing_before_the_consumers_have_stopped(loss):
     await loss.begin("x=old", COMPACTED, billing=1)
     await loss.lose("x=lost y=lost")

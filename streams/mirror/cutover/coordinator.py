@@ -83,6 +83,8 @@ class Coordinator:
             if record.reverse:
                 await planner.before_reversal()
         plan.notes += (f"{name} is new: cut it over by its name" for name in self._late)
+        if (error := self._returning.error) and not plan.promoted:
+            plan.notes.append(f"topics that {self._source} has promoted are not included: {error}")
         return plan
 
     async def enter(self, step: Step) -> list[str]:

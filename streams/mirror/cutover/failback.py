@@ -93,7 +93,7 @@ class Failback:
         self, plan: Plan, returning: Returning, *, is_first: bool
     ) -> dict[str, Reversal]:
         """Add what differs between the clusters to a plan; returns each topic's reversal."""
-        source, region = plan.source, plan.target
+        source = plan.source
         reversals = await self.reversals(source, {*plan.failback} - {*plan.unreversed})
         positions = await self._reverser.positions(source) if plan.unreversed else {}
         turns = asyncio.Semaphore(TOPICS_AT_ONCE)
@@ -115,18 +115,7 @@ class Failback:
         if is_first:
             plan.problems += await self._still_written(plan)
             await self._add_commits(plan)
-            local = {*await self._log.list_topics()}
-            plan.notes += (
-                f"{name} is only in {region}, and has no standby: delete it, or mirror it again "
-                f"after `dwcp mirror remove {name} --from {region} --to {source}`"
-                for name in returning.deleted
-                if name in local
-            )
-            plan.notes += (
-                f"{name} is only in {source}: to take it along, mirror it with --same-name first"
-                for name in returning.others
-                if not (name in local or name in plan.topics or name.endswith(_MIRRORMAKERS))
-            )
+            plan.notes += _other_topics(plan, returning, {*await self._log.list_topics()})
         return reversals
 
     async def page(self, source: str, range_: LogRange, rows: Status) -> Page:
@@ -240,6 +229,24 @@ class Failback:
         for group, offsets in (await committed_offsets(self._log)).items():
             for tp in offsets.keys() & divergences.keys():
                 divergences[tp].commits[group] = offsets[tp]
+
+
+def _other_topics(plan: Plan, returning: Returning, local: Collection[str]) -> Iterator[str]:
+    """Name the topics of the command's argument that do not come back."""
+    source, region = plan.source, plan.target
+    for name in returning.deleted:
+        if name in local:
+            yield (
+                f"{name} is only in {region}, and has no standby: delete it, or mirror it again "
+                f"after `dwcp mirror remove {name} --from {region} --to {source}`"
+            )
+    for name in returning.others:
+        if name in plan.topics or name.endswith(_MIRRORMAKERS):
+            continue
+        if name in local:
+            yield f"{name} is in both regions, but was not mirrored to {source}: it stays as it is"
+        else:
+            yield f"{name} is only in {source}: to take it along, mirror it with --same-name first"
 
 
 def _topic_differences(plan: Plan, name: str, home: Json, survivor: Json) -> Iterator[str]:

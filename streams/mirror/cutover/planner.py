@@ -103,9 +103,12 @@ class Planner:
         if plan.choice is None:
             plan.problems.append(CHOOSE)
         if plan.step in (None, Step.STANDBY):  # the clients need not wait for the backlog
-            states = {row["topic"]: row["state"] for row in topics}
+            states = {
+                row["topic"]: UP if row["state"] == UP else f"{row['state']}: {row['reason']}"
+                for row in topics
+            }
             plan.lagging = [
-                f"{name} is {states.get(name, 'not mirrored back yet')}"
+                f"{name} is {states.get(name, 'not mirrored back yet')}".removesuffix(": ")
                 for name in plan.topics
                 if states.get(name) != UP
             ]

@@ -69,6 +69,7 @@ class Flows:
     def __init__(self, regions, *, is_direct):
         self.regions, self.is_direct = regions, is_direct
         self.kafka = {name: MemoryKafka(cluster) for name, cluster in regions.kafka.items()}
+        self.options = {"same_name": True}  # of the rules
         self._patterns = None
 
     async def protect(self, topics="*", groups="*"):
@@ -76,7 +77,7 @@ class Flows:
         self._patterns = topics, groups
         await self.restart(has_opposite=False)
         if not self.is_direct:
-            await self.post("west", "/mirror", {"from": "east", "topic": topics, "same_name": True})
+            await self.post("west", "/mirror", {"from": "east", "topic": topics} | self.options)
             await self.post("east", "/mirror/groups", {"group": groups, "home": "east"})
 
     async def restart(self, *, has_opposite=True):
@@ -137,7 +138,7 @@ class Flows:
 
     def _start(self, region, source):
         topics, groups = self._patterns
-        file = [Rule(source, topics, same_name=True)], [Home(groups, source)]
+        file = [Rule(source, topics, **self.options)], [Home(groups, source)]
         return self.regions.start(region, *(file if self.is_direct else ()))
 
 
