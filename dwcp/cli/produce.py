@@ -45,7 +45,7 @@ Examples:
 @click.option(
     "--plain-values",
     is_flag=True,
-    help="Write a dump's counters and sets as plain values; needs no right to read the state.",
+    help="Write a dump's counters and sets as plain values; needs no read permission.",
 )
 @json_option
 @kafka_options

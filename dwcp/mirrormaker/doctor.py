@@ -188,7 +188,7 @@ class Doctor:
         self._add_flow(name, examination.report)
 
     async def _check_rights(self, login: _Login) -> None:
-        with mapped("ask for our rights"):
+        with mapped("ask for our permissions"):
             missing, unknown = await survey_rights(login.cluster, [*dict.fromkeys(login.needs)])
         who = {"cluster": login.alias, "bootstrap": login.bootstrap, "user": login.user}
         self._report.missing_rights += (who | asdict(access) for access in missing)

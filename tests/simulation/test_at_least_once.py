@@ -283,7 +283,7 @@ async def test_verify_counts_repeats_and_still_finds_a_loss(regions):
     assert "repeats or another producer's" in row_in(regions.target)["warnings"][0]
     result = await verify(regions)
     assert (result["ok"], result["records"], result["repeated"]) == (True, 5, 2)
-    assert "2 repeats" in [*mirror_verify._lines(result)][-1]
+    assert "2 duplicates" in [*mirror_verify._lines(result)][-1]
 
     for offset in (2, 4):  # both copies of `c`; a repeat of `b` stays
         regions.west.abort(SOURCE, offset, offset + 1)

@@ -102,7 +102,7 @@ def _show_stranded(plan: Report, stranded: Stranded) -> None:
             text = f"--stranded {choice}: records to append in {plan.source}: {totals.appends:,}"
             console.print(text, style="bold")
         table = Table(" group", box=None)
-        for heading in ("would repeat", "would skip"):
+        for heading in ("duplicates", "would skip"):
             table.add_column(heading, justify="right")
         groups = sorted(totals.groups.items(), key=lambda g: -g[1].would_repeat - g[1].would_skip)
         for name, effect in groups[:SHOWN]:

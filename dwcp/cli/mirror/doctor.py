@@ -42,8 +42,8 @@ Exit code 1: there are findings, or a copy or group could not be checked. 3: a k
 @click.option(
     "--read-only",
     is_flag=True,
-    help="FILE's logins are only for this check: list the rights that `run` needs, but not as a "
-    "finding.",
+    help="FILE's logins are only for this check: list the permissions that `run` needs, but not "
+    "as a finding.",
 )
 @click.option(
     "--config",
@@ -62,8 +62,8 @@ def doctor(
 ) -> None:
     """Check a MirrorMaker 2 configuration and its copies; only reads.
 
-    It reports missing rights, the changes that `run` would make, records that existing copies lack
-    or repeat, and what each group would skip or repeat after a failover. It needs no node, and
+    It reports missing permissions, the changes that `run` would make, records that existing copies lack
+    or duplicate, and what each group would skip or read twice after a failover. It needs no node, and
     MirrorMaker can keep running.
     """
     from dwcp.mirrormaker.doctor import Doctor
@@ -107,20 +107,21 @@ def _progress() -> Callable[[str, int, int], None]:
 def _show(report: "Report") -> None:
     _section("Clusters", map(_describe_cluster, report.clusters))
     _section(
-        "Missing rights; an administrator adds --command-config", _grants(report.missing_rights)
+        "Missing permissions; an administrator adds --command-config",
+        _grants(report.missing_rights),
     )
-    _section("Rights that Kafka does not confirm", _grants(report.unknown_rights))
+    _section("Permissions that Kafka does not confirm", _grants(report.unknown_rights))
     _section("Changes that `dwcp mirror run` would make", map(_describe_change, report.changes))
     for flow in report.flows:
         name = flow["flow"]
         _table(
             f"{name}: copies, in the last {flow['window']:,} offsets of each partition",
-            ("topic", "mirror topic", "compared", "missing", "repeated", "lag", "run continues"),
+            ("topic", "mirror topic", "compared", "missing", "duplicates", "lag", "run continues"),
             [_topic_cells(row) for row in report.topics if row["flow"] == name],
         )
         _table(
             f"{name}: groups, if they failed over now",
-            ("group", "would skip", "would repeat"),
+            ("group", "would skip", "duplicates"),
             [
                 (row["group"], _count(row["would_skip"]), _count(row["would_repeat"]))
                 for row in report.groups

@@ -49,7 +49,7 @@ Examples:
   dwcp mirror drill --from eu-west --to us-east --html drill.html
   dwcp mirror drill --from eu-west --to us-east --ignore User:admin --grant
 
-Exit code 1: a topic is not up, a group would skip records, a right is missing, or something is
+Exit code 1: a topic is not up, a group would skip records, a permission is missing, or something is
 unknown."""
 )
 @click.option("--from", "source", required=True, help="Region whose loss is rehearsed.")
@@ -67,7 +67,7 @@ unknown."""
 def drill(html: Path | None, *, as_json: bool, **options: Any) -> None:
     """Rehearse a forced failover, without touching any group or topic.
 
-    Counts the records that would be lost, repeated and skipped, and checks that the applications
+    Counts the records that would be lost, duplicated and skipped, and checks that the applications
     have their ACLs at the standby.
     """
     if html and not html.parent.is_dir():

@@ -12,6 +12,7 @@ from dwcp.cli.output import console
 from streams.mirror.rights.comparison import acl_text, right_text
 
 SHOWN: Final = 20  # rows of a section in a terminal
+_HEADINGS: Final = {"lost": "would lose", "would_skip": "would skip", "would_repeat": "duplicates"}
 _STYLE: Final = """
 :root { color-scheme: light dark; font: 15px/1.5 system-ui, sans-serif; }
 body { max-width: 52rem; margin: 2.5rem auto; padding: 0 1rem; overflow-wrap: anywhere; }
@@ -90,12 +91,13 @@ def _sections(report: Json) -> list[_Section]:
         name, *figures = keys
         rows = sorted(rows, key=lambda r: [(r[k] is not None, -(r[k] or 0)) for k in figures])
         cells = [[row[name], *(_count(row[key]) for key in figures)] for row in rows]
-        return _Section(title, cells, [key.replace("_", " ") for key in keys])
+        return _Section(title, cells, [_HEADINGS.get(key, key) for key in keys])
 
     sections = (
         lines("Problems", report["problems"]),
         lines(
-            f"Rights that are missing in {report['to']}", map(right_text, report["missing_rights"])
+            f"Permissions that are missing in {report['to']}",
+            map(right_text, report["missing_rights"]),
         ),
         lines(
             "To grant them, add --grant, or put the standby's connection options in $KAFKA and run",
@@ -103,7 +105,7 @@ def _sections(report: Json) -> list[_Section]:
             is_code=True,
         ),
         lines(f"Added in {report['to']}", map(acl_text, report["granted"])),
-        lines("About the rights", report.get("rights_notes", ()), is_code=True),
+        lines("About the permissions", report.get("rights_notes", ()), is_code=True),
         counts("Topics", report["topics"], "topic", "lost"),
         counts("Consumer groups", report["groups"], "group", "would_skip", "would_repeat"),
         lines("Warnings", report["warnings"]),
@@ -119,7 +121,7 @@ def _verdict(report: Json) -> str:
 def _dateline(report: Json) -> str:
     return (
         f"Drill of {report['time']}, {report['duration_s']:g} s: "
-        f"{report['from']} is lost, and {report['to']} takes over."
+        f"what would happen if {report['from']} were lost and {report['to']} took over."
     )
 
 
@@ -127,7 +129,7 @@ def _totals(report: Json) -> str:
     lost, skipped, repeated = (
         _count(report[key]) for key in ("lost", "would_skip", "would_repeat")
     )
-    return f"Records lost: {lost}; skipped: {skipped}; repeated: {repeated}."
+    return f"Records that would be lost: {lost}; skipped: {skipped}; duplicated: {repeated}."
 
 
 def _count(value: int | None) -> str:

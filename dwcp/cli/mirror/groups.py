@@ -262,14 +262,14 @@ def _name(rule: str) -> str:
 def _outcome(report: dict[str, Any]) -> str:
     """Promise only what the node has checked; a node of release 0.1.0 checks nothing."""
     if report.get("exact"):
-        return f"nothing {'is' if report['moved'] else 'would be'} skipped or repeated"
+        return f"nothing {'is' if report['moved'] else 'would be'} skipped or duplicated"
     if report.get("skipped"):
         return f"about {report['skipped']:,} records are skipped"
     if report.get("may_repeat") is None or report["problems"]:
-        return "its position could not be confirmed, so records may be repeated or skipped"
+        return "its position could not be confirmed, so records may be duplicated or skipped"
     if report["may_repeat"]:
-        return f"up to {report['may_repeat']:,} records may be repeated"
-    return "no skip or repeat was found, but see the warnings above"
+        return f"up to {report['may_repeat']:,} records may be duplicated"
+    return "no skip or duplicate was found, but see the warnings above"
 
 
 GROUP_COMMANDS: Final = (

@@ -101,7 +101,7 @@ def _show(result: Json) -> None:
             console.print(f"and {len(notes) - SHOWN:,} more {kind}: --json lists all")
     if any(direction["groups"]["once_stopped"] for direction in result["directions"]):
         console.print(
-            "groups with members move exactly once stopped; a sudden loss repeats records"
+            "groups with members move exactly once stopped; a sudden loss causes duplicates"
         )
     for name in result["silent"]:
         console.print(f"no answer from {name}", style="bold red")
@@ -138,9 +138,9 @@ def _rights_notes(result: Json) -> Iterator[str]:
     for row in result["directions"]:
         if count := row["rights_missing"]:
             command = f"dwcp mirror drill --from {row['from']} --to {row['to']}"
-            yield f"missing rights in {row['to']}: {count:,}; `{command}` shows how to grant them"
+            yield f"missing permissions in {row['to']}: {count:,}; `{command}` shows how to grant them"
         if row["rights_doubt"]:
-            yield f"the applications' rights in {row['to']} are in doubt: {row['rights_doubt']}"
+            yield f"the applications' permissions in {row['to']} are in doubt: {row['rights_doubt']}"
     for right in result["missing_rights"]:
         yield f"missing in {right['to']}: {right_text(right)}"
 

@@ -278,7 +278,7 @@ def _summary(result: Json) -> str:
         text += ", but the copy is incomplete"
     if result.get("repeated"):
         text += (
-            f"; the copy also has {result['repeated']:,} repeats, as it is written at least once"
+            f"; the copy also has {result['repeated']:,} duplicates, as it is written at least once"
         )
     if result["gone"]:
         text += f"; {result['gone']} ranges skipped: deleted by retention"

@@ -194,7 +194,8 @@ def commands_report_a_copy_that_is_behind(regions, topic):
     assert (said := dwcp("verify", "--from", SOURCE)).endswith("5 records are the same\nexit 0"), (
         said
     )
-    assert "nothing would be skipped or repeated" in (said := dwcp("failover", "--dry-run")), said
+    said = dwcp("failover", "--dry-run")
+    assert "nothing would be skipped or duplicated" in said, said
     pause(regions, topic)
     regions.source.kafka.write(topic, numbered("b", 3))
     said = dwcp("verify", "--from", SOURCE)

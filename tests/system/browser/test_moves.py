@@ -21,10 +21,10 @@ async def test_from_a_failed_drill_to_a_finished_cutover(tmp_path):
         async with regions:
             await post_json(url, "/mirror", {"from": "east", "topic": "orders", "same_name": True})
             await browser.open("overview")
-            await browser.until_text("Applications lack 1 right in west")
+            await browser.until_text("Applications lack 1 permission in west")
             await browser.until_text("User:<i>shop lacks WRITE on topic orders")
             assert (await dwcp("mirror", "drill", *way, "--html", tmp_path / "drill.html"))[0] == 1
-            await browser.until_text("Records lost: 0; skipped: 0; repeated: 0; 1 right missing")
+            await browser.until_text("would be lost: 0; skipped: 0; duplicated: 0; 1 permission")
             regions.east.open_transactions["orders", 0] = 5
             regions.write("orders", 0, 1)
             assert (await dwcp(*cutover, "--wait=0"))[0] == 1

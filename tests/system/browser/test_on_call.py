@@ -88,7 +88,7 @@ class OnCall:
         await self.browser.until_text("""--dry-run 'bill<b>ing/$(eu) '\\''x'\\'''""")
         assert "Fail over now" not in await self.browser.text()
         await self.browser.click("Start a dry run")
-        await self.browser.until_text("Nothing would be skipped or repeated")
+        await self.browser.until_text("Nothing would be skipped or duplicated")
         await self.browser.click("Fail over now")
         await self.browser.until_text(f"{GROUP} is at home in west now")
         unread = await to_thread(self.west.unread, GROUP, "east.orders")

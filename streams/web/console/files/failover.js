@@ -7,12 +7,12 @@ const LINES_SHOWN = 12;
 /** Promise only what the node has checked. */
 function outcome({ exact, skipped, may_repeat: mayRepeat, problems, moved }) {
   const verb = moved ? "is" : "would be";
-  if (exact) return [`nothing ${verb} skipped or repeated`, "up"];
+  if (exact) return [`nothing ${verb} skipped or duplicated`, "up"];
   if (skipped) return [`about ${plural(skipped, "record")} ${moved ? "are" : "would be"} skipped`, "alarm"];
   if (mayRepeat == null || problems.length)
-    return ["its position is not confirmed, so records may be repeated or skipped", "alarm"];
-  if (mayRepeat) return [`up to ${plural(mayRepeat, "record")} may be repeated`, "warning"];
-  return ["no skip or repeat was found, but see the warnings", "warning"];
+    return ["its position is not confirmed, so records may be duplicated or skipped", "alarm"];
+  if (mayRepeat) return [`up to ${plural(mayRepeat, "record")} may be duplicated`, "warning"];
+  return ["no skip or duplicate was found, but see the warnings", "warning"];
 }
 
 function limited(lines) {
@@ -61,7 +61,7 @@ export function Failover({ group, region, canMove }) {
       hasProblems &&
       html`<label>
         <input type="checkbox" name="force" checked=${isAccepted} onChange=${(event) => setAccepted(event.target.checked)} />
-        ${" "}I accept that records may be skipped or repeated
+        ${" "}I accept that records may be skipped or duplicated
       </label>`
     }
     <p class="buttons">

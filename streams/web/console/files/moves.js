@@ -1,4 +1,4 @@
-// The overview's rows about changing region: applications' rights, the last drill, and cutovers.
+// The overview's rows about changing region: applications' permissions, the last drill, and cutovers.
 import { count, html, plural, prose, span } from "./kit.js";
 import { known, State } from "./mirror.js";
 
@@ -39,10 +39,10 @@ function Rights({ way, first }) {
 
 function Drill({ way, drill }) {
   if (!drill) return html`None known<span class="note"><code>dwcp mirror drill --from ${way.from} --to ${way.to}</code></span>`;
-  const reason = drill.rights_missing ? `${plural(drill.rights_missing, "right")} missing` : drill.problems[0];
+  const reason = drill.rights_missing ? `${plural(drill.rights_missing, "permission")} missing` : drill.problems[0];
   return html`<${State} state=${`${drill.ok ? "passed" : "failed"} ${span(drill.age_s)} ago`} level=${drill.ok ? "up" : "alarm"} />
     <span class="note">
-      Records lost: ${known(drill.lost)}; skipped: ${known(drill.would_skip)}; repeated: ${known(drill.would_repeat)}${reason && prose(`; ${reason}`)}
+      Records that would be lost: ${known(drill.lost)}; skipped: ${known(drill.would_skip)}; duplicated: ${known(drill.would_repeat)}${reason && prose(`; ${reason}`)}
     </span>`;
 }
 
@@ -50,12 +50,12 @@ export function Drills({ readiness: { directions, drills = [], missing_rights: r
   const ways = directions.filter((way) => way.topics);
   if (!ways.length) return null;
   return html`<table class="list drills">
-    <thead><tr><th>Lost region → standby</th><th>Applications' rights</th><th>Last drill</th></tr></thead>
+    <thead><tr><th>Lost region → standby</th><th>Applications' permissions</th><th>Last drill</th></tr></thead>
     <tbody>
       ${ways.map(
         (way) => html`<tr key=${`${way.from}>${way.to}`}>
           <td><${Way} row=${way} /></td>
-          <td class="below"><span class="phone">Rights: </span><${Rights} way=${way} first=${rights.find(ofWay(way))} /></td>
+          <td class="below"><span class="phone">Permissions: </span><${Rights} way=${way} first=${rights.find(ofWay(way))} /></td>
           <td class="below"><span class="phone">Drill: </span><${Drill} way=${way} drill=${drills.find(ofWay(way))} /></td>
         </tr>`,
       )}

@@ -20,9 +20,9 @@ export function headline({ verdict, directions: [worst], silent, vanished_acls: 
   if (worst.topics_left_out && !partial) return `${to} lacks ${plural(worst.topics_left_out, "topic")} of ${from}`;
   if (!worst.topics_not_ready) {
     const { inexact, unknown } = worst.groups;
-    if (!inexact && worst.rights_missing) return `Applications lack ${plural(worst.rights_missing, "right")} in ${to}`;
+    if (!inexact && worst.rights_missing) return `Applications lack ${plural(worst.rights_missing, "permission")} in ${to}`;
     if (!inexact && !unknown && worst.groups_doubt) return `Consumer groups in ${from} may not be synced`;
-    if (!inexact && !unknown) return `The applications' rights in ${to} are unknown`;
+    if (!inexact && !unknown) return `The applications' permissions in ${to} are unknown`;
     const groups = plural(inexact || unknown, "consumer group");
     return `${groups} of ${from} ${inexact ? "cannot" : "may not"} move exactly`;
   }

@@ -56,7 +56,7 @@ async function compare({ from, topic }, onProgress, signal) {
     else if (there.join() === here.join()) result.records += there[0];
     else if (range.may_repeat && (await ask("/mirror/repeats", { from, ...range }, signal)).repeats) {
       result.records += there[0];
-      result.notes.push(`Partition ${range.partition} has ${plural(here[0] - there[0], "repeat")}: it is written at least once.`);
+      result.notes.push(`Partition ${range.partition} has ${plural(here[0] - there[0], "duplicate")}: it is written at least once.`);
     } else
       result.differences.push(
         `Partition ${range.partition}, offsets ${count(range.from_offset)} to ${count(range.to_offset)}: ` +
