@@ -37,6 +37,10 @@ _PLACES: Final = {
         "mirrored batch; a larger record stops its partition",
     ),
     "mirror.exclusions": ("streams.mirror.rules.patterns:EXCLUDES_MAX", "exclusions of a rule"),
+    "mirror.pattern_chars": (
+        "streams.mirror.rules.expressions:LENGTH_MAX",
+        "regular expression in a rule",
+    ),
     "mirror.translated_partitions": (
         "streams.mirror.translation.partition_offsets:PARTITIONS_MAX",
         "partitions per request to translate offsets",
