@@ -19,6 +19,10 @@ from dwcp.config.kafka_client import StoreConfig
 from dwcp.config.mirror import MirroredTopic
 from dwcp.config.novacron import original_table
 from dwcp.config.region import RegionConfig, load_config
+from schemas.access_errors import TlsError
+from streams.mirror.model.copy_status import STATES
+from streams.mirror.model.problems import Cause
+from streams.mirror.status.readiness import Verdict
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.repository import ROOT, committed_files, name_of
 
@@ -92,6 +96,23 @@ def test_every_command_in_a_document_parses(path):
 
     assert usage_errors(code_lines(text)) == []
     assert usage_errors(inline_code(text), allowed=omissions) == []  # prose may abbreviate
+    assert usage_errors(short_commands(text), allowed=omissions) == []
+
+
+def short_commands(text):
+    """Complete the commands that prose shortens, such as `promote --force` or `mirror run`."""
+    names = [name for name, _ in all_commands()]
+    for span in inline_code(text):
+        if start := re.match(r"[a-z][a-z -]*?(?= --| [A-Z])|[a-z]+ [a-z-]+$", span):
+            matching = [name for name in names if name.endswith(f" {start[0]}")]
+            if len(matching) == 1:
+                yield matching[0] + span[start.end() :]
+
+
+def test_a_wrong_option_of_a_shortened_command_is_found():
+    commands = short_commands("`promote --force`, `promote --now` and `mirror run FILE --fast`")
+
+    assert len(usage_errors(commands, allowed=click.MissingParameter)) == 2
 
 
 @pytest.mark.parametrize(
@@ -205,6 +226,66 @@ def test_every_field_of_a_mirror_rule_is_listed():
     names = {field.alias or name for name, field in MirroredTopic.model_fields.items()}
 
     assert names <= set(inline_code(section))
+
+
+def rule_options_table():
+    commands = dict(all_commands())
+    shared = {option.name for option in commands["dwcp mirror pause"].params}
+    rows = ["| option | field | meaning |", "|---|---|---|"]
+    for option in commands["dwcp mirror add"].params:
+        if option.name not in shared:
+            flag = option.opts[0]
+            field = flag.removeprefix("--").removeprefix("no-").replace("-", "_")
+            choices = ", ".join(f"`{choice}`" for choice in getattr(option.type, "choices", ()))
+            meaning = f"{option.help} One of {choices}." if choices else option.help
+            default = f" Default: `{option.default}`." if option.show_default else ""
+            rows.append(f"| `{flag}` | `{field}` | {meaning}{default} |")
+    return "\n".join(rows)
+
+
+def routes_table():
+    paths = yaml.safe_load((ROOT / "streams/web/openapi.yaml").read_text())["paths"]
+    rows = [
+        f"| `{method.upper()} {path}` | {operation['summary']} |"
+        for path in sorted(paths)
+        for method, operation in paths[path].items()
+        if method != "parameters"
+    ]
+    return "\n".join(["| route | purpose |", "|---|---|", *rows])
+
+
+@pytest.mark.parametrize(
+    ("page", "generate"), [("configuration.md", rule_options_table), ("http.md", routes_table)]
+)
+def test_a_generated_table_is_current(page, generate):
+    table = generate()
+
+    assert table in (ROOT / "docs/reference" / page).read_text(), f"paste this:\n{table}"
+
+
+@pytest.mark.parametrize(
+    ("page", "names"),
+    [
+        ("mirror.md", [*STATES, *Cause]),
+        ("failover.md", [*Verdict]),
+        (
+            "reference/status.md",
+            [error.__name__.removesuffix("Error") for error in TlsError.__subclasses__()],
+        ),
+    ],
+)
+def test_states_causes_and_verdicts_are_explained(page, names):
+    assert set(names) <= set(inline_code((ROOT / "docs" / page).read_text()))
+
+
+def test_errors_that_routes_name_are_listed_with_their_status():
+    source = "".join(path.read_text() for path in (ROOT / "streams/web").rglob("*.py"))
+    answered = set(re.findall(r'\(\s*([45]\d\d), "(\w+)"', source))
+    page = (ROOT / "docs/reference/http.md").read_text()
+    rows = re.findall(r"^\| (\d+) \|(.+?)\|", page, re.MULTILINE)
+
+    assert len(answered) > 10
+    assert answered <= {(status, name) for status, cell in rows for name in inline_code(cell)}
 
 
 def test_pages_that_the_source_names_exist():
