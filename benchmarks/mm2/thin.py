@@ -21,6 +21,7 @@ PARTITIONS: Final = 24
 RECORD_BYTES: Final = 4_000
 BATCH_BYTES: Final = 65_536
 QUIET_S: Final = 1.0  # between the quiet topic's records
+SETTLE_S: Final = 4.0  # a node opens its links again once it has restored its state
 PATIENCE: Final = 2  # times what the backlog needs; then the share so far counts
 
 
@@ -76,6 +77,7 @@ class Topics:
             for topic, count in ((self._wide, PARTITIONS), (self._quiet, 1))
         ]
         self.drain(replicator)
+        time.sleep(SETTLE_S)
 
     def measure(self, rate: int, seconds: float) -> Row:
         """Write what the link carries in so long; all counts from the first record on."""
