@@ -58,22 +58,20 @@ class Transfer:
 
     async def wait(self, response: asyncio.Future[Any]) -> Any:
         """Return the response; raises `TimeoutError` once nothing has moved for the timeout."""
-        timer: asyncio.TimerHandle
-
-        def look() -> None:
-            nonlocal timer
-            if response.done():
-                return
-            if (left_s := self._time_left_s()) > 0:
-                timer = self._loop.call_later(min(LOOK_S, left_s + 0.001), look)
-            else:
-                response.set_exception(TimeoutError())
-
-        timer = self._loop.call_later(min(LOOK_S, self._timeout_s), look)
+        self._timer = self._loop.call_later(min(LOOK_S, self._timeout_s), self._look, response)
         try:
             return await response
         finally:
-            timer.cancel()
+            self._timer.cancel()
+
+    def _look(self, response: asyncio.Future[Any]) -> None:
+        """A closure that names itself would keep each response until the next collection."""
+        if response.done():
+            return
+        if (left_s := self._time_left_s()) > 0:
+            self._timer = self._loop.call_later(min(LOOK_S, left_s + 0.001), self._look, response)
+        else:
+            response.set_exception(TimeoutError())
 
     def _time_left_s(self) -> float:
         now_s = self._loop.time()

@@ -1,6 +1,7 @@
 """When a request times out, and the timeouts around it."""
 
 import asyncio
+import weakref
 from unittest.mock import Mock
 
 import pytest
@@ -36,6 +37,14 @@ async def given_up_at(*, unsent=lambda: 0, receiving_s=0, arrival_s=0):
 )
 async def test_the_timeout_counts_from_the_last_byte(line, expected_s):
     assert expected_s - 1 < await given_up_at(**line) <= expected_s + 0.01
+
+
+async def test_a_response_is_freed_without_the_cycle_collector():
+    response = asyncio.Future()
+    response.set_result(b"megabytes")
+    await Transfer(Mock(), Inflow(), 10).wait(response)
+    response = weakref.ref(response)
+    assert response() is None
 
 
 async def test_timeouts_around_a_transfer_last_while_it_moves():

@@ -21,6 +21,7 @@ from schemas.errors import (
     WriterFencedError,
 )
 from tests.harness.simulated.broker import CODES, FakeBroker
+from tests.harness.waiting import pause_s
 
 IDS = ("first", "second", "third")
 COUNT = 200  # too many records for a batch to be joined
@@ -227,7 +228,7 @@ async def test_a_coordinator_with_followers_gets_a_request_after_a_commit(broker
     writer._producer.cluster.brokers[2] = ("127.0.0.1", 2)
     await write(writer)
     broker.send = AsyncMock()
-    await asyncio.sleep(0.1)
+    await pause_s(0.1)
     assert broker.send.await_count
 
 
