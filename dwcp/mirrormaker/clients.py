@@ -4,8 +4,7 @@ import re
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from dwcp.mirrormaker.model import Cluster, Scope, Verdict
-from schemas.errors import ConfigError
+from dwcp.mirrormaker.model import Cluster, Scope, Verdict, missing_key
 
 _JAAS: Final = "sasl.jaas.config"
 _EVENT_HUBS: Final = ".servicebus.windows.net:"
@@ -62,6 +61,9 @@ class ClientTranslator:
             least_ms, most_ms = _IDLE_LIMITS_MS  # a negative value means never
             client["max_idle_ms"] = max(least_ms, idle_ms) if 0 <= idle_ms < most_ms else most_ms
         return _without_blanks(client)
+
+    def _spelled(self, name: str) -> str:
+        return self._cluster.spelling.login_prefix + name
 
     def _client_id(self) -> str:
         setting = self._settings.settings.get("client.id")
@@ -123,7 +125,8 @@ class ClientTranslator:
             return {"sasl_mechanism": mechanism, "oauth": self._oauth(options)}
         if mechanism == "GSSAPI":
             if "password" in options:
-                settings.refuse(_JAAS, "a password needs sasl.mechanism; the default is GSSAPI")
+                key = self._spelled("sasl.mechanism")
+                settings.refuse(_JAAS, f"a password needs {key}; the default is GSSAPI")
             if "ticketCache" in options:
                 settings.warn(_JAAS, "DWCP ignores ticketCache: set KRB5CCNAME to that file")
             service_name = settings.text("sasl.kerberos.service.name") or options.get("serviceName")
@@ -133,8 +136,8 @@ class ClientTranslator:
                 "kerberos": kerberos | {"service_name": service_name},
             }
         if _JAAS not in settings:
-            remedy = f"{mechanism} needs it; copy the KafkaClient entry of the JVM's JAAS file here"
-            raise ConfigError(f"{self._cluster.alias}.{_JAAS}", None, remedy)
+            remedy = f"{mechanism} needs it; copy the KafkaClient entry of the JVM's JAAS file"
+            raise missing_key(self._spelled(_JAAS), remedy)
         is_refused = settings.settings[_JAAS].verdict is Verdict.REFUSED
         if not is_refused and not (options.get("username") and options.get("password")):
             settings.refuse(_JAAS, f"{mechanism} needs the options username and password")
@@ -161,9 +164,8 @@ class ClientTranslator:
             return {"token": {"file": path}, "extensions": extensions}
         if not url and not option("oauth.access.token"):
             remedy = "DWCP makes no unsecured tokens: name a token endpoint, or a file: URL"
-            settings.refuse(
-                "sasl.mechanism", f"OAUTHBEARER needs {prefix}token.endpoint.url; {remedy}"
-            )
+            key = self._spelled(f"{prefix}token.endpoint.url")
+            settings.refuse("sasl.mechanism", f"OAUTHBEARER needs {key}; {remedy}")
         if url.startswith("file:"):
             return {"token": {"file": unquote(urlsplit(url).path)}, "extensions": extensions}
         credentials = f"{prefix}client.credentials.client."

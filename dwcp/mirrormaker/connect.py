@@ -5,8 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dwcp.mirrormaker.companions import WORK, compare_with_source, switched_off, work_of
-from dwcp.mirrormaker.model import Cluster, Flow, Scope, producer_id
-from schemas.errors import ConfigError
+from dwcp.mirrormaker.model import Cluster, Flow, Scope, Spelling, missing_key, producer_id
 
 CLASS: Final = "connector.class"
 
@@ -23,6 +22,7 @@ class Connector:
 
     settings: Scope
     state: str = "RUNNING"
+    default_offsets_topic: str = "connect-offsets"
 
     @property
     def kind(self) -> str:
@@ -99,7 +99,7 @@ def _flow(connector: Connector, companions: dict[str, Scope]) -> Flow:
     for end, cluster in zip(_ENDS, (source, target), strict=True):
         if "bootstrap.servers" not in cluster:
             remedy = "name its brokers, and add the login if the Connect worker had it"
-            raise ConfigError(own.label(f"{end}.cluster.bootstrap.servers"), None, remedy)
+            raise missing_key(_spelling(own, end).brokers, remedy)
     for kind in WORK:
         if kind in companions:
             compare_with_source(kind, companions[kind], own)
@@ -109,13 +109,28 @@ def _flow(connector: Connector, companions: dict[str, Scope]) -> Flow:
             _warn_of_missing(kind, own)
     source_alias, target_alias = connector.aliases
     return Flow(
-        Cluster(source_alias, source),
-        Cluster(target_alias, target),
+        Cluster(source_alias, source, _spelling(own, "source")),
+        Cluster(target_alias, target, _spelling(own, "target")),
         settings,
         consumer,
-        own.text("offsets.storage.topic", "connect-offsets"),
+        _offsets_topic(connector),
         is_connector=True,
     )
+
+
+def _spelling(settings: Scope, end: str) -> Spelling:
+    names = ("alias", "bootstrap.servers", "")
+    return Spelling(*(settings.spelled(f"{end}.cluster.{name}") for name in names))
+
+
+def _offsets_topic(connector: Connector) -> str:
+    """Connect's key for one connector has `offsets`, and overrides the worker's with `offset`."""
+    settings, default = connector.settings, connector.default_offsets_topic
+    topic = settings.topic("offsets.storage.topic") or settings.topic("offset.storage.topic")
+    if not topic:
+        remedy = "if the Connect worker's offset.storage.topic differs, add it to this connector"
+        settings.warn(CLASS, f"the takeover assumes the offset topic {default}: {remedy}")
+    return topic or default
 
 
 def _warn_of_missing(kind: str, source: Scope) -> None:

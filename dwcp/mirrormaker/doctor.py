@@ -90,7 +90,7 @@ class Doctor:
     async def examine(self, overrides: Mapping[str, Any]) -> Report:
         """Raises ConfigError; a cluster that fails is a finding."""
         translation, report = self._translation, self._report
-        report.notes += (f"{s.label}: {s.note}" for s in translation.settings if s.is_warning)
+        report.notes += (f"{s.place}: {s.note}" for s in translation.settings if s.is_warning)
         configs = [*map(parse_config, node_contents(translation, overrides))]
         for alias, config in zip(translation.configs, configs, strict=True):
             target = _Login(alias, config.kafka, is_target=True)

@@ -4,9 +4,9 @@ import re
 from typing import Any, Final
 
 from dwcp.mirrormaker.model import Flow, cut, shown
-from dwcp.mirrormaker.name_lists import name_patterns
+from dwcp.mirrormaker.name_lists import exclude_key, exclusions, name_patterns
 from streams.mirror.rules.naming import is_control
-from streams.mirror.rules.patterns import Pattern
+from streams.mirror.rules.patterns import Pattern, PatternIndex, spelled_name
 from streams.mirror.rules.rule import OnOverrun
 
 REPLICAS_MAX: Final = 15
@@ -51,9 +51,7 @@ class FlowTranslator:
 
     def topics(self, reverse_prefix: str) -> list[dict[str, Any]]:
         """Return the rules, without `from`; `reverse_prefix` is that of the opposite flow."""
-        exclude = name_patterns(
-            self._settings, self._exclude_key("topics"), _TOPICS_EXCLUDE, kind="topic"
-        )
+        exclude = exclusions(self._settings, "topics", _TOPICS_EXCLUDE, kind="topic")
         exclude = [*dict.fromkeys([*exclude, *self._always_excluded(reverse_prefix)])]
         options, rules = self._options(), []
         patterns = name_patterns(self._settings, "topics", ".*", kind="topic")
@@ -83,19 +81,18 @@ class FlowTranslator:
         items = name_patterns(self._settings, key, kind="topic")
         if ".*" in items:
             return [rule | mode for rule in rules]
-        for item in items:
+        topics = {rule["topic"] for rule in rules}
+        for item in (item for item in items if item not in topics):
             name = item.replace("\\.", ".")
             is_name = re.fullmatch(r"[A-Za-z0-9._-]+", name)
-            if any(rule["topic"] == item for rule in rules):
-                rules = [_within(rule, item, mode) for rule in rules]
-            elif is_name and any(_pattern_of(rule).matches(name) for rule in rules):
+            if is_name and any(_pattern_of(rule).matches(name) for rule in rules):
                 others = [rule for rule in rules if rule["topic"] != name]
                 rules = [*others, {"topic": name, **options, **mode}]
             elif is_name:
                 self._settings.warn(key, f"{name} is not among the mirrored topics")
             else:
                 self._settings.refuse(key, f"give names, .* or items of topics: add {item} there")
-        return rules
+        return _within(rules, [item for item in items if item in topics], mode)
 
     def _warn_if_skipped(self, pattern: str, exclude: list[str]) -> bool:
         """Tell whether the topics that an item names, or some of them, are never mirrored."""
@@ -112,7 +109,7 @@ class FlowTranslator:
         else:
             return False
         if pattern != "heartbeats":  # DWCP writes that mirror topic itself
-            key = "topics" if "topics" in self._settings else self._exclude_key("topics")
+            key = "topics" if "topics" in self._settings else exclude_key(self._settings, "topics")
             self._settings.warn(key, text)
         return True
 
@@ -156,9 +153,7 @@ class FlowTranslator:
             if settings.peek("groups"):
                 settings.warn("groups", "no group is carried: checkpoints and offset sync are off")
             return {}
-        exclude = name_patterns(
-            settings, self._exclude_key("groups"), _GROUPS_EXCLUDE, kind="group"
-        )
+        exclude = exclusions(settings, "groups", _GROUPS_EXCLUDE, kind="group")
         patterns = name_patterns(settings, "groups", ".*", kind="group")
         if not patterns:
             settings.warn("groups", "it is empty, so no group is carried")
@@ -245,8 +240,8 @@ class FlowTranslator:
         return "" if value == OnOverrun.STOP else value
 
     def _excluded_settings(self) -> list[str]:
-        name = self._exclude_key("config.properties")
-        patterns = name_patterns(self._settings, name, kind="setting")
+        name = exclude_key(self._settings, "config.properties")
+        patterns = exclusions(self._settings, "config.properties", kind="setting")
         copied = Pattern(".*", regex=True, exclude=(*patterns,))
         if name in self._settings and (kept_back := [*filter(copied.matches, _NEVER_COPIED)]):
             text = "this list replaces MirrorMaker's default one, but DWCP never copies"
@@ -275,9 +270,6 @@ class FlowTranslator:
         # With heartbeats on, DWCP writes their mirror topic itself.
         return [*patterns, "heartbeats"] if self._heartbeat_s else patterns
 
-    def _exclude_key(self, stem: str) -> str:
-        return f"{stem}.exclude" if f"{stem}.exclude" in self._settings else f"{stem}.blacklist"
-
     def _interval(self, feature: str, default_s: int) -> int:
         """Return 0 if the feature is off, which a negative interval also means."""
         if not self._settings.flag(f"{feature}.enabled", default=True):
@@ -297,15 +289,26 @@ def _pattern_of(rule: dict[str, Any]) -> Pattern:
     return Pattern(rule["topic"], rule.get("regex", False), (*rule.get("exclude", ()),))
 
 
-def _within(rule: dict[str, Any], item: str, mode: dict[str, Any]) -> dict[str, Any]:
-    """Give a rule a mode if `item` covers it; any other pattern leaves those topics to `item`."""
-    is_pattern = "regex" in rule
-    if rule["topic"] == item or (
-        not is_pattern and Pattern(item, regex=True).matches(rule["topic"])
-    ):
-        return rule | mode
-    is_other_mode = is_pattern and "transactions" not in rule
-    return rule | {"exclude": [*rule["exclude"], item]} if is_other_mode else rule
+def _within(
+    rules: list[dict[str, Any]], items: list[str], mode: dict[str, Any]
+) -> list[dict[str, Any]]:
+    """Give a mode to the rules that `items` cover; other patterns leave those topics to them."""
+    patterns = {item: Pattern(item, regex=True) for item in items}
+    index = PatternIndex(patterns.values())
+    wildcards = [item for item, pattern in patterns.items() if not spelled_name(pattern)]
+
+    def changed(rule: dict[str, Any]) -> dict[str, Any]:
+        if "regex" not in rule:
+            return rule | mode if index.matching(rule["topic"]) else rule
+        if rule["topic"] in patterns:
+            return rule | mode
+        overlapping = items
+        if spelled := spelled_name(Pattern(rule["topic"], regex=True)):
+            matching = (pattern.text for pattern in index.matching(spelled[0]))
+            overlapping = [*dict.fromkeys([*wildcards, *matching])]
+        return rule | {"exclude": [*rule["exclude"], *overlapping]}
+
+    return [*map(changed, rules)]
 
 
 def _escaped(name: str) -> str:

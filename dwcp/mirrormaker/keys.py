@@ -51,6 +51,7 @@ FLOW_KEY: Final = (
     r"|(?:sync\.topic\.(?:acls|configs)|sync\.group\.offsets|emit\.(?:heartbeats|checkpoints))"
     r"\.(?:enabled|interval\.seconds)"
 )
+SELECTION: Final = re.compile(r"(topics|groups)(\.exclude|\.blacklist|\w{0,9}Pattern)?$")
 _CONNECTION: Final = r"bootstrap\.servers|security\.protocol|client\.(?:id|rack)|(?:ssl|sasl)\..*"
 _CLIENT: Final = r"(?:(?:source|target)\.)?(?:consumer|producer|admin)\.(?:override\.)?"
 CLIENT_KEY: Final = rf"(?:(?:source|target)\.cluster\.)?(?:{_CLIENT})?(?:{_CONNECTION})"
@@ -112,6 +113,9 @@ def explain_unused(setting: Setting, flows: Sequence[Flow], used_values: Collect
         setting.refuse("write one text, with commas between the items, in place of a list")
     elif note := _note_in(_SURPRISES, name):
         setting.warn(note)
+    elif re.fullmatch(r"offsets?\.storage\.topic", name) and setting.value not in used_values:
+        topics = {flow.offsets_topic or "MirrorMaker's default offset topic" for flow in flows}
+        setting.warn(f"ignored here: the takeover reads {', '.join(sorted(topics))}")
     elif re.fullmatch(CLIENT_KEY, name):
         setting.note = "overridden, or not used by this cluster's login"
         if setting.value not in used_values:

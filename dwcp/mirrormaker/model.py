@@ -5,7 +5,7 @@ import enum
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
 from schemas.errors import ConfigError
 
@@ -29,7 +29,8 @@ class Setting:
         origin: Its file or connector, if several were read.
         name: What a connector would call it, if that is not `key`.
         is_secret: The translation names an environment variable for it, or for a part of it.
-        stray_backslash_line: The line that ran on into the next entry.
+        slip: How to mend a backslash that is the likely cause of any refusal.
+        line: Where the file has it; 0 for a setting that the file only implies.
     """
 
     key: str
@@ -41,17 +42,24 @@ class Setting:
     origin: str = ""
     name: str = ""
     is_secret: bool = False
-    stray_backslash_line: int = 0
+    slip: str = ""
+    line: int = 0
 
     @property
     def label(self) -> str:
-        """How messages call it."""
+        """How lists of keys call it."""
         return f"{self.origin}: {self.key}" if self.origin else self.key
+
+    @property
+    def place(self) -> str:
+        """How warnings and refusals call it."""
+        line = f"line {self.line}" if self.line else ""
+        return ": ".join(filter(None, (self.origin, line, self.key)))
 
     def refuse(self, why: str) -> None:
         """Mark it as one that DWCP cannot follow."""
-        if self.stray_backslash_line:
-            why += f"; remove the backslash at the end of line {self.stray_backslash_line}"
+        if self.slip:
+            why += f"; {self.slip}"
         elif re.search(r"\s#", self.value):
             why += "; a comment needs a line of its own"
         self.verdict, self.note, self.is_warning = Verdict.REFUSED, why, False
@@ -71,6 +79,13 @@ def refusals_first(settings: Iterable[Setting]) -> Iterator[None]:
     except ConfigError:
         if not any(setting.verdict is Verdict.REFUSED for setting in settings):
             raise
+
+
+def missing_key(key: str, remedy: str) -> ConfigError:
+    """Return the error for a key that the file lacks, and that so has no value to show."""
+    error = ConfigError(key, None, remedy)
+    error.args = (f"{key} is missing: {remedy}",)
+    return error
 
 
 def cut(value: str) -> str:
@@ -124,9 +139,16 @@ class Scope:
         return Scope({new: self.settings[old] for old, new in names.items() if old in self})
 
     def label(self, name: str) -> str:
-        """Return how messages call a key that is missing here."""
+        """Return how messages call a key, or something else of this file."""
+        if name in self:
+            return self.settings[name].place
         origin = next((s.origin for s in self.settings.values() if s.origin), "")
         return Setting(name, "", origin=origin).label
+
+    def spelled(self, name: str) -> str:
+        """Like `label`, but a missing key gets the prefix that the file gives to its neighbours."""
+        prefixes = (s.key.removesuffix(n) for n, s in self.settings.items() if s.key.endswith(n))
+        return self.label(name if name in self else next(prefixes, "") + name)
 
     def peek(self, name: str, default: str = "") -> str:
         """Return a value without marking it as used."""
@@ -144,6 +166,14 @@ class Scope:
         if setting.verdict is Verdict.NOT_NEEDED:
             setting.verdict = Verdict.USED
         return setting.value
+
+    def topic(self, name: str, default: str = "") -> str:
+        """Read a topic's name."""
+        value = self.text(name, default)
+        if re.fullmatch(r"[A-Za-z0-9._-]{0,249}", value):
+            return value
+        self.refuse(name, f"{shown(value)} is no topic name: use letters, digits, `.`, `_` and `-`")
+        return default
 
     def items(self, name: str, default: str = "") -> list[str]:
         """Read a comma-separated list. The comma of a repetition such as `{1,3}` is kept."""
@@ -192,12 +222,21 @@ def producer_id(connector: Scope) -> Scope:
     return connector.renamed(dict.fromkeys(keys, "client.id"))
 
 
+class Spelling(NamedTuple):
+    """How messages call a cluster's keys, which each kind of file spells differently."""
+
+    alias: str
+    brokers: str
+    login_prefix: str
+
+
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """One end of a flow. `client` is set where the login is not written as Java properties."""
 
     alias: str
     settings: Scope
+    spelling: Spelling
     client: dict[str, Any] | None = None
 
 

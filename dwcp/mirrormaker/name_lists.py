@@ -6,10 +6,11 @@ A mistyped exclusion matches nothing, so MirrorMaker copies what its author want
 import re
 from typing import Final
 
-from dwcp.mirrormaker.model import Scope, shown
+from dwcp.mirrormaker.model import Scope, Setting, shown
 from schemas.errors import InvalidChangeError
-from streams.mirror.rules.patterns import Pattern
+from streams.mirror.rules.patterns import EXCLUDES_MAX, Pattern
 
+_JOINED_LENGTH_MAX: Final = 2_000  # well within the limits of one expression
 _QUOTES: Final = "\"'`\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
 _TOKEN: Final = re.compile(
     r"\\Q(?P<quoted>.*?)(?:\\E|$)"
@@ -31,6 +32,45 @@ def name_patterns(settings: Scope, key: str, default: str = "", *, kind: str) ->
         for doubt in _doubts(pattern, kind):
             settings.warn(key, doubt)
     return patterns
+
+
+def exclude_key(settings: Scope, stem: str) -> str:
+    """Return the key that counts; as in MirrorMaker, `exclude` wins whatever its prefix."""
+    return f"{stem}.exclude" if f"{stem}.exclude" in settings else f"{stem}.blacklist"
+
+
+def exclusions(settings: Scope, stem: str, default: str = "", *, kind: str) -> list[str]:
+    """Return the expressions that `topics`, `groups` or `config.properties` exclude."""
+    key = exclude_key(settings, stem)
+    if blacklist := settings.settings.get(f"{stem}.blacklist"):
+        warn_of_replaced_list(blacklist, settings.settings[key])
+    patterns = name_patterns(settings, key, default, kind=kind)
+    if len(patterns) > EXCLUDES_MAX:
+        remedy = f"give at most {EXCLUDES_MAX}, or join some with | in place of commas"
+        settings.refuse(key, f"it has {len(patterns):,} patterns: {remedy}")
+    return patterns[:EXCLUDES_MAX]
+
+
+def warn_of_replaced_list(replaced: Setting, winner: Setting) -> None:
+    """Point out two keys for one list, since their author may expect both to count."""
+    if replaced.value not in ("", winner.value):
+        replaced.warn(f"ignored: {winner.key} on line {winner.line} replaces it; merge the two")
+
+
+def within_limit(exclude: list[str]) -> list[str]:
+    """Join exclusions into alternatives, if those that DWCP adds make them too many for a rule."""
+    if len(exclude) <= EXCLUDES_MAX:
+        return exclude
+    separate, joined = [], list[str]()
+    for pattern in exclude:
+        # Quoting and lookarounds cannot be nested, and large repetitions or classes add up.
+        if re.search(r"\\Q|\(\?P?[<=!]|\{[\d,]*\d\d|\\[pP]", pattern):
+            separate.append(pattern)
+        elif joined and len(joined[-1]) + len(pattern) < _JOINED_LENGTH_MAX:
+            joined[-1] += f"|(?:{pattern})"
+        else:
+            joined.append(f"(?:{pattern})")
+    return separate + joined
 
 
 def _fault(pattern: str, kind: str) -> str:

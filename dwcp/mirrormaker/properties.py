@@ -6,7 +6,7 @@ from collections.abc import Collection
 from typing import Final
 
 from dwcp.mirrormaker.keys import FLOW_KEY
-from dwcp.mirrormaker.model import Cluster, Flow, Scope, cut, producer_id
+from dwcp.mirrormaker.model import Cluster, Flow, Scope, Spelling, cut, producer_id
 from schemas.errors import ConfigError
 
 CLUSTERS_MAX: Final = 50
@@ -19,12 +19,17 @@ def dedicated_flows(file: Scope) -> list[Flow]:
     aliases = file.items("clusters")
     if not 1 < len(aliases) <= CLUSTERS_MAX:
         remedy = f"name 2 to {CLUSTERS_MAX} cluster aliases, as in `clusters = A, B`"
-        raise ConfigError("clusters", cut(file.text("clusters")) or None, remedy)
+        raise ConfigError(file.label("clusters"), cut(file.text("clusters")) or None, remedy)
     if faulty := [alias for alias in aliases if re.search(r"[\s\"'=]", alias)]:
         remedy = "separate the aliases by commas, without quotes; a comment needs a line of its own"
-        raise ConfigError("clusters", cut(faulty[0]), remedy)
+        raise ConfigError(file.label("clusters"), cut(faulty[0]), remedy)
     _name_keys(file, aliases)
     common_client = file.matching(_COMMON_CLIENT)
+
+    def cluster(alias: str, settings: Scope) -> Cluster:
+        keys = ("clusters", f"{alias}.bootstrap.servers", f"{alias}.")
+        return Cluster(alias, settings, Spelling(*map(file.label, keys)))
+
     flows = []
     for source, target in itertools.permutations(aliases, 2):
         prefix = f"{source}->{target}."
@@ -40,11 +45,11 @@ def dedicated_flows(file: Scope) -> list[Flow]:
         client = common_client | (file | own).matching(r"client\.id|connections\.max\.idle\.ms")
         flows.append(
             Flow(
-                Cluster(source, client | at_source | own.under("source.cluster.") | consumer),
-                Cluster(target, client | at_target | own.under("target.cluster.") | producer),
+                cluster(source, client | at_source | own.under("source.cluster.") | consumer),
+                cluster(target, client | at_target | own.under("target.cluster.") | producer),
                 file | own,
                 consumer,
-                (at_target | file).text("offset.storage.topic"),
+                (at_target | file).topic("offset.storage.topic"),
                 prefix,
             )
         )

@@ -1,42 +1,44 @@
 """Opens MirrorMaker configurations of any kind, and finds their flows."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from dwcp.inputs.files import read_bytes, reading
-from dwcp.inputs.properties import property_entries, written_entries
+from dwcp.mirrormaker.backslashes import checked_properties
 from dwcp.mirrormaker.connect import CLASS, Connector, connect_flows
-from dwcp.mirrormaker.connect_json import leaves, listed_connectors
-from dwcp.mirrormaker.model import Flow, Scope, Setting, cut, refusals_first
+from dwcp.mirrormaker.connect_json import leaves, listed_connectors, part
+from dwcp.mirrormaker.key_lines import Key, json_with_lines
+from dwcp.mirrormaker.keys import SELECTION
+from dwcp.mirrormaker.manifests import embedded_files, resources, strimzi_connector
+from dwcp.mirrormaker.model import Flow, Scope, Setting, refusals_first
 from dwcp.mirrormaker.properties import dedicated_flows
 from dwcp.mirrormaker.strimzi import KIND, strimzi_flows
 from dwcp.mirrormaker.variables import resolve_variables
 from schemas.text.decoding import TextError, decode
-from schemas.text.strict_json import parse_json
-from schemas.text.strict_yaml import parse_yaml
 
 KEYS_MAX: Final = 10_000
 
 _ARGUMENT: Final = "FILE"
 _RESOURCE: Final = re.compile(r"^[ \t]*(apiVersion|kind)[ \t]*:|\"kind\"\s*:", re.MULTILINE)
-_SELECTION: Final = re.compile(r"(topics|groups)(\.exclude|\.blacklist|\w{0,9}Pattern)?$")
-# A line that would be an entry of its own. `host:port` and the end of Base64 do not count.
-_ENTRY: Final = re.compile(
-    r"(topics|groups|clusters|enabled|[\w>-]++(\.[\w>-]++)++)(\s*=|:\s)"
-    r"|[\w.>-]*\.(password|secret|jaas\.config|keystore\.key)[\s:]"
-)
+_CONNECTOR_KIND: Final = "KafkaConnector"
+_KINDS: Final = f"{KIND}, {_CONNECTOR_KIND}, or a ConfigMap with MirrorMaker's file"
 
 
 @dataclass(slots=True)
 class _Document:
-    """A file, or one connector of a file that has several."""
+    """A file, or one connector of a file that has several.
+
+    Attributes:
+        has_own_lines: Its lines are not those of the file that holds it, so messages name it.
+    """
 
     name: str
     scope: Scope
     is_resource: bool = False
+    has_own_lines: bool = False
     connector: Connector | None = None
     nulls: list[Setting] = field(default_factory=list)
 
@@ -47,7 +49,7 @@ def read_flows(paths: Sequence[Path]) -> tuple[list[Setting], list[Flow]]:
     settings: list[Setting] = []
     for document in documents:
         for setting in (*document.scope.settings.values(), *document.nulls):
-            setting.origin = document.name if len(documents) > 1 else ""
+            setting.origin = document.name if len(documents) > 1 or document.has_own_lines else ""
             settings.append(setting)
         resolve_variables(document.scope)
     flows: list[Flow] = []
@@ -63,18 +65,57 @@ def read_flows(paths: Sequence[Path]) -> tuple[list[Setting], list[Flow]]:
 def _read(path: Path) -> list[_Document]:
     with reading(_ARGUMENT, path):
         text = _java_text(read_bytes(_ARGUMENT, path))
-        if _RESOURCE.search(text) and (KIND in text or CLASS not in text):
-            resource = _resource(text)
-            for name in ("apiVersion", "kind", "metadata", "status"):
-                resource.pop(name, None)
-            documents = [_flattened(str(path), resource)]
-            documents[0].is_resource = True
-        elif text.lstrip().startswith(("{", "[")):
-            documents = _json_documents(str(path), parse_json(text))
-        else:
-            documents = [_classified(_Document(str(path), _properties(text)))]
+        documents = _manifest_documents(str(path), text) if _RESOURCE.search(text) else []
+        documents = documents or _file_documents(str(path), text)
         if sum(len(document.scope.settings) for document in documents) > KEYS_MAX:
             raise TextError(None, f"the limit is {KEYS_MAX:,} keys")
+    return documents
+
+
+def _file_documents(name: str, text: str) -> list[_Document]:
+    if text.lstrip().startswith(("{", "[")):
+        return _json_documents(name, json_with_lines(text))
+    return [_classified(_Document(name, checked_properties(text)))]
+
+
+def _manifest_documents(file_name: str, text: str) -> list[_Document]:
+    """Return none for connectors that merely have a key `kind`."""
+    if documents := [_resource(file_name, resource) for resource in resources(text, KIND)]:
+        if len(documents) > 1:
+            raise TextError(None, f"it has {len(documents)} resources of kind {KIND}; give one")
+        return documents
+    for resource in resources(text, _CONNECTOR_KIND):
+        document = _resource(str(part(resource, "metadata", "name") or file_name), resource)
+        document.connector = strimzi_connector(document.scope)
+        if CLASS not in document.connector.settings:
+            raise TextError(None, f"{document.name[:100]}: spec.class is missing: add it")
+        if not document.connector.kind:  # its keys are none of our business
+            document.scope, document.nulls = document.scope.matching(r"spec\.class"), []
+        documents.append(document)
+    for resource in resources(text, "ConfigMap"):
+        for name, content in embedded_files(resource):
+            documents += _embedded_documents(name, content)
+    if not documents and (CLASS not in text or re.search(r"^apiVersion:", text, re.MULTILINE)):
+        raise TextError(None, f"give a resource of kind {_KINDS}")
+    return documents
+
+
+def _resource(name: str, resource: dict[str, Any]) -> _Document:
+    envelope = ("apiVersion", "kind", "metadata", "status")
+    document = _flattened(name, {k: value for k, value in resource.items() if k not in envelope})
+    document.is_resource = True
+    return document
+
+
+def _embedded_documents(name: Key, text: str) -> list[_Document]:
+    if name.has_block:
+        return _file_documents(str(name), "\n" * name.line + text)
+    try:
+        documents = _file_documents(str(name), text)
+    except TextError as error:
+        raise TextError(None, f"{name[:100]}: {error}") from error
+    for document in documents:
+        document.has_own_lines = True
     return documents
 
 
@@ -90,14 +131,16 @@ def _json_documents(file_name: str, content: Any) -> list[_Document]:
 
 
 def _flattened(name: str, content: dict[str, Any]) -> _Document:
-    values = dict(leaves(content))
+    values = [*leaves(content)]
     note = "it has no value, so it is ignored"
     nulls = [
-        Setting(key, "", note=note, is_warning=True)
-        for key, value in values.items()
-        if value is None and (_SELECTION.search(key) or "Pattern." in key)
+        Setting(key, "", note=note, is_warning=True, line=line)
+        for key, value, line in values
+        if value is None and (SELECTION.search(key) or "Pattern." in key)
     ]
-    scope = Scope.of((key, value) for key, value in values.items() if value is not None)
+    scope = Scope(
+        {key: Setting(key, value, line=line) for key, value, line in values if value is not None}
+    )
     return _Document(name, scope, nulls=nulls)
 
 
@@ -110,7 +153,10 @@ def _classified(document: _Document, state: str = "RUNNING") -> _Document:
             document.scope, document.nulls = scope.matching(re.escape(CLASS)), []
         document.connector = Connector(document.scope, state)
     elif "clusters" not in scope and CLASS not in scope:
-        kinds = "JSON that begins with `{` or `[`, or a resource of kind " + KIND
+        if "offset.storage.topic" in scope and "group.id" in scope:
+            remedy = "leave it out, and copy its offset.storage.topic into the source connector"
+            raise TextError(None, f"this is the file of a Connect worker: {remedy}")
+        kinds = "JSON that begins with `{` or `[`, or a resource of kind " + _KINDS
         raise TextError(None, f"give properties with a key `clusters` or `{CLASS}`, {kinds}")
     return document
 
@@ -123,54 +169,3 @@ def _java_text(content: bytes) -> str:
         if b"\0" in content:
             raise
         return decode(content.decode("latin-1").encode())
-
-
-def _properties(text: str) -> Scope:
-    entries = [*property_entries(text)]
-    file = Scope.of((key, value) for _, key, value in entries)
-    overridden = {key: line for line, key, value in entries if file.settings[key].value != value}
-    for key, line in overridden.items():
-        file.warn(key, f"a later line overrides line {line}, as in MirrorMaker")
-    keys = (key for _, key, _ in entries)
-    for key, (number, lines) in dict(zip(keys, written_entries(text), strict=True)).items():
-        _check_backslashes(file, key, number, lines)
-    return file
-
-
-def _check_backslashes(file: Scope, key: str, first_line: int, lines: Iterable[str]) -> None:
-    setting = file.settings[key]
-    for number, line in enumerate(lines, first_line):
-        # The options of a JAAS entry do look like keys.
-        if number > first_line and _ENTRY.match(line) and not key.endswith("jaas.config"):
-            setting.value, setting.stray_backslash_line = cut(setting.value), number - 1
-            file.refuse(key, "the next line has become a part of its value")
-            return
-        if _SELECTION.search(key) and (
-            escape := re.search(r"\\[dDwWsS]", line.replace("\\\\", ""))
-        ):
-            text = f"{escape[0]} reads as the letter {escape[0][1]}: write two backslashes"
-            file.warn(key, text)
-
-
-def _resource(text: str) -> dict[str, Any]:
-    """Pick the resource from a manifest of several documents, or from a list by kubectl."""
-    resources, line_count = [], 0
-    for part in re.split(r"^---(?=\s)", text, flags=re.MULTILINE):
-        if KIND in part:
-            document, repeated_keys = (
-                (parse_json(part), [])
-                if re.match(r'\s*\{\s*"', part)
-                else parse_yaml("\n" * line_count + part)
-            )
-            if repeated_keys:
-                raise repeated_keys[0]
-            items = document.get("items") if isinstance(document, dict) else None
-            resources += [
-                item
-                for item in (items if isinstance(items, list) else [document])
-                if isinstance(item, dict) and item.get("kind") == KIND
-            ]
-        line_count += part.count("\n")
-    if len(resources) != 1:
-        raise TextError(None, f"it has {len(resources)} resources of kind {KIND}; give one")
-    return resources[0]

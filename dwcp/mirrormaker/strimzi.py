@@ -5,7 +5,8 @@ from collections import defaultdict
 from typing import Any, Final
 
 from dwcp.mirrormaker.companions import WORK, compare_with_source, switched_off, work_of
-from dwcp.mirrormaker.model import Cluster, Flow, Scope, producer_id
+from dwcp.mirrormaker.model import Cluster, Flow, Scope, Spelling, producer_id
+from dwcp.mirrormaker.name_lists import warn_of_replaced_list
 from dwcp.mirrormaker.strimzi_schema import check_keys
 from schemas.errors import ConfigError
 
@@ -36,7 +37,7 @@ def strimzi_flows(resource: Scope) -> list[Flow]:
             return inline
         if (alias := mirror.text(reference)) not in clusters:
             remedy = f"name an alias of spec.clusters: {', '.join(clusters) or 'there is none'}"
-            raise ConfigError(f"spec.mirrors.{reference}", alias, remedy)
+            raise ConfigError(mirror.spelled(reference), alias, remedy)
         return clusters[alias]
 
     flows = []
@@ -50,18 +51,26 @@ def strimzi_flows(resource: Scope) -> list[Flow]:
         consumer = own.under("consumer.") | own.under("source.consumer.")
         producer = producer_id(own) | own.under("producer.override.")
         client_id = own.matching(r"client\.id")
-        offsets_topic = target.text("config.offset.storage.topic", _OFFSETS_TOPIC)
+        offsets_topic = target.topic("config.offset.storage.topic", _OFFSETS_TOPIC)
         flows.append(
             Flow(
                 _cluster(source, client_id, own.under("source.cluster.") | consumer),
                 _cluster(target, client_id, own.under("target.cluster.") | producer),
-                own | _other_connectors(mirror, own) | mirror.renamed(_PATTERNS),
+                _with_patterns(own | _other_connectors(mirror, own), mirror),
                 consumer,
-                target.text("offsetStorageTopic", offsets_topic),
+                target.topic("offsetStorageTopic", offsets_topic),
                 is_strimzi=True,
             )
         )
     return flows
+
+
+def _with_patterns(settings: Scope, mirror: Scope) -> Scope:
+    for field, name in _PATTERNS.items():
+        if field in mirror and name in settings:
+            warn_of_replaced_list(settings.settings[name], mirror.settings[field])
+        settings |= mirror.renamed({field: name})
+    return settings
 
 
 def _entries(scope: Scope, name: str) -> dict[str, Scope]:
@@ -79,7 +88,7 @@ def _clusters(spec: Scope) -> dict[str, Scope]:
         alias = cluster.text("alias")
         if keys.setdefault(alias, key) != key:
             remedy = f"spec.{keys[alias]} and spec.{key} have this alias: give each its own"
-            raise ConfigError(f"spec.{key}.alias", alias, remedy)
+            raise ConfigError(cluster.spelled("alias"), alias, remedy)
     return {alias: entries[key] for alias, key in keys.items()}
 
 
@@ -150,7 +159,8 @@ def _cluster(cluster: Scope, defaults: Scope, overrides: Scope) -> Cluster:
             client["sasl_mechanism"] = settings.text("sasl.mechanism").upper()
     elif kind not in ("none", "custom"):
         login.leave_out("type", "not used: `config` replaces this login, or `tls` is missing")
-    return Cluster(cluster.text("alias"), settings, client)
+    keys = ("alias", "bootstrapServers", "authentication." * (kind == "custom") + "config.")
+    return Cluster(cluster.text("alias"), settings, Spelling(*map(cluster.spelled, keys)), client)
 
 
 def _login(login: Scope, kind: str) -> dict[str, Any]:

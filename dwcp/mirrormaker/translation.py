@@ -11,7 +11,17 @@ from dwcp.config.region import parse_config
 from dwcp.mirrormaker.clients import ClientTranslator, Secret
 from dwcp.mirrormaker.flows import FlowTranslator
 from dwcp.mirrormaker.keys import explain_unused, refuse_custom_code
-from dwcp.mirrormaker.model import Cluster, Flow, Setting, Verdict, cut, refusals_first, shown
+from dwcp.mirrormaker.model import (
+    Cluster,
+    Flow,
+    Setting,
+    Verdict,
+    cut,
+    missing_key,
+    refusals_first,
+    shown,
+)
+from dwcp.mirrormaker.name_lists import within_limit
 from dwcp.mirrormaker.reading import read_flows
 from schemas.errors import ConfigError
 from schemas.ids import check_region
@@ -113,15 +123,14 @@ def _warn_of_shared_aliases(flows: Sequence[Flow]) -> None:
 
 def _region_names(flows: Sequence[Flow], chosen: Mapping[str, str]) -> dict[str, str]:
     names: dict[str, str] = {}
-    for alias in dict.fromkeys(end.alias for flow in flows for end in (flow.source, flow.target)):
+    keys = {end.alias: end.spelling.alias for flow in flows for end in (flow.source, flow.target)}
+    for alias, key in keys.items():
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,100}", alias):
-            raise ConfigError(
-                "clusters", cut(alias), "an alias has letters, digits, `.`, `_` and `-`"
-            )
+            raise ConfigError(key, cut(alias), "an alias has letters, digits, `.`, `_` and `-`")
         name = chosen.get(alias, re.sub(r"[._]", "-", alias.lower())[:63].strip("-"))
         if not name or name in names.values():
             remedy = f"give it a region name of its own: --region {alias}=NAME"
-            raise ConfigError("clusters", alias, remedy)
+            raise ConfigError(key, alias, remedy)
         names[alias] = check_region("--region", name)
     if unknown := chosen.keys() - names.keys():
         raise ConfigError("--region", min(unknown), f"the aliases in use are: {', '.join(names)}")
@@ -149,11 +158,11 @@ def _node_config(
         for opposite in translators:
             is_opposite = opposite.flow.name == f"{target}->{flow.source.alias}"
             if is_opposite and not (translator.prefix or opposite.prefix):
-                _check_no_loop(flow.name, rules, opposite.topics(""))
+                _check_no_loop(flow, rules, opposite.topics(""))
         earlier_hops = (t for t in translators if t.flow.target.alias == flow.source.alias)
         if any(hop.has_heartbeats and hop.flow.source.alias != target for hop in earlier_hops):
             rules = translator.relay_heartbeats(rules)
-        rules = [{"from": region, **rule} for rule in rules]
+        rules = [_rule_from(region, rule) for rule in rules]
         first = first_of.setdefault(region, translator)
         if first is not translator:
             _check_same_pair(first, translator, mirror["sources"][region], source)
@@ -177,6 +186,11 @@ def _node_config(
         "mirror": mirror,
         **{name: {"enabled": False} for name in ("state", "consensus", "forecast", "placement")},
     }
+
+
+def _rule_from(region: str, rule: dict[str, Any]) -> dict[str, Any]:
+    exclude = {"exclude": within_limit(rule["exclude"])} if "exclude" in rule else {}
+    return {"from": region, **rule, **exclude}
 
 
 def _target_connection(flows: Sequence[Flow], result: Translation) -> dict[str, Any]:
@@ -255,7 +269,7 @@ def _options_differ(rule: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
 
 
 def _check_no_loop(
-    flow: str, rules: Sequence[Mapping[str, Any]], reverse_rules: Sequence[Mapping[str, Any]]
+    flow: Flow, rules: Sequence[Mapping[str, Any]], reverse_rules: Sequence[Mapping[str, Any]]
 ) -> None:
     """Catch the plain case early. Other overlaps stop at run time, topic by topic."""
 
@@ -267,7 +281,9 @@ def _check_no_loop(
     for rule in rules:
         if selection(rule) in returning:
             remedy = "with the same names both ways, records would loop: give each flow its topics"
-            raise ConfigError(f"{flow}.topics", rule["topic"], remedy)
+            key = "topicsPattern" if flow.is_strimzi else f"{flow.key_prefix}topics"
+            label = flow.connector.label("topics" if "topics" in flow.connector else key)
+            raise ConfigError(label, rule["topic"], remedy)
 
 
 def _connection(cluster: Cluster, result: Translation) -> dict[str, Any]:
@@ -275,7 +291,7 @@ def _connection(cluster: Cluster, result: Translation) -> dict[str, Any]:
     refuse_custom_code(settings)
     servers = [re.sub(r"^\w+://", "", server) for server in settings.items(name)]
     if not servers:
-        raise ConfigError(f"{cluster.alias}.{name}", None, "name its brokers: host:port,host:port")
+        raise missing_key(cluster.spelling.brokers, "name its brokers: host:port,host:port")
     for server in servers:
         try:
             check_address(server)

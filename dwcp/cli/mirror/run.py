@@ -117,7 +117,7 @@ def run(
     log = structlog.get_logger(__name__)
     for setting in translation.settings:
         if setting.is_warning:
-            log.warning("config.warning", key=setting.label, text=setting.note)
+            log.warning("config.warning", key=setting.label, line=setting.line, text=setting.note)
     if keys := [setting.label for setting in translation.having(Verdict.NOT_NEEDED)]:
         log.info("config.not_needed", keys=keys, text="`dwcp config import` says why")
     with node_configs(translation, overrides, options["port"], options["workers"]) as configs:
@@ -184,7 +184,7 @@ def import_config(
     exit_if_refused(translation, as_json=as_json)
     for setting in translation.settings:
         if setting.is_warning:
-            text = visible(f"{setting.label}: {setting.note}")
+            text = visible(f"{setting.place}: {setting.note}")
             progress_console.print(styled("warning:", "yellow"), text)
     configs = [*translation.configs.values()]
     variables = {name: secret.key for name, secret in translation.secrets.items()}
@@ -211,6 +211,7 @@ def _key_rows(translation: "Translation") -> list[dict[str, Any]]:
             "note": s.note,
             "warning": s.is_warning,
             "origin": s.origin,
+            "line": s.line,
         }
         for s in translation.settings
     ]
@@ -218,7 +219,7 @@ def _key_rows(translation: "Translation") -> list[dict[str, Any]]:
 
 def exit_if_refused(translation: "Translation", *, as_json: bool) -> None:
     """Name the refused keys, if there are any, and exit."""
-    texts = [f"{setting.label}: {setting.note}" for setting in translation.having(Verdict.REFUSED)]
+    texts = [f"{setting.place}: {setting.note}" for setting in translation.having(Verdict.REFUSED)]
     if not texts:
         return
     for text in texts:

@@ -10,6 +10,7 @@ SINK = {"name": "archive", "config": {"connector.class": "a.S3Sink", "kind": "x"
 
 def connector(kind, settings=(), pair=("east", "west"), name=None):
     config = {"connector.class": f"org.apache.kafka.connect.mirror.Mirror{kind}Connector"}
+    config["offset.storage.topic"] = "positions"
     for end, alias in zip(("source", "target"), pair, strict=True):
         config |= {f"{end}.cluster.alias": alias, f"{end}.cluster.bootstrap.servers": f"{alias}:1"}
     return {"name": name or kind.lower(), "config": config | dict(settings)}

@@ -71,7 +71,7 @@ def test_a_file_saved_on_windows(imported, name, encoding):
 
 
 def test_latin_1_as_java_reads_it(imported):
-    saved = f"# Zürich\n{PROPERTIES}".encode("latin-1")
+    saved = f"{PROPERTIES}\n# Zürich".encode("latin-1")
     assert imported(saved).json == imported(PROPERTIES).json
 
 

@@ -152,7 +152,7 @@ def test_what_cannot_be_followed_is_refused_by_name(flow, line):
     result, key = flow(line), line.partition(" ")[0]
 
     assert result.having("refused") == {key}
-    assert result.error.startswith(f"{key}: ")
+    assert result.error.startswith(f"line 5: {key}: ")
 
 
 def test_all_refusals_come_at_once(flow):
@@ -177,7 +177,7 @@ def test_what_may_surprise_gets_a_warning(flow, line, note):
 
     assert result.config
     assert note in result.keys[key]["note"]
-    assert f"warning: {key}" in result.text.stderr
+    assert f"warning: line 5: {key}" in result.text.stderr
 
 
 @pytest.mark.parametrize(
