@@ -35,6 +35,10 @@ PROGRESS_S: Final = 1.0
 NOTES: Final = (
     "Lost means not mirrored yet, not what --at or the standby's retention leaves out.",
     (
+        "A group's counts cover mirrored records only. A group that has read further than the "
+        "mirror can show 0 and 0, while readiness calls it not exact."
+    ),
+    (
         f"The counts assume that producers write for {WRITING_S:g} s, and consumers commit for "
         f"{READING_S:g} s, after the standby's last contact. More load or lag gives more."
     ),
@@ -43,7 +47,7 @@ NOTES: Final = (
         "restarting the applications."
     ),
     (
-        "Rights are read from ACLs. Logins and super users are not checked, and writes "
+        "Permissions are read from ACLs. Logins and super users are not checked, and writes "
         "only where the standby has a topic of the source's name."
     ),
 )
@@ -193,7 +197,7 @@ def _warnings(groups: Sequence[Json], unsynced: Sequence[str], hints: Hints) -> 
             text = f"{count:,} offsets of its backlog were not compared: see `dwcp mirror verify`"
             yield f"group {group['group']}: {text}"
     if hints.ignore:
-        yield f"rights were not checked for {', '.join(hints.ignore)}"
+        yield f"permissions were not checked for {', '.join(hints.ignore)}"
 
 
 def _line(value: Json) -> bytes:
