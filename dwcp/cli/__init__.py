@@ -12,6 +12,7 @@ from typing import Any, Final
 import click
 
 import dwcp
+from dwcp.cli.sections import write_sections
 from dwcp.deprecated.commands import GroupWithAliases
 from schemas.errors import DwcpError
 
@@ -117,15 +118,15 @@ class _Lazy(GroupWithAliases):
         module = importlib.import_module(f"dwcp.cli.{path}")
         command: click.Command = getattr(module, cmd_name)
         _name_variables(command, f"DWCP_{cmd_name}")
+        for subcommand in getattr(command, "commands", {}).values():
+            # Click wraps a summary that it is given, but cuts one that it derives.
+            subcommand.short_help = subcommand.get_short_help_str(limit=sys.maxsize)
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the overview without importing anything."""
         del ctx
-        width = max(map(len, _COMMANDS))
-        for title, summaries in _SECTIONS.items():
-            with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), text) for name, text in summaries.items()])
+        write_sections(formatter, _SECTIONS)
 
 
 def _end_on_sigterm_as_pid_1() -> None:

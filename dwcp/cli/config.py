@@ -1,14 +1,15 @@
 """`dwcp config`: show, check and compare."""
 
 import asyncio
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 from rich.table import Table
 
 from dwcp.cli.client import access_options, node_options
-from dwcp.cli.literal import styled, visible
+from dwcp.cli.literal import styled, value_text, visible
 from dwcp.cli.mirror.run import import_config
 from dwcp.cli.output import ERROR, FAILED, console, emit_json, json_option, progress_console
 
@@ -126,9 +127,33 @@ def diff(
     else:
         table = Table("setting", *names, box=None)
         for name, values in differ.items():
-            table.add_row(name, *map(str, values), style="red" if name in wrong else None)
+            for row in _differences(name, *values):
+                table.add_row(*row, style="red" if name in wrong else None)
         console.print(table)
         for name in wrong:
             console.print(f"{name} must be equal in all regions", style="red")
     if wrong:
         raise SystemExit(FAILED)
+
+
+def _differences(name: str, before: Any, after: Any) -> Iterator[tuple[str, str, str]]:
+    """Yield a row for each nested value that differs."""
+    old, new = dict(_leaves(name, before)), dict(_leaves(name, after))
+    for path in old | new:
+        if old.get(path) != new.get(path):
+            yield path, _cell(old.get(path)), _cell(new.get(path))
+
+
+def _leaves(path: str, value: Any) -> Iterator[tuple[str, Any]]:
+    if isinstance(value, dict) and value:
+        for key, child in value.items():
+            yield from _leaves(f"{path}.{key}", child)
+    elif isinstance(value, list) and value:
+        for index, child in enumerate(value):
+            yield from _leaves(f"{path}[{index}]", child)
+    else:
+        yield path, value
+
+
+def _cell(value: Any) -> str:
+    return "-" if value is None else value_text(value)

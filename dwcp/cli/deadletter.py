@@ -7,7 +7,7 @@ import click
 from rich.table import Table
 
 from dwcp.cli.kafka_option import kafka_options
-from dwcp.cli.literal import styled, visible
+from dwcp.cli.literal import styled, value_text, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from schemas.errors import EventError, InvalidChangeError
 
@@ -40,7 +40,9 @@ def list_letters(client: dict[str, Any], limit: int, *, as_json: bool) -> None:
         rows = [{"id": name, **_plain(letter)} for name, letter in newest]
         emit_json({"count": len(letters), "reasons": reasons, "letters": rows})
         return
-    table = Table(title=f"{len(letters):,} dead letters {reasons or ''}", title_justify="left")
+    counts = ", ".join(f"{count:,} {reason}" for reason, count in sorted(reasons.items()))
+    title = f"{len(letters):,} dead letter{'s' * (len(letters) != 1)}: {counts}"
+    table = Table(title=title.removesuffix(": "), title_justify="left")
     for name in ("id", "origin", "reason", "bytes", "detail"):
         table.add_column(name, overflow="fold")
     for name, letter in newest:
@@ -63,7 +65,7 @@ def show(letter_id: str, client: dict[str, Any], *, as_json: bool) -> None:
         emit_json({"id": letter_id, **letter})
         return
     for name, value in letter.items():
-        console.print(styled(f"{name}:", "bold"), visible(str(value)))
+        console.print(styled(f"{name}:", "bold"), value_text(value))
 
 
 @deadletter.command()

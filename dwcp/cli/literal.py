@@ -35,6 +35,11 @@ def json_text(value: Any, indent: int | None = None) -> str:
     return "\n".join(_UNSAFE.sub(lambda match: f"\\u{ord(match[0]):04x}", line) for line in lines)
 
 
+def value_text(value: Any) -> str:
+    """Return text without quotes, and any other value as JSON and YAML spell it."""
+    return visible(value) if isinstance(value, str) and value else json_text(value)
+
+
 def shell_command(*words: object) -> str:
     """Return a command line that passes exactly these words when pasted into a shell."""
     return " ".join(_shell_word(str(word)) for word in words)

@@ -1,7 +1,7 @@
 """`dwcp mirror`: copy topics between regions."""
 
 import asyncio
-from typing import Any
+from typing import Any, Final
 
 import click
 from rich.table import Table
@@ -25,13 +25,52 @@ from dwcp.cli.mirror.status import is_well, join_ends, not_synced_groups, show_l
 from dwcp.cli.mirror.translate import translate
 from dwcp.cli.mirror.verify import verify
 from dwcp.cli.output import FAILED, check_option, console, emit_json, json_option, report_silent
+from dwcp.cli.sections import write_sections
 from dwcp.client.http import NodeAccess, get_from_all, post_json
 
 from_option = click.option("--from", "source", required=True, help="Source region.")
 to_option = click.option("--to", "target", required=True, help="Region of the mirror topic.")
 
+_SECTIONS: Final = {
+    "Replace MirrorMaker 2": {
+        "doctor": "Check its file, clusters and copies; changes nothing.",
+        "run": "Run its file, from where MirrorMaker stopped.",
+    },
+    "Choose topics and groups": {
+        "add": "Start mirroring a topic or pattern.",
+        "remove": "Stop mirroring a topic, and keep its copy.",
+        "pause": "Pause a topic.",
+        "resume": "Resume a paused or stopped topic.",
+        "add-group": "Start syncing a consumer group's offsets.",
+        "remove-group": "Stop syncing a consumer group's offsets.",
+        "list": "List the rules.",
+    },
+    "Watch and check": {
+        "status": "Show each topic's state and lag.",
+        "groups": "Show each consumer group's home and offset sync.",
+        "readiness": "Show what losing a region now would cost.",
+        "verify": "Compare a topic with its copy.",
+        "drill": "Rehearse a failover without moving anything.",
+    },
+    "Change region": {
+        "cutover": "Move topics with their groups and permissions, or back.",
+        "failover": "Move consumer groups to another region.",
+        "failback": "Move consumer groups back after a failover.",
+        "promote": "Make a mirror topic a normal topic.",
+        "reverse": "Mirror a promoted topic back to its original region.",
+        "translate": "Translate offsets between a topic and its copy.",
+    },
+}
+
+
+class _ByPurpose(click.Group):
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        del ctx
+        write_sections(formatter, _SECTIONS)
+
 
 @click.group(
+    cls=_ByPurpose,
     epilog="""\b
 Examples:
   dwcp mirror doctor mm2.properties
@@ -40,7 +79,7 @@ Examples:
   dwcp mirror add 'payments.*' --from eu-west --to us-east
   dwcp mirror list
   dwcp mirror status
-"""
+""",
 )
 def mirror() -> None:
     """Copy topics between regions: each record once, in order.

@@ -62,9 +62,9 @@ def doctor(
 ) -> None:
     """Check a MirrorMaker 2 configuration and its copies; only reads.
 
-    It reports missing permissions, the changes that `run` would make, records that existing copies lack
-    or duplicate, and what each group would skip or read twice after a failover. It needs no node, and
-    MirrorMaker can keep running.
+    It reports missing permissions, the changes that `run` would make, gaps and duplicates in
+    existing copies, and what each group would skip or read twice after a failover. It needs no
+    node, and MirrorMaker can keep running.
     """
     from dwcp.mirrormaker.doctor import Doctor
     from dwcp.mirrormaker.runner import read_overrides

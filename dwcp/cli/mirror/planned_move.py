@@ -80,7 +80,7 @@ def cutover(**options: Any) -> None:
     """Move the --same-name mirror of TOPIC into service, with its groups and ACLs.
 
     Denies the producers their writes at the source, waits for open transactions, for the consumers
-    to stop and for lag 0, moves the groups, promotes, grants the source's permissions, and reverses.
+    to stop and for lag 0, moves the groups, promotes, grants permissions, and reverses.
 
     After a forced promotion, the same command is the failback. It first mirrors back, and replays
     or skips the stranded records: those that never left the lost region.

@@ -91,7 +91,7 @@ def _show(result: Json) -> None:
     for kind, find in (
         ("topics", _topic_notes),
         ("groups", _group_notes),
-        ("rights", _rights_notes),
+        ("permissions", _rights_notes),
         ("ACLs", _added_acl_notes),
     ):
         notes = [*find(result)]
@@ -138,9 +138,10 @@ def _rights_notes(result: Json) -> Iterator[str]:
     for row in result["directions"]:
         if count := row["rights_missing"]:
             command = f"dwcp mirror drill --from {row['from']} --to {row['to']}"
-            yield f"missing permissions in {row['to']}: {count:,}; `{command}` shows how to grant them"
-        if row["rights_doubt"]:
-            yield f"the applications' permissions in {row['to']} are in doubt: {row['rights_doubt']}"
+            remedy = f"`{command}` shows how to grant them"
+            yield f"missing permissions in {row['to']}: {count:,}; {remedy}"
+        if doubt := row["rights_doubt"]:
+            yield f"the applications' permissions in {row['to']} are in doubt: {doubt}"
     for right in result["missing_rights"]:
         yield f"missing in {right['to']}: {right_text(right)}"
 
