@@ -16,8 +16,7 @@ To add a page, add one file, `pages/<name>.js`; it is found when the node starts
     }
 
 Its address is `#/<name>/<args...>`. It shows what an HTTP route of the node answers; see
-`docs/reference/console.md` for that, and `files/kit.js` for tables, charts, states,
-buttons and units.
+`/openapi.json` for those, and `files/kit.js` for tables, charts, states, buttons and units.
 """
 
 from streams.web.console.routes import Console, ConsoleSettings, Sources

@@ -12,6 +12,7 @@ from streams.web.console.series import Series, thinned
 BEHIND_S: Final = 5.0  # a link that is up is behind from here on
 CAUGHT_UP_S: Final = 2.0  # until here: what is under way, and the second between two looks
 MISSED_SECONDS: Final = 2  # a session that starts over is no link that is down
+SETTLING_SECONDS: Final = 10  # for a first session, and for the next one after a rebalance
 _RATE_SECONDS: Final = 5
 _PICTURE_POINTS: Final = 90
 
@@ -127,9 +128,12 @@ class OutgoingLink:
 
     def _judge(self, now_ms: int, reason: str, *, is_up: bool) -> Happening | None:
         was = self._state
+        is_rebalancing = was != "down" and "partitions moved" in reason.lower()
         if is_up:
             limit_s = BEHIND_S if was == "up" else CAUGHT_UP_S
             state = "catching up" if self._behind[1] >= limit_s else "up"
+        elif (was == "connecting" or is_rebalancing) and self._missed < SETTLING_SECONDS:
+            state = "connecting"
         else:
             state = "connecting" if was == "connecting" and not reason else "down"
         self._reason = reason if state == "down" else ""

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import subprocess
 from pathlib import Path
 
 from dwcp.demo.steady import steady_load
@@ -97,3 +98,27 @@ async def test_the_state_page_filters_in_pages():
             await browser.click("Clear")
             await browser.until_text("vm-00")
             assert browser.errors() == []
+
+
+async def test_an_error_stays_on_its_page_and_control_characters_are_spelled_out():
+    name, spelled = "it's\n\x1b\u202egnp", r"it's\n\x1b\u202egnp"
+    wrong_answer = """const real = fetch; window.fetch = async (path, options) =>
+        path.startsWith("/state/odd") ? new Response("{}") : real(path, options)"""
+    node = WebNode(MemoryRegion("east"))
+    node.add_console(status(0, 0, other={"links_out": []}), {})
+    async with node:
+        await node.write(put(name, {"note": "a\tb"}))
+        with chromium(node.url) as browser:
+            await browser.open("state/%")
+            await browser.until_text("There is no such page")
+            await asyncio.to_thread(browser.driver.execute_script, wrong_answer)
+            for title, text in (("Events", "newest first"), ("State", spelled)):
+                await browser.open("state/odd")
+                await browser.until_text("This page cannot be shown")
+                await browser.click(title)
+                await browser.until_text(text)
+            await browser.click("it")
+            await browser.until_text(r"a\tb")
+            word = (await browser.text()).split()[-1]  # of the command to copy
+    pasted = await asyncio.to_thread(subprocess.check_output, ["bash", "-c", f"printf %s {word}"])
+    assert pasted.decode() == name

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from aiohttp.test_utils import make_mocked_request
 from hypothesis import given
 from hypothesis import strategies as st
@@ -90,6 +91,17 @@ def test_a_cut_link_goes_down_says_why_and_what_waits_and_comes_back() -> None:
     assert recorder.view()["events"][-1]["text"] == "Nothing came for 5 s."
     assert (link["state"], link["behind_records"], link["behind_s"]) == ("up", 0, 0)
     assert recorder.view()["lacking"] == []
+
+
+@pytest.mark.parametrize(("seconds", "titles"), [(5, []), (15, ["is back", "went down"])])
+@pytest.mark.parametrize(("up_s", "error"), [(0, "Link: refused"), (3, "Link: partitions moved")])
+def test_a_start_or_rebalance_is_an_alarm_only_if_it_lasts(up_s, error, seconds, titles):
+    recorder, waiting = Recorder("east", BEGAN_MS, 3_600), status(0, 0, "down")
+    waiting["links_out"][0]["error"] = error
+    for second, seen in enumerate([status(0, 0)] * up_s + [waiting] * seconds + [status(0, 0)], 1):
+        recorder.observe(BEGAN_MS + 1_000 * second, seen, digest(0), {}, {})
+
+    assert [event["title"] for event in recorder.view()["events"]] == titles
 
 
 def test_what_a_region_lacks_and_what_fails_is_said() -> None:

@@ -1,6 +1,9 @@
 // A line chart over time, drawn by uPlot; all charts of a page show the same moment under the pointer.
-import { html, useEffect, useRef, useState } from "/console/vendor/htm/standalone.module.js";
+import { useEffect, useRef, useState } from "/console/vendor/htm/standalone.module.js";
+import { html } from "./markup.js";
 
+// 0.01, 0.02, 0.05, 0.1, ...
+const STEPS = Array.from({ length: 51 }, (_, i) => Number(`${[1, 2, 5][i % 3]}e${Math.floor(i / 3) - 2}`));
 const dark = matchMedia("(prefers-color-scheme: dark)");
 const colour = (name) =>
   getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
@@ -50,7 +53,7 @@ function decades(_, __, low, high) {
 
 const decade = (s) => (s < 1 ? `${Math.round(s * 1000)} ms` : `${Math.round(s)} s`);
 
-function options({ lines, bands, format, isLog, height, minTop, events, onPoint }) {
+function options({ lines, bands, format, isLog, height, minStep, events, onPoint }) {
   const axis = {
     stroke: colour("note"),
     font: `12px ${getComputedStyle(document.body).fontFamily}`,
@@ -70,7 +73,7 @@ function options({ lines, bands, format, isLog, height, minTop, events, onPoint 
             distr: 3,
             range: (_, __, high) => [0.01, 10 ** Math.max(1, Math.ceil(Math.log10(high || 1)))],
           }
-        : { range: (_, low, high) => [0, Math.max(minTop, high > 0 ? high * 1.15 : 1)] },
+        : { range: (_, low, high) => [0, Math.max(4 * minStep, high > 0 ? high * 1.15 : 1)] },
     },
     axes: [
       {
@@ -86,6 +89,7 @@ function options({ lines, bands, format, isLog, height, minTop, events, onPoint 
         size: 56,
         gap: 6,
         space: height > 180 ? 36 : 22,
+        incrs: STEPS.filter((step) => step >= minStep),
         ...(isLog && { splits: decades, filter: (_, splits) => splits }),
         values: (_, ticks) =>
           ticks.map((one) => (one == null ? "" : isLog ? decade(one) : format(one))),
@@ -113,7 +117,7 @@ function options({ lines, bands, format, isLog, height, minTop, events, onPoint 
 /**
  * title, x: seconds; lines: {label, values, colour, fill, dash, isThin}; format: a value's text;
  * bands: pairs of lines, by their place from 1, upper first, to fill between;
- * minTop: the y axis reaches at least so far, so that its ticks are whole numbers;
+ * minStep: the smallest difference that `format` shows, so that no two ticks read the same;
  * marks: {atS, label, tone}; spans: [from, to] in seconds, as long as it was down.
  */
 export function Chart({
@@ -126,7 +130,7 @@ export function Chart({
   spans = [],
   isLog = false,
   height = 210,
-  minTop = 0,
+  minStep = 1,
 }) {
   const holder = useRef(null);
   const plot = useRef(null);
@@ -141,7 +145,7 @@ export function Chart({
   }, []);
   useEffect(() => {
     const made = new uPlot(
-      options({ lines, bands, format, isLog, height, minTop, events, onPoint: setPoint }),
+      options({ lines, bands, format, isLog, height, minStep, events, onPoint: setPoint }),
       [x, ...lines.map((line) => line.values)],
       holder.current,
     );

@@ -1,5 +1,5 @@
 // The frame: navigation, clock, login, and the page that the address names.
-import { render } from "/console/vendor/htm/standalone.module.js";
+import { render, useErrorBoundary } from "/console/vendor/htm/standalone.module.js";
 import {
   access,
   clock,
@@ -21,8 +21,12 @@ const isOff = (page) => MODULES_OFF.includes(page?.module);
 
 /** Read "#/links/us-east/ap-south" as page and arguments. */
 function readAddress() {
-  const [name, ...args] = location.hash.replace(/^#\/?/, "").split("/").map(decodeURIComponent);
-  return { name: name || "overview", args };
+  try {
+    const [name, ...args] = location.hash.replace(/^#\/?/, "").split("/").map(decodeURIComponent);
+    return { name: name || "overview", args };
+  } catch {
+    return { name: "", args: [] }; // a broken % escape names no page
+  }
 }
 
 async function loadPages() {
@@ -109,6 +113,19 @@ function Navigation({ pages, current, overview }) {
     </nav>`;
 }
 
+/** Keeps a page's error on that page: an uncaught one would stop all rendering. */
+function Guarded({ children }) {
+  const [error, retry] = useErrorBoundary((caught) => console.error(caught));
+  useEffect(() => {
+    addEventListener("hashchange", retry);
+    return () => removeEventListener("hashchange", retry);
+  }, []);
+  if (!error) return children;
+  return html`<${Empty} title="This page cannot be shown">
+    ${String(error)}<br /><br /><button onClick=${retry}>Try again</button>
+  <//>`;
+}
+
 function Frame({ pages }) {
   const [address, setAddress] = useState(readAddress());
   const [wanted, setWanted] = useState(""); // the right that is missing
@@ -139,7 +156,7 @@ function Frame({ pages }) {
   else if (isOff(page) && !SHOWING_OTHERS.includes(page.module))
     body = html`<${Empty} title=${page.title}>The ${page.module} module is off at this node.<//>`;
   else if (page)
-    body = html`<${page.default} key=${page.name} overview=${overview} args=${address.args} />`;
+    body = html`<${Guarded} key=${page.name}><${page.default} overview=${overview} args=${address.args} /><//>`;
   return html`
     <header>
       <${Navigation} pages=${shown} current=${address.name} overview=${overview} />

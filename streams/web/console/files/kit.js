@@ -1,13 +1,8 @@
 // What pages are made of: live data, states, units, tables. A page imports from here only.
-import {
-  html,
-  useEffect,
-  useMemo,
-  useRef,
-  useState,
-} from "/console/vendor/htm/standalone.module.js";
+import { useEffect, useMemo, useRef, useState } from "/console/vendor/htm/standalone.module.js";
+import { html, shellWord, visible } from "./markup.js";
 
-export { html, useEffect, useMemo, useRef, useState };
+export { html, useEffect, useMemo, useRef, useState, visible };
 export { Chart } from "./chart.js";
 
 // ---- talking to the node ----
@@ -106,6 +101,7 @@ export function mbit(bytesPerS) {
   if (bytesPerS == null) return "–";
   const value = (bytesPerS * 8) / 1e6;
   if (value === 0) return "0";
+  if (value < 0.005) return "< 0.01";
   return value < 0.995 ? value.toFixed(2) : value.toFixed(1);
 }
 
@@ -187,7 +183,7 @@ const CODE_SPAN = /(?<![^\s(])`((?:'[^']*'|"[^"]*"|[^`'"])+)`(?!\w)/;
 
 /** A node's message, with its `commands` set as code. */
 export const prose = (text) =>
-  text && text.split(CODE_SPAN).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+  text && visible(text).split(CODE_SPAN).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 
 export const Empty = ({ title, children }) =>
   html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
@@ -278,10 +274,6 @@ export function Confirm({ label, yes, run, kind = "", children }) {
     <button type="button" onClick=${() => setAsking(false)}>Cancel</button>
   </span>`;
 }
-
-/** Quote text so that a shell passes it on as one word. */
-const shellWord = (text) =>
-  /^[\w@%+:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 
 /** A `dwcp` command to copy. `name` is the user's text, and must not be read as an option. */
 export function Command({ words, name }) {

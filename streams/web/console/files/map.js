@@ -89,7 +89,7 @@ function Region({ name, into, distant, at, box, isSmall }) {
   const age = span(Math.max(...ages)).replace("< ", "<");
   const isTold = kind !== "calm" && !isSmall && age.length < 8; // else it leaves the box
   const lacks = isTold ? `: lacks ${worst.from}` : "";
-  const note = missing ? `lacks ${missing.origin}` : `state ${age} old${lacks}`;
+  const note = missing ? `lacks ${missing.origin}` : `state lag ${age}${lacks}`;
   const [left, top] = [at.x - box.width / 2, at.y - box.height / 2];
   return html`<g>
     <rect class="box ${kind}" x=${left} y=${top} width=${box.width} height=${box.height} rx="5" />

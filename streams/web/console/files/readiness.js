@@ -1,5 +1,5 @@
 // The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
-import { count, html, plural, prose, span } from "./kit.js";
+import { count, html, plural, prose, span, visible } from "./kit.js";
 import { age, briefly, groupHref, known, partialSum, sentence, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
 import { AddedAcls, Cutovers, Drills, rightText, vanishedText } from "./moves.js";
 
@@ -34,7 +34,7 @@ export function headline({ verdict, directions: [worst], silent, vanished_acls: 
 /** The line below it. */
 export function Explanation({ readiness }) {
   const { verdict, directions, topics, groups, left_out: [lacking], missing_rights: rights } = readiness;
-  if (readiness.vanished_acls?.length) return `${vanishedText(readiness.vanished_acls[0])}.`;
+  if (readiness.vanished_acls?.length) return visible(`${vanishedText(readiness.vanished_acls[0])}.`);
   if (verdict === "ready") {
     const seconds = Math.max(...directions.map((one) => one.seconds_at_risk ?? 0));
     return seconds
@@ -49,7 +49,7 @@ export function Explanation({ readiness }) {
     }.`;
   const standby = groups[0]?.standbys.find((one) => one.reason);
   if (standby) return html`<a href=${groupHref(groups[0])}>${groups[0].group}</a>: ${prose(standby.reason)}.`;
-  if (rights?.length) return `${rightText(rights[0])}.`;
+  if (rights?.length) return visible(`${rightText(rights[0])}.`);
   const doubt = Object.values(readiness.acl_doubts ?? {})[0] || directions[0]?.groups_doubt || directions[0]?.rights_doubt;
   if (doubt) return prose(`${sentence(doubt)}.`);
   return "Topics and groups that only it knows of are not counted.";

@@ -98,7 +98,7 @@ function History({ query }) {
       <${Switch} label="Time shown" choices=${SPANS} value=${spanS} onChoose=${setSpan} />
     </div>
     <div class="halves flush">
-      ${charts?.map((chart) => html`<${Chart} key=${chart.title} ...${chart} height=${140} minTop=${4} />`)}
+      ${charts?.map((chart) => html`<${Chart} key=${chart.title} ...${chart} height=${140} />`)}
     </div>
   </section>`;
 }

@@ -6,8 +6,8 @@ import {
   Mark,
   plural,
   span,
-  useEffect,
   useLive,
+  useMemo,
   useRef,
 } from "../files/kit.js";
 
@@ -18,10 +18,10 @@ export const module = "state";
 const ms = (seconds) =>
   seconds == null ? "–" : seconds < 0.001 ? "< 1 ms" : `${count(seconds * 1000)} ms`;
 
-/** Growth a second between two answers, by "node/agent". */
+/** Growth a second between two answers, by "node/agent"; none for a new or restarted agent. */
 function useRates(data) {
-  const last = useRef({ atMs: 0, counts: {}, rates: {} });
-  useEffect(() => {
+  const last = useRef({ atMs: 0, counts: {} });
+  return useMemo(() => {
     const atMs = performance.now();
     const before = last.current;
     const counts = {};
@@ -29,14 +29,14 @@ function useRates(data) {
     for (const node of data?.nodes ?? []) {
       for (const { agent, received } of node.agents) {
         const name = `${node.node}/${agent}`;
-        const grown = received - (before.counts[name] ?? received);
+        const grown = received - before.counts[name];
         counts[name] = received;
-        rates[name] = Math.max(0, (1000 * grown) / (atMs - before.atMs));
+        if (grown >= 0) rates[name] = (1000 * grown) / (atMs - before.atMs);
       }
     }
-    last.current = { atMs, counts, rates };
+    last.current = { atMs, counts };
+    return rates;
   }, [data]);
-  return last.current.rates;
 }
 
 function Node({ node, rates }) {
@@ -85,14 +85,20 @@ export default function Agents() {
   if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
   const total = Object.values(rates).reduce((sum, rate) => sum + rate, 0);
   const agents = data.nodes.flatMap((node) => node.agents);
+  const isMeasured = Object.keys(rates).length === agents.length;
+  const rate = isMeasured ? ` consuming ${plural(Math.round(total), "record")} a second` : ", measuring the rate";
   const waiting = agents.reduce((sum, agent) => sum + agent.waiting, 0);
   return html`
     <div class="top ruled"><div>
       <h1>Agents</h1>
       <p class="verdict">
-        ${plural(data.nodes.length, "node")} consuming ${count(total)} records a second;${" "}
+        ${plural(data.nodes.length, "node")}${rate};${" "}
         ${waiting ? plural(waiting, "record") : "none"} queued.
       </p>
     </div></div>
-    ${data.nodes.map((node) => html`<${Node} key=${node.node} node=${node} rates=${rates} />`)}`;
+    ${data.nodes.map((node) => html`<${Node} key=${node.node} node=${node} rates=${rates} />`)}
+    <p class="note">
+      Faust's raw data: <a href="/stats">counters</a> and <a href="/assignment/">partitions</a> as JSON, and${" "}
+      <a href="/graph/">its service graph</a>, which is DOT text unless the node has Graphviz.
+    </p>`;
 }

@@ -71,7 +71,9 @@ function Letter({ number, region, overview }) {
       ["Origin region", letter.origin_region || "unknown"],
       ["Size", bytes(letter.value_bytes)],
     ]} />
-    <pre class="content">${letter.event ? JSON.stringify(letter.event, null, 2) : letter.value}</pre>
+    <pre class="content">${(letter.event ? JSON.stringify(letter.event, null, 2) : (letter.value ?? ""))
+      .split("\n")
+      .map((line) => html`${line}<br />`)}</pre>
     ${
       region === overview.region
         ? html`<${Replay} number=${number} />`

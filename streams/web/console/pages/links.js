@@ -264,13 +264,13 @@ function One({ overview, from, to, momentMs }) {
     ${link.state !== "up" && html`<${Answers} link=${link} overview=${overview} />`}
     <div class="columns narrow">
       <div>
-        <${Chart} title="Throughput, Mbit/s" ...${{ ...chart, ...lines.speed }} format=${mbit} />
+        <${Chart} title="Throughput, Mbit/s" ...${{ ...chart, ...lines.speed }} format=${mbit} minStep=${0.01} />
         <${Chart} title="State replication latency" ...${chart} lines=${lines.delay} format=${span} isLog=${true} />
         <div class="halves">
-          <${Chart} title="Bytes saved" ...${small} lines=${lines.saved} format=${percent} />
+          <${Chart} title="Bytes saved" ...${small} lines=${lines.saved} format=${percent} minStep=${0.1} />
           <${Chart} title="Data streams" ...${small} lines=${lines.streams} format=${count} />
           <${Chart} title="Round-trip time" ...${small} lines=${lines.trip} format=${milliseconds} />
-          <${Chart} title="Retransmitted" ...${small} lines=${lines.again} format=${percent} />
+          <${Chart} title="Retransmitted" ...${small} lines=${lines.again} format=${percent} minStep=${0.1} />
         </div>
       </div>
       <aside>

@@ -26,7 +26,7 @@ const EQUAL_MS = 3000; // regions that were equal a moment ago need no such note
 
 function verdict({ links, contradictions, routes }) {
   if (contradictions) return ["down", "Two regions contradict each other"];
-  for (const state of ["down", "catching up"]) {
+  for (const state of ["down", "connecting", "catching up"]) {
     const number = links.filter((link) => link.state === state).length;
     const words = `${number} of ${plural(links.length, "link")} ${number === 1 ? "is" : "are"}`;
     if (number) return [state, `${words} ${state}`];
@@ -48,7 +48,7 @@ function Sentence({ overview: { links, contradictions, routes, has_state: hasSta
   if (worst.state === "up" && missing) return prose(`${missing.reason}.`);
   const forwardedS = (routes ?? []).filter((route) => !route.is_peer).map((route) => route.staleness_s);
   if (worst.state === "up")
-    return `State replication lags by at most ${span(Math.max(...forwardedS, ...links.map(behind)))}.`;
+    return `State replication lags by ${span(Math.max(...forwardedS, ...links.map(behind)))}.`;
   const ends = html`<${LinkName} link=${worst} />`;
   const records = plural(worst.behind_records, "record");
   if (worst.state === "catching up" && worst.reason)

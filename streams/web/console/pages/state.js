@@ -67,10 +67,10 @@ function Document({ document }) {
       )}`;
 }
 
-/** How old an answer of this region may be. */
-function age(overview) {
+/** The slowest incoming link's lag. It is no bound on an answer's age, which each read reports. */
+function lagText(overview) {
   const into = overview.links.filter((link) => link.to === overview.region);
-  return Math.max(0, ...into.map(behind));
+  return into.length ? `Lag behind other regions: ${span(Math.max(...into.map(behind)))}.` : "";
 }
 
 function Found({ search }) {
@@ -162,8 +162,7 @@ function Search({ overview }) {
       <div>
         <h1>State</h1>
         <p class="verdict">
-          ${plural(region?.entities ?? 0, "entity", "entities")} in ${overview.region}, at most${" "}
-          ${span(age(overview))} old.
+          ${plural(region?.entities ?? 0, "entity", "entities")} in ${overview.region}. ${lagText(overview)}
         </p>
         <${Rules} rules=${overview.merge_rules} />
       </div>
@@ -263,7 +262,7 @@ function Entity({ entity, overview }) {
       <h1>${entity}</h1>
       <p class="verdict">There is no such entity in ${overview.region}, or it was deleted or has expired.</p>`;
   if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
-  const howOld = data.staleness_s === null ? "of unknown age" : `at most ${span(data.staleness_s)} old`;
+  const howOld = data.staleness_s === null ? "of unknown age" : `at most ${span(Math.max(0.1, data.staleness_s))} old`;
   const answers = Object.entries(others?.answers ?? {});
   return html`
     <p class="note">${back} / ${data.type}</p>
