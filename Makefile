@@ -16,7 +16,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 ##@ Every day
 
-demo: $(VENV)/.kernel ## Three regions on this machine: replicate state, mirror a topic, check both.
+demo: $(VENV)/.kernel ## Three regions on this machine: each stage of the pipeline at work, checked.
 	@$(BIN)/dwcp demo $(ARGS)
 
 test: warm-up ## Unit, simulation and repository tests, and a short pass on real Kafka.

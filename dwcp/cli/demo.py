@@ -101,7 +101,10 @@ Examples:
 )
 @json_option
 def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) -> None:
-    """Run local regions under load, and check that they converge."""
+    """Run local regions under load, and check that they converge.
+
+    Then mirror a topic, replicate a consensus log, forecast a link, and gossip around a cut.
+    """
     from dwcp.demo.view import render_result  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.node.logs import configure_logs  # noqa: PLC0415
 
@@ -121,7 +124,7 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
     console.print(render_result(result))
     if as_json:
         emit_json(result.to_json())
-    if not result.converged or (result.mirror and result.mirror.differences):
+    if not result.has_passed:
         raise SystemExit(FAILED)
 
 
@@ -129,7 +132,6 @@ async def _demo(folder: Path, options: dict[str, Any]) -> Any:
     from rich.live import Live  # noqa: PLC0415
 
     from dwcp.demo.live import snapshot_of  # noqa: PLC0415
-    from dwcp.demo.mirror import mirror_topic  # noqa: PLC0415
     from dwcp.demo.run import Progress, run_demo  # noqa: PLC0415
     from dwcp.demo.view import render_live  # noqa: PLC0415
 
@@ -141,12 +143,40 @@ async def _demo(folder: Path, options: dict[str, Any]) -> Any:
                 live.update(render_live(snapshot_of(progress)), refresh=True)
 
             result = await run_demo(plan, cluster, show)
-        if not node_config(options["settings"]).get("mirror", {}).get("enabled", True):
-            return result
         # Afterwards, so that the link figures count state alone.
-        source, target, *_ = cluster.regions.values()
+        stages = await _later_stages(cluster, options, has_converged=result.converged)
+        return dataclasses.replace(result, **stages)
+
+
+async def _later_stages(
+    cluster: Any, options: dict[str, Any], *, has_converged: bool
+) -> dict[str, Any]:
+    """Run the stages that `--set` has not turned off; return their fields of the result."""
+    from dwcp.demo import stages  # noqa: PLC0415
+    from dwcp.demo.mirror import mirror_topic  # noqa: PLC0415
+
+    def is_on(section: str, name: str = "enabled") -> bool:
+        return bool(node_config(options["settings"]).get(section, {}).get(name, True))
+
+    results: dict[str, Any] = {}
+    source, target, *others = cluster.regions.values()
+    if is_on("mirror"):
         with progress_console.status(f"mirroring a topic from {source.name} to {target.name}"):
-            return dataclasses.replace(result, mirror=await mirror_topic(source, target))
+            results["mirror"] = await mirror_topic(source, target)
+    if not has_converged:
+        return results
+    if is_on("mirror") and is_on("consensus", "accept_logs"):
+        with progress_console.status("replicating a consensus log"):
+            results["log"] = await stages.replicate_log(cluster)
+    if is_on("forecast"):
+        with progress_console.status("filling a link to forecast its bandwidth"):
+            shape = options["delay_ms"], options["link_mbit"]
+            results["forecast"] = await stages.forecast_link(cluster, *shape)
+    if is_on("gossip"):
+        with progress_console.status("merging a counter by gossip"):
+            has_detour = bool(others) and options["topology"] in (MESH, "ring")
+            results["gossip"] = await stages.gossip_counter(cluster, cut=has_detour)
+    return results | {"agent_records": await stages.count_agent_records(source)}
 
 
 async def _keep(folder: Path, options: dict[str, Any]) -> None:

@@ -70,6 +70,7 @@ class DemoRegion:
     """One region's Kafka and nodes.
 
     Attributes:
+        images: Its nodes' `move.folder`.
         broker: Its Kafka.
         nodes: Its nodes.
         peers: Addresses of the other regions' nodes, by region.
@@ -79,6 +80,7 @@ class DemoRegion:
     def __init__(self, name: str, settings: ClusterSettings) -> None:
         self.name = name
         self.folder = settings.data_dir / name
+        self.images = self.folder / "images"
         self.broker = KafkaBroker(self.folder / "kafka", port=free_port(settings.kafka_port))
         self.nodes = [
             NodeProcess(
@@ -166,7 +168,7 @@ class DemoRegion:
             "state": {**state, **more.get("state", {})},
             "link": {**self._encryption(), **more.get("link", {})},
             "web": {**self.web, **more.get("web", {})},
-            "move": {"folder": str(self.folder / "images")},
+            "move": {"folder": str(self.images)},
             "peers": {r: a if len(a) > 1 else a[0] for r, a in self.peers.items()},
         }
 

@@ -1,7 +1,7 @@
 """What the demo found out, and what it looks like while it runs; plain values only."""
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Literal
 
 RegionState = Literal["up", "cut", "down"]
@@ -54,6 +54,41 @@ class MirrorResult:
 
 
 @dataclass(frozen=True, slots=True)
+class LogResult:
+    """How the copies of a service's consensus log compare with what was appended."""
+
+    origin: str
+    entries: int
+    is_equal: dict[str, bool]
+    """By target region."""
+
+
+@dataclass(frozen=True, slots=True)
+class ForecastResult:
+    """What a node expects of a link, beside the rate that the demo gave that link."""
+
+    source: str
+    target: str
+    link_mbit_s: float
+    samples: int
+    """Saturated seconds that the node has learnt from."""
+    predicted_mbit_s: float | None
+    """None if the link was never saturated."""
+
+
+@dataclass(frozen=True, slots=True)
+class GossipResult:
+    """How a counter spread after each region had added 1 to it."""
+
+    was_cut: bool
+    """Whether the link between the first and the last region was cut."""
+    path: tuple[str, ...]
+    """The route of the first region's changes to the last."""
+    has_sum: dict[str, bool]
+    """By region."""
+
+
+@dataclass(frozen=True, slots=True)
 class DemoResult:
     """The outcome of one run of the demo."""
 
@@ -95,6 +130,22 @@ class DemoResult:
     """Where the changes came from."""
     mirror: MirrorResult | None = None
     """None if no topic was mirrored."""
+    log: LogResult | None = None
+    """None if that stage was left out, as are `forecast` and `gossip`."""
+    forecast: ForecastResult | None = None
+    gossip: GossipResult | None = None
+    agent_records: dict[str, int] = field(default_factory=dict)
+    """Records that each Faust agent of the first region has received."""
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether every stage that ran delivered the right data."""
+        return (
+            self.converged
+            and not (self.mirror and self.mirror.differences)
+            and (not self.log or all(self.log.is_equal.values()))
+            and (not self.gossip or all(self.gossip.has_sum.values()))
+        )
 
     def to_json(self) -> dict[str, Any]:
         """Return what `dwcp demo --json` prints: keys are added freely and never renamed."""

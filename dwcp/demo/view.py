@@ -3,7 +3,7 @@
 Texts from outside (region names, inputs, differences) are never read as markup.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 
 from rich import box
 from rich.console import Group, RenderableType
@@ -56,11 +56,13 @@ def render_live(snapshot: DemoSnapshot) -> RenderableType:
 
 
 def render_result(result: DemoResult) -> RenderableType:
-    """Draw the outcome: links, figures, the verdict, and what differs if anything does."""
+    """Draw the outcome: links, figures, stages, the verdict, and what differs."""
     return Group(
         _link_table(result.links),
         Text(),
         _summary(result),
+        Text(),
+        _grid(_stages(result)),
         Text(),
         *_verdict(result),
         *_mirror_verdict(result),
@@ -119,12 +121,13 @@ def _link_table(links: Iterable[LinkResult]) -> Table:
         table.add_row(Text(link.origin), Text(link.target), *_sizes(link))
     if len(links) > 1:
         table.add_section()
-        sums = (
-            sum(getattr(link, name) for link in links)
-            for name in ("raw_bytes", "encoded_bytes", "wire_bytes", "kafka_bytes")
-        )
-        table.add_row("all", "", *_sizes(LinkResult("", "", *sums)), style="bold")
+        table.add_row("all", "", *_sizes(_total(links)), style="bold")
     return table
+
+
+def _total(links: tuple[LinkResult, ...]) -> LinkResult:
+    sizes = ("raw_bytes", "encoded_bytes", "wire_bytes", "kafka_bytes")
+    return LinkResult("", "", *(sum(getattr(link, size) for link in links) for size in sizes))
 
 
 def _sizes(link: LinkResult) -> tuple[str, ...]:
@@ -155,12 +158,47 @@ def _summary(result: DemoResult) -> RenderableType:
         healed_s = result.heal_to_equal_s
         then = "never caught up" if healed_s is None else f"caught up in {human_seconds(healed_s)}"
         rows["one region cut off"] = f"for {human_seconds(result.cut_s)}, {then} after healing"
+    styles = {"lost, duplicate": "bold red"} if result.lost or result.duplicates else {}
+    return _grid((name, Text(value, style=styles.get(name, ""))) for name, value in rows.items())
+
+
+def _stages(result: DemoResult) -> Iterator[tuple[str, Text]]:
+    total = _total(result.links)
+    raw, _, encoded, wire, _ = _sizes(total)
+    yield "produce", Text(f"{result.events:,} changes stored in Kafka as Avro")
+    yield "encode", Text(f"{raw} of JSON for other regions became {encoded}")
+    yield "transport", Text(f"{wire} over {len(result.links)} links, control traffic included")
+    if counts := [f"{name} {count:,}" for name, count in result.agent_records.items() if count]:
+        yield "Faust agents", Text(f"records: {', '.join(counts)}")
+    if gossip := result.gossip:
+        route = " > ".join(gossip.path) or "no route"
+        yield "gossip", Text(route + (", with their direct link cut" if gossip.was_cut else ""))
+        claim = f"each region added 1 to a counter: {len(gossip.has_sum)}"
+        yield "CRDT merge", _checked(claim, gossip.has_sum)
+    if log := result.log:
+        claim = f"{log.entries:,} entries of {log.origin}: equal"
+        yield "consensus log", _checked(claim, log.is_equal)
+    if forecast := result.forecast:
+        link = f"a link limited to {forecast.link_mbit_s:g} Mbit/s"
+        if forecast.predicted_mbit_s is None:
+            yield "forecast", Text(f"none: {link} was never full", style="yellow")
+        else:
+            rate = f"{forecast.predicted_mbit_s:.3g} Mbit/s"
+            yield "forecast", Text(f"{rate} for {link}, from {forecast.samples} samples")
+
+
+def _checked(claim: str, holds_in: Mapping[str, bool]) -> Text:
+    if failed := [region for region, holds in holds_in.items() if not holds]:
+        return Text(f"{claim} expected, but NOT in {', '.join(failed)}", style="bold red")
+    return Text(f"{claim} in all regions")
+
+
+def _grid(rows: Iterable[tuple[str, Text]]) -> RenderableType:
     grid = Table.grid(padding=(0, 2))
     grid.add_column(style="cyan", no_wrap=True)
     grid.add_column(overflow="fold")
-    for name, value in rows.items():
-        is_bad = name == "lost, duplicate" and bool(result.lost or result.duplicates)
-        grid.add_row(name, Text(value, style="bold red" if is_bad else ""))
+    for row in rows:
+        grid.add_row(*row)
     return Padding(grid, (0, 1))
 
 

@@ -6,7 +6,16 @@ from dataclasses import replace
 import pytest
 from rich.console import Console, RenderableType
 
-from dwcp.demo.result import DemoResult, DemoSnapshot, LinkResult, MirrorResult, RegionSnapshot
+from dwcp.demo.result import (
+    DemoResult,
+    DemoSnapshot,
+    ForecastResult,
+    GossipResult,
+    LinkResult,
+    LogResult,
+    MirrorResult,
+    RegionSnapshot,
+)
 from dwcp.demo.view import (
     human_bytes,
     human_ratio,
@@ -115,6 +124,7 @@ def test_the_json_keeps_its_keys() -> None:
         *("converged", "events", "entities", "lost", "duplicates", "events_per_s", "visible_ms"),
         *("converge_s", "broker", "links", "differences", "cut_s", "heal_to_equal_s", "seconds"),
         *("sustained_events_per_s", "memory_mib", "input_name", "mirror"),
+        *("log", "forecast", "gossip", "agent_records"),
     }
 
 
@@ -201,3 +211,25 @@ def test_the_result_says_whether_the_mirror_topic_equals_its_source(differences,
     mirror = MirrorResult("eu-west", "us-east", "orders", 30, differences)
 
     assert verdict in draw(render_result(replace(RESULT, mirror=mirror)))
+
+
+@pytest.mark.parametrize("is_right", [True, False])
+@pytest.mark.parametrize(("stage", "label"), [("log", "consensus log"), ("gossip", "CRDT merge")])
+def test_a_stage_that_is_wrong_in_one_region_fails_the_demo(stage, label, is_right):
+    regions = {"us-east": True, "ap-south": is_right}
+    outcomes = {
+        "log": LogResult("eu-west", 100, regions),
+        "gossip": GossipResult(was_cut=True, path=("us-east", "ap-south"), has_sum=regions),
+    }
+    result = replace(RESULT, **{stage: outcomes[stage]})
+    line = line_with(label, draw(render_result(result), 120))
+
+    assert result.has_passed is is_right
+    assert line.strip().endswith("in all regions" if is_right else "NOT in ap-south")
+
+
+@pytest.mark.parametrize(("predicted", "text"), [(19.44, "19.4 Mbit/s for"), (None, "never full")])
+def test_a_forecast_is_shown_only_if_the_node_made_one(predicted, text):
+    result = replace(RESULT, forecast=ForecastResult("eu-west", "us-east", 20, 9, predicted))
+
+    assert text in line_with("forecast", draw(render_result(result)))
