@@ -13,6 +13,11 @@ def fenced(text, *languages):
     return [body for language, body in _BLOCK.findall(text) if language in languages]
 
 
+def saved_files(text):
+    """Return the Python blocks that a page tells its reader to save, by file name."""
+    return dict(re.findall(r"\sas\s`(\w+\.py)`:\n\n```python\n(.*?)```", text, re.DOTALL))
+
+
 def transcript(text):
     """Return (command, expected output) for each prompt in the `console` blocks."""
     session = "".join(fenced(text.replace("\\\n", ""), "console"))

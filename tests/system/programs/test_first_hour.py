@@ -4,6 +4,7 @@ DWCP_INSTALLS chooses the ways to install; `make test-install` tries all that fe
 The default lends them from this environment: pip would spend a minute on parsing the index.
 """
 
+import contextlib
 import json
 import os
 import re
@@ -22,7 +23,7 @@ from dwcp.local import KAFKA_PORT, WEB_PORT
 from schemas.kernels import library_of, sources
 from tests.harness.installing import lend_dependencies
 from tests.harness.kernels import HAS_COMPILER
-from tests.harness.markdown import fenced, transcript
+from tests.harness.markdown import fenced, saved_files, transcript
 from tests.harness.repository import PACKAGES, ROOT, name_of, shipped_files
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until, wait_until
@@ -40,7 +41,12 @@ INSTALLS = {
 }
 
 _UNLESS_IT_HANGS = ("timeout", "--signal=ABRT", "600")  # Python then says where it stood
-GUIDES = [path for path in sorted(ROOT.glob("docs/**/*.md")) if transcript(path.read_text())]
+TUTORIAL = ROOT / "docs" / "tutorial.md"
+GUIDES = [
+    path
+    for path in sorted({*ROOT.glob("docs/**/*.md")} - {TUTORIAL})
+    if transcript(path.read_text())
+]
 
 
 class Stranger:
@@ -122,6 +128,16 @@ def regions(stranger):
     return json.loads(stranger.types("dwcp up --json"))["regions"]
 
 
+def with_addresses(page, regions):
+    """Return a page with the regions' real addresses, because the usual ports may be taken."""
+    addresses = {}
+    for number, region in enumerate(regions):
+        addresses[f"127.0.0.1:{KAFKA_PORT + number}"] = region["bootstrap"]
+        addresses[f"http://127.0.0.1:{WEB_PORT + number}"] = region["url"]
+    usual = "|".join(map(re.escape, addresses))
+    return re.sub(usual, lambda match: addresses[match[0]], page.read_text())
+
+
 async def test_the_quick_start_mirrors_a_topic_and_survives_a_cut(stranger, regions) -> None:
     here, there = regions
     source, target = StockKafka(here["bootstrap"]), StockKafka(there["bootstrap"])
@@ -151,24 +167,32 @@ def test_new_local_regions_follow_merge_rules_2(stranger, regions):
 
 
 def test_the_readme_s_faust_agent_prints_a_write_of_the_other_region(stranger, regions):
-    text = (ROOT / "README.md").read_text()
-    assert f":{KAFKA_PORT}" in text
-    assert f":{WEB_PORT + 1}" in text
-    text = text.replace(f"127.0.0.1:{KAFKA_PORT}", regions[0]["bootstrap"])
-    text = text.replace(f"http://127.0.0.1:{WEB_PORT + 1}", regions[1]["url"])
+    text = with_addresses(ROOT / "README.md", regions)
     folder = stranger.home / "inventory"
     folder.mkdir()
     (folder / "inventory.py").write_text(fenced(text, "python")[0])
     (log := folder / "log").touch()
-    write, start_worker = fenced(text, "sh")[0].splitlines()
-    expected = re.search(r"It prints `(.*?)`", text)[1]
+    start_worker, expected = re.search(r"`(faust .*?)` prints\s`(.*?)`", text).groups()
 
-    stranger.types(write)
     pid = stranger.types(f"cd inventory; {start_worker} >log 2>&1 & echo $!")
     try:
         wait_until(lambda: expected in log.read_text(), 120, f"{expected} in {log}")
     finally:
         os.kill(int(pid), signal.SIGKILL)
+
+
+def test_the_tutorial_works_as_written(stranger, regions):
+    """Its last step, a test with regions of its own, runs in `tests.harness.plugin`."""
+    text = with_addresses(TUTORIAL, regions)
+    (folder := stranger.home / "fleet").mkdir()
+    for name, code in saved_files(text).items():
+        (folder / name).write_text(code)
+
+    try:
+        stranger.follows((f"cd fleet; {command}", output) for command, output in transcript(text))
+    finally:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            os.kill(int((folder / "alerts.pid").read_text()), signal.SIGKILL)
 
 
 def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
@@ -191,9 +215,7 @@ def test_the_benchmarks_of_the_first_release_run(stranger):
 
 @pytest.mark.parametrize("guide", GUIDES, ids=lambda path: path.name)
 def test_a_guide_works_as_written(stranger, regions, guide):
-    text = guide.read_text().replace("http://127.0.0.1:6066", regions[0]["url"])
-
-    stranger.follows(transcript(text))
+    stranger.follows(transcript(with_addresses(guide, regions)))
 
 
 def test_the_deployment_guide_gives_a_valid_configuration(stranger):
