@@ -10,11 +10,12 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from dwcp.client.http import get_json, post_json
-from dwcp.client.moves import MoveOrder, move_image
+from dwcp.client.moves import move_image
 from dwcp.demo.cluster import DemoCluster, DemoRegion
 from dwcp.demo.result import ForecastResult, GossipResult, LogResult
 from dwcp.demo.run import POLL_S, STALL_S
 from schemas.errors import NodeError
+from streams.move.status import MoveOrder
 
 LOG_PATH: Final = "/logs/scheduler"
 ENTRY_COUNT: Final = 100
@@ -102,12 +103,12 @@ async def gossip_counter(cluster: DemoCluster, *, cut: bool) -> GossipResult:
         for region in regions
     }
     routes = (await get_json(last.url, "/status"))["origins"]
-    paths = [route["path"] for route in routes if route["origin"] == first.name]
+    paths = [tuple(route["path"]) for route in routes if route["origin"] == first.name]
     for link in links:
         link.heal()
     # A later run in the same --data-dir must not find it in its audit.
     await post_json(first.url, "/state", {"entity": entity, "document": None})
-    return GossipResult(cut, tuple(max(paths, key=len, default=())), has_sum)
+    return GossipResult(cut, max(paths, key=len, default=()), has_sum)
 
 
 async def _eventually(region: DemoRegion, path: str, is_right: Callable[[Json], bool]) -> bool:
