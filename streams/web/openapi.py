@@ -54,7 +54,7 @@ def _expand(response: Json) -> list[str]:
 
 
 def _schemas(names: set[str]) -> Json:
-    together = tuple.__class_getitem__(tuple(_TYPES[name] for name in sorted(names)))
+    together: Any = tuple.__class_getitem__(tuple(_TYPES[name] for name in sorted(names)))
     adapter = TypeAdapter[Any](together, config=ConfigDict(use_attribute_docstrings=True))
     schemas: Json = adapter.json_schema(ref_template=_SCHEMAS + "{model}")["$defs"]
     for schema in schemas.values():
