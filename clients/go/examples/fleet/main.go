@@ -58,7 +58,7 @@ func sendHeartbeats(ctx context.Context, client *dwcp.Client, name string, ttl t
 	for ; ctx.Err() == nil; pause(ctx, ttl/6) {
 		if _, err := client.Write(ctx, heartbeat, ""); isMisconfigured(err) {
 			return err
-		} else if err != nil {
+		} else if err != nil && ctx.Err() == nil {
 			log.Print(err)
 		}
 	}
