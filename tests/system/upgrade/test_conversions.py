@@ -121,9 +121,9 @@ async def test_what_a_release_refused_stays_refused_and_what_it_waited_for_is_ap
 
 async def test_before_the_switch_a_lifetime_is_rejected_as_a_release_does(released):
     changes = [{"add": {"/n": 1}}, {"add": {"/n": 5}, "ttl_s": 9}, {"document": {}, "ttl_s": 9}]
-    as_json = b'{"entity": "", "document": {}, "ttl_s": 9}'
+    as_json = b'{"entity": "e", "document": {}, "ttl_s": 9}'
     ams = await converted(
-        *(event(avro_change("ams", one | {"entity": ""})) for one in changes), as_json
+        *(event(avro_change("ams", one | {"entity": "e"})) for one in changes), as_json
     )
 
     old = released("ams", topics.STATE, ams.records())
