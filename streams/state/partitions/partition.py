@@ -40,7 +40,8 @@ class OwnedPartition:
 
     Attributes:
         last_records: Of the other regions' logs, durable here.
-        receipts: Of writes with an idempotency key; complete after `settle`.
+        receipts: Of writes with an idempotency key.
+        has_settled: All that earlier owners have appended is applied.
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
     """
@@ -62,6 +63,7 @@ class OwnedPartition:
         self._snapshots = SnapshotStore(store.region, state, context.log, writer)
         self.last_records = self._snapshots.last_records
         self.receipts = self._snapshots.receipts
+        self.has_settled = False
         self._appender = ReplicaAppender(context, state, lifecycle, self.last_records)
         converter = Converter(context, number, writer)
         self._amender = Amender(context, state, lifecycle, self._snapshots)
@@ -156,6 +158,7 @@ class OwnedPartition:
             await self.catch_up(await self._context.log_ends.decided(self.number))
         if pause := self.pauses.get(STATE):
             raise NotYetError(f"partition {self.number} is paused: {pause.error}")
+        self.has_settled = True
 
     def has_applied(self, offset: int) -> bool:
         """Tell whether a record of our log is applied."""
@@ -168,6 +171,8 @@ class OwnedPartition:
             topic_id = self.log_id(self._region)
             offsets = await self._writer.append(STATE, self.number, records, topic_id=topic_id)
         self._amender.note_written(offsets)
+        for record in records:
+            self.receipts.expect(record)
         return offsets
 
     def entity(self, entity_id: str) -> Entity:

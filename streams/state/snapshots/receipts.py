@@ -39,7 +39,7 @@ class RequestId(NamedTuple):
         return cls(_hash([key, part], _NAME_BYTES), _hash([key, changes], _CONTENT_BYTES))
 
     @classmethod
-    def in_record(cls, record: LogRecord) -> Self | None:
+    def in_record(cls, record: LogRecord | NewRecord) -> Self | None:
         """Return the id in a record's headers, if any."""
         value = dict(record.headers).get(HEADER) or b""
         is_id = len(value) == _NAME_BYTES + _CONTENT_BYTES
@@ -81,19 +81,30 @@ class Receipts:
         self._unstored: dict[bytes, Receipt] = {}
         self._pages_ms: OrderedDict[bytes, int] = OrderedDict()  # of each one's newest receipt
         self._unstored_pages: list[NewRecord] = []
+        self._unapplied: set[bytes] = set()
         self._expired_ms = 0
 
     def __len__(self) -> int:
-        return len(self._receipts)
+        return len(self._receipts) + len(self._unapplied)
 
     def get(self, request: RequestId) -> Receipt | None:
         """Return the receipt with a request's name; its content may differ."""
         return self._receipts.get(request.name)
 
+    def expect(self, record: NewRecord) -> None:
+        """Note that this owner has appended a record, which it may not have applied yet."""
+        if (request := RequestId.in_record(record)) and self.get(request) is None:
+            self._unapplied.add(request.name)
+
+    def is_known(self, request: RequestId) -> bool:
+        """Tell whether a request has a receipt, or is expected to get one."""
+        return request.name in self._receipts or request.name in self._unapplied
+
     def note(self, record: LogRecord) -> None:
         """Take the next record of our log."""
         if request := RequestId.in_record(record):
             self.expire(record.record_time_ms)
+            self._unapplied.discard(request.name)
             if (known := self.get(request)) is None or known.offset < record.offset:
                 receipt = Receipt(request.content, record.offset, record.record_time_ms)
                 self._receipts[request.name] = self._unstored[request.name] = receipt

@@ -8,15 +8,17 @@ repeat stores exactly the records that are missing, however the partitions have 
 """
 
 import asyncio
+import contextlib
 import json
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from connectors.log import NewRecord
 from connectors.producer import StateProducer
 from schemas.changes import StateChange
 from schemas.errors import (
+    ConflictError,
     DwcpError,
     IdempotencyKeyReusedError,
     LogError,
@@ -46,7 +48,7 @@ class _Part(NamedTuple):
 
 
 class GuardedWrite:
-    """Call `decide`, then `store`, both within the request's turn.
+    """Call `store` within `deciding`, and that within the request's turn.
 
     Raises:
         PartitionNotHeldError: This node does not own all of the entities.
@@ -68,8 +70,9 @@ class GuardedWrite:
             numbers[self._view.store.partition_of(change["entity"])].append(number)
         self._unstored = {partitions.get(p): [*self._parts(own)] for p, own in numbers.items()}
 
-    async def decide(self) -> dict[int, Outcome]:
-        """Return the outcomes of the changes that an earlier attempt has stored, by index.
+    @contextlib.asynccontextmanager
+    async def deciding(self) -> AsyncIterator[dict[int, Outcome]]:
+        """Yield the outcomes of the changes that an earlier attempt has stored, by index.
 
         Raises:
             DwcpError: The condition fails, the key was used otherwise, or that is not known yet.
@@ -77,7 +80,12 @@ class GuardedWrite:
         outcomes: dict[int, Outcome] = {}
         for earlier in await asyncio.gather(*map(self._decide, self._unstored)):
             outcomes |= earlier
-        return outcomes
+        try:
+            yield outcomes
+        except ConflictError as error:
+            if any(map(self._is_repeat, self._unstored)):  # a zombie's check met the change itself
+                raise OutcomeUnknownError("another node has taken over: try again") from error
+            raise
 
     async def store(self, drafts: Mapping[int, StateChange]) -> list[Outcome]:
         """Store the other changes; a `DwcpError` is raised only before any is sent."""
@@ -108,7 +116,9 @@ class GuardedWrite:
             yield _Part(group, request if key else None)
 
     async def _decide(self, partition: OwnedPartition) -> dict[int, Outcome]:
-        await self._settle(partition, with_amendments=self._guards.is_conditional)
+        # A new key need not wait for the transactions of other writes.
+        if self._guards.is_conditional or not partition.has_settled or self._is_repeat(partition):
+            await self._settle(partition, with_amendments=self._guards.is_conditional)
         outcomes: dict[int, Outcome] = {}
         parts, self._unstored[partition] = self._unstored[partition], []
         for part in parts:
@@ -127,6 +137,10 @@ class GuardedWrite:
                 "later, or send several changes in one request"
             )
         return outcomes
+
+    def _is_repeat(self, partition: OwnedPartition) -> bool:
+        requests = filter(None, (part.request for part in self._unstored[partition]))
+        return any(map(partition.receipts.is_known, requests))
 
     async def _settle(self, partition: OwnedPartition, *, with_amendments: bool) -> None:
         try:

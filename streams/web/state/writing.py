@@ -11,6 +11,7 @@ lock: what changes between the two rounds can still fail a part, and `write_outc
 """
 
 import asyncio
+import contextlib
 from collections.abc import Hashable
 from typing import Any, Final, NamedTuple
 
@@ -219,9 +220,12 @@ class StateWriter:
         if guards and self._forwarder.lacks_state_nodes:
             raise NotYetError("a key or condition needs a running node with state.enabled")
         await asyncio.gather(*map(self._catch_up, changes))
-        async with self._turns.take(_turn_of(changes, guards)):
+        async with (
+            self._turns.take(_turn_of(changes, guards)),
+            contextlib.AsyncExitStack() as stack,
+        ):
             guarded = guards and GuardedWrite(guards, changes, self._partitions, self._producer)
-            outcomes = await guarded.decide() if guarded else {}
+            outcomes = await stack.enter_async_context(guarded.deciding()) if guarded else {}
             numbers = [number for number in range(len(changes)) if number not in outcomes]
             async with self._checks.checking([changes[n] for n in numbers]) as checked:
                 with_seen = self._with_seen(checked.changes)

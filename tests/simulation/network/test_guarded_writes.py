@@ -68,6 +68,30 @@ async def test_a_repeat_gets_the_first_answer_from_any_owner(region, with_snapsh
     assert {(await region.document(name))["n"] for name in NAMES} == {2}
 
 
+def stall_consumer(monkeypatch, node):
+    monkeypatch.setattr(node.manager, "apply", lambda *_: asyncio.sleep(0))
+
+
+async def test_a_repeat_finds_an_original_that_is_under_way_or_not_applied(region, monkeypatch):
+    node = region.owner(region.partition_of("e"))
+    stall_consumer(monkeypatch, node)
+    before_next_append(monkeypatch, lambda: asyncio.sleep(1))
+
+    answers = await asyncio.gather(*(node.post("/state", put("e", {}), KEY) for _ in range(2)))
+
+    assert answers[0][1]["stored"] == answers[1][1]["stored"] != [None]
+
+
+async def test_a_zombie_does_not_refuse_what_its_successor_has_stored(region, monkeypatch):
+    zombie = region.owner(partition := region.partition_of("e"))
+    await zombie.post("/state", put("e", {"disks": [1]}), ABSENT)
+    stall_consumer(monkeypatch, zombie)
+    await region.move(partition, leaves_zombie=True)
+    change, nodes = {"entity": "e", "remove": ["/disks/0"]}, (region.owner(partition), zombie)
+
+    assert [(await node.post("/state", change, KEY))[0] for node in nodes] == [200, 503]
+
+
 async def test_only_a_stored_request_uses_up_its_key(region):
     node = region.nodes[0]
     assert (await node.post("/state?dry_run=true", put("e", {}), KEY))[0] == 200

@@ -82,6 +82,19 @@ def test_a_renewal_that_a_cut_has_delayed_restores_all(renewal):
     assert world.sync() == whole == {"cpus": 8, "vms": 2, "tags": ["ssd"]}
 
 
+def test_a_snapshot_keeps_a_renewal_that_left_no_field():
+    restarted, _ = world = World("a", "b")
+    restarted.write(HOST)
+    pass_time(world, 20)
+    refused = restarted.write({"insert": {"/cpus": [1]}})
+    world.sync()
+    restarted.collect()
+    restarted.restart()
+    pass_time(world, 20)
+
+    assert (world.sync(), restarted.refused) == ({"cpus": 8}, [refused])
+
+
 def test_heartbeats_need_no_amendment():
     (region,) = world = World("a")
     for change in (HOST, {"ttl_s": 30.0}, {"add": {"/n": 1}}, HOST, {"document": {}}):
