@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import math
 
 import pytest
@@ -128,18 +129,22 @@ async def test_a_followed_table_is_whole_after_a_break(server, monkeypatch, has_
         starts.append(start)
         if has_expired and start != "start":
             raise PositionExpiredError("it is too old")
-        return await open_watch(start, *arguments)
+        # As after compaction, which has removed the deletion.
+        return await open_watch(after_deletion if has_expired else start, *arguments)
 
-    monkeypatch.setattr(watches, "open", open_or_refuse)
     async with Client(server.url) as dwcp, contextlib.aclosing(dwcp.follow(type="vm")) as tables:
         await dwcp.put("a", {}, type="vm")
         await advance(dwcp, 2)
         assert await next_table(tables) == ["a"]
         await watches.stop(None)
         await dwcp.delete("a")
+        await advance(dwcp, 2)
+        async with server.client.get("/watch?from=now&type=vm") as watch:
+            after_deletion = json.loads(await watch.content.readline())["position"]
+        monkeypatch.setattr(watches, "open", open_or_refuse)
         for name in "bc":
             await dwcp.put(name, {}, type="vm")
         await advance(dwcp, 2)
 
         assert await next_table(tables) == ["b", "c"]
-        assert starts.count("start") == 1 + has_expired
+        assert ("start" in starts) == has_expired
