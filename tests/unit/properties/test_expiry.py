@@ -86,7 +86,7 @@ def test_a_snapshot_keeps_a_renewal_that_left_no_field():
     restarted, _ = world = World("a", "b")
     restarted.write(HOST)
     pass_time(world, 20)
-    refused = restarted.write({"insert": {"/cpus": [1]}})
+    refused = restarted.write({"insert": {"/cpus": [1]}}, entity_type="")
     world.sync()
     restarted.collect()
     restarted.restart()
