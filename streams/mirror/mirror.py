@@ -201,8 +201,7 @@ class Mirror:
             fixed = "window" if settings.has_window else "raw"
             modes = unit_modes("auto" if self.settings.adapts_encoding else fixed, capabilities)
             settings = replace(settings, controller=control.controller(MIRROR, modes))
-            if self.settings.adapts_window:
-                settings = replace(settings, link_window=control.window_bytes)
+            settings = replace(settings, link=control, adapts_window=self.settings.adapts_window)
         with self._lags.session(peer) as lags:
             kind = MirrorSource if EVIDENCE in capabilities else LegacySource
             source = kind(settings, self.log, peer, lags, link, capabilities)

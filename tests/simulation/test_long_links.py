@@ -1,5 +1,6 @@
 """The mirror's window grows with its link, unless the operator has set it."""
 
+from collections import deque
 from random import Random
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from streams.links.control import LinkControl
 from streams.mirror.rules.rule import Rule
+from streams.mirror.source.send_window import SendWindow
 from tests.harness.waiting import pause_s
 from transport.amst.samples import LinkSampler, StreamReading
 
@@ -25,3 +27,18 @@ async def test_a_backlog_outgrows_the_first_window(mirrors, adapts_window):
     await pause_s(10)
 
     assert (len(mirrors.west.records("east.bulk", 0)) == 400) is adapts_window
+
+
+def test_a_delay_that_the_distance_explains_never_empties_the_line():
+    window, in_flight = SendWindow(128 << 20), deque()
+    window.link_rtt_s = 0.5
+    now_s = free_s = idle_s = 0.0
+    while now_s < 200:
+        while window.has_room(100_000, is_backlog=True):
+            idle_s += max(0, now_s - free_s) if now_s > 5 else 0
+            free_s = max(free_s, now_s) + 0.01
+            in_flight.append((free_s + 0.6, window.send(0, 100_000, now_s, is_backlog=True)))
+        now_s, sent = in_flight.popleft()
+        window.acknowledge([sent], now_s)
+
+    assert idle_s == 0

@@ -20,11 +20,12 @@ class StreamWindow:
 
     Attributes:
         size_bytes: Only a late frame shrinks it, so a burst after a pause starts at full speed.
+        rtt_ns: The least round trip since the link was idle.
     """
 
     def __init__(self) -> None:
         self.size_bytes = START_BYTES
-        self._rtt_ns = math.inf
+        self.rtt_ns = math.inf
         self._report_wait_ns = 0.0
 
     def observe_heartbeat(self, rtt_ms: float, report_wait_ms: float, *, is_idle: bool) -> None:
@@ -32,18 +33,18 @@ class StreamWindow:
 
         Only an idle link shows that the path has become longer: else it may be our own queue.
         """
-        self._rtt_ns = rtt_ms * 1e6 if is_idle else min(self._rtt_ns, rtt_ms * 1e6)
+        self.rtt_ns = rtt_ms * 1e6 if is_idle else min(self.rtt_ns, rtt_ms * 1e6)
         self._report_wait_ns = report_wait_ms * 1e6
 
     def observe(self, delivered_bytes: int, delivery_ns: int) -> None:
         """Take the time from sending a frame to its report, and all bytes reported in that time."""
-        self._rtt_ns = min(self._rtt_ns, delivery_ns)
-        allowed_ns = _QUEUE_NS + _ROUND_TRIPS * self._rtt_ns + self._report_wait_ns
+        self.rtt_ns = min(self.rtt_ns, delivery_ns)
+        allowed_ns = _QUEUE_NS + _ROUND_TRIPS * self.rtt_ns + self._report_wait_ns
         fitting_bytes = int(delivered_bytes * min(_GROWTH_MAX, allowed_ns / max(1, delivery_ns)))
         if delivery_ns <= allowed_ns:
             self.size_bytes = max(fitting_bytes, self.size_bytes)
             return
         if self.size_bytes == WINDOW_BYTES_MIN and delivered_bytes < 2 * WINDOW_BYTES_MIN:
             # Late with hardly anything in flight: the delay is not ours, so allow for it.
-            self._rtt_ns = delivery_ns / _ROUND_TRIPS
+            self.rtt_ns = delivery_ns / _ROUND_TRIPS
         self.size_bytes = max(fitting_bytes, WINDOW_BYTES_MIN)

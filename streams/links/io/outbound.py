@@ -222,10 +222,11 @@ class OutboundLink:
 
     def _follow_path(self, rtt_ms: float) -> None:
         scheduler, delays = self._streams.scheduler, self.session.delays
-        self.status.control.least_rtt_ms = delays.least_rtt_ms
         scheduler.window.observe_heartbeat(
             rtt_ms, delays.incoming_queue_ms, is_idle=scheduler.is_drained
         )
+        # Under a long backlog, every recent heartbeat has waited in our own queue.
+        self.status.control.least_rtt_ms = min(delays.least_rtt_ms, scheduler.window.rtt_ns / 1e6)
 
     def _note_wire(self) -> None:
         sent = self._streams.sent_bytes

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from connectors.throughput import ROUND_BYTES_MIN, ROUND_S, RecentRate, Throughput
 
 DELAYS: Final = 3  # for the transaction before its own, for that one, and for room to grow
+ROUND_TRIPS: Final = 6  # a lost packet may be lost again, and a full queue doubles each trip
 PIECES: Final = 3  # into which a round is cut, so that the window is refilled before it is empty
 ALONE_BYTES: Final = 2 * ROUND_BYTES_MIN  # the least window, and some caught-up records
 LONG_DELAY_S: Final = 0.3
@@ -41,10 +42,12 @@ class SendWindow:
 
     Attributes:
         slow_rate: Of acknowledgements, while the window holds back a backlog.
+        link_rtt_s: The link's round trip without queues; 0 if unknown. It needs no check.
     """
 
     def __init__(self, bytes_max: int) -> None:
         self.slow_rate = RecentRate()
+        self.link_rtt_s = 0.0
         self._bytes_max = bytes_max
         self._throughput = Throughput()
         self._bytes = {True: 0, False: 0}  # in flight, by `is_backlog`
@@ -108,7 +111,9 @@ class SendWindow:
             self._is_probing = False
             self._probe_at_s = now_s + PROBE_SPANS * self._span_s(0)
         elif newest.is_backlog and now_s >= self._probe_at_s and delay_s > 1.5 * ROUND_S:
-            self._is_probing = self._is_probing or self._delay_s > LONG_DELAY_S
+            self._is_probing = (
+                self._is_probing or self._delay_s > LONG_DELAY_S + 2 * self.link_rtt_s
+            )
         if newest.is_backlog and delay_s > ROUND_S / 2 and self.round_bytes < self._bytes_max / 2:
             self.slow_rate.note(size_bytes / took_s, now_s)
 
@@ -130,4 +135,4 @@ class SendWindow:
         part = min(1.0, max(ROUND_BYTES_MIN, size_bytes) / self._delay_bytes)
         if self._delay_bytes > ALONE_BYTES:
             part /= 2
-        return ROUND_S + DELAYS * delay_s * part
+        return ROUND_S + max(DELAYS * delay_s * part, ROUND_TRIPS * self.link_rtt_s)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from connectors.log import BatchReader, FetchedBatches, TopicPartition
+from streams.links.control import LinkControl
 from streams.mirror.model.pacing import flush_intervals
 from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.protocol.messages import Start
@@ -37,14 +38,16 @@ class Shipping:
         window_bytes: What may be in flight of one class of traffic and not yet durable.
         flush_s: Least time between small reads, so that small batches travel together.
         controller: Of the session's link; its choice overrides `has_window`.
-        link_window: Returns the bytes that would fill the link; `window_bytes` grows to them.
+        link: What is known of the session's link, if it has one.
+        adapts_window: Let `window_bytes` grow to what fills that link.
     """
 
     has_window: bool
     window_bytes: int
     flush_s: float
     controller: EncodingController | None = field(default=None, kw_only=True)
-    link_window: Callable[[], int] | None = field(default=None, kw_only=True)
+    link: LinkControl | None = field(default=None, kw_only=True)
+    adapts_window: bool = field(default=False, kw_only=True)
 
 
 class LocalTarget(NamedTuple):
@@ -133,9 +136,11 @@ class Shipper:
 
     def resume(self) -> None:
         """Send and read on in the partitions that have room again."""
-        if self._settings.link_window is not None:
+        if (link := self._settings.link) is not None:
             for outbox in self._outboxes.values():
-                outbox.widen(self._settings.link_window())
+                outbox.window.link_rtt_s = link.least_rtt_ms / 1_000
+                if self._settings.adapts_window:
+                    outbox.widen(link.window_bytes())
         if self._has_unsent():
             self._sendable.set()
         for tp in [tp for tp in self._paused if not self._is_full(tp)]:
