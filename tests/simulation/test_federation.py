@@ -11,7 +11,7 @@ import pytest
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.nemesis import FAULTS
 
-SEEDS = range(13)  # the fewest in which every fault strikes
+SEEDS = range(14)  # the fewest in which every fault strikes
 
 
 @functools.cache
