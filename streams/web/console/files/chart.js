@@ -2,8 +2,8 @@
 import { useEffect, useRef, useState } from "/console/vendor/htm/standalone.module.js";
 import { html } from "./markup.js";
 
-// 0.01, 0.02, 0.05, 0.1, ...
-const STEPS = Array.from({ length: 51 }, (_, i) => Number(`${[1, 2, 5][i % 3]}e${Math.floor(i / 3) - 2}`));
+// 1, 2, 5, 10, ...
+const STEPS = Array.from({ length: 39 }, (_, i) => [1, 2, 5][i % 3] * 10 ** Math.floor(i / 3));
 const dark = matchMedia("(prefers-color-scheme: dark)");
 const colour = (name) =>
   getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
@@ -89,7 +89,7 @@ function options({ lines, bands, format, isLog, height, minStep, events, onPoint
         size: 56,
         gap: 6,
         space: height > 180 ? 36 : 22,
-        incrs: STEPS.filter((step) => step >= minStep),
+        incrs: STEPS.map((step) => step * minStep),
         ...(isLog && { splits: decades, filter: (_, splits) => splits }),
         values: (_, ticks) =>
           ticks.map((one) => (one == null ? "" : isLog ? decade(one) : format(one))),

@@ -33,6 +33,7 @@ export const order = 20;
 export const module = "links";
 export const badge = (overview) => overview.links.filter((link) => link.state === "down").length;
 
+const SPEED_STEP_BYTES = 1250; // 0.01 Mbit
 const SPANS = [
   [900, "15 min"],
   [3600, "1 h"],
@@ -264,7 +265,7 @@ function One({ overview, from, to, momentMs }) {
     ${link.state !== "up" && html`<${Answers} link=${link} overview=${overview} />`}
     <div class="columns narrow">
       <div>
-        <${Chart} title="Throughput, Mbit/s" ...${{ ...chart, ...lines.speed }} format=${mbit} minStep=${0.01} />
+        <${Chart} title="Throughput, Mbit/s" ...${{ ...chart, ...lines.speed }} format=${mbit} minStep=${SPEED_STEP_BYTES} />
         <${Chart} title="State replication latency" ...${chart} lines=${lines.delay} format=${span} isLog=${true} />
         <div class="halves">
           <${Chart} title="Bytes saved" ...${small} lines=${lines.saved} format=${percent} minStep=${0.1} />
