@@ -90,7 +90,7 @@ class Doctor:
     async def examine(self, overrides: Mapping[str, Any]) -> Report:
         """Raises ConfigError; a cluster that fails is a finding."""
         translation, report = self._translation, self._report
-        report.notes += (f"{s.label}: {s.note}" for s in translation.settings if s.is_warning)
+        report.notes += (f"{s.place}: {s.note}" for s in translation.settings if s.is_warning)
         configs = [*map(parse_config, node_contents(translation, overrides))]
         for alias, config in zip(translation.configs, configs, strict=True):
             target = _Login(alias, config.kafka, is_target=True)
@@ -188,7 +188,7 @@ class Doctor:
         self._add_flow(name, examination.report)
 
     async def _check_rights(self, login: _Login) -> None:
-        with mapped("ask for our rights"):
+        with mapped("ask for our permissions"):
             missing, unknown = await survey_rights(login.cluster, [*dict.fromkeys(login.needs)])
         who = {"cluster": login.alias, "bootstrap": login.bootstrap, "user": login.user}
         self._report.missing_rights += (who | asdict(access) for access in missing)
