@@ -156,6 +156,7 @@ def _hazards_of_resuming(topic: MirroredTopic, problem: Problem) -> str:
     text, source = "", topic.rule.source
     if topic.rule.same_name:
         text += f"; if {source} got it from here, going on is a loop: use `dwcp mirror reverse`"
+        text += ", or fail back with `dwcp mirror cutover`"
     if topic.rule.follow_settings and not topic.is_ours:
         text += "; going on gives it the source topic's retention, which may delete what it holds"
     return text

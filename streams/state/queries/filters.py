@@ -29,6 +29,8 @@ class Equality(NamedTuple):
             raise InvalidChangeError("where", text, "write a JSON Pointer and a value: /host=h3")
         if path.endswith(("!", "<", ">")):
             raise InvalidChangeError("where", text, "only equality is supported: /host=h3")
+        if written.startswith("="):
+            raise InvalidChangeError("where", text, 'write one =, or quote the value: /op="=4"')
         check_path(path)
         try:
             value = json.loads(written)

@@ -1,4 +1,4 @@
-"""Refuses a token, bound, condition or dry run that a route would ignore.
+"""Refuses a token, bound, filter, condition or dry run that a route would ignore.
 
 Other unknown parameters and headers are accepted: programs send them, and lose nothing.
 """
@@ -33,6 +33,7 @@ _HONOURED_BY: Final[Mapping[str, tuple[str, ...]]] = {
     "token": (*_READS, "POST /state"),
     "max_staleness_s": _READS,
     "on_stale": _READS,
+    "where": ("GET /state", "GET /watch", "GET /answers/{path}"),
     "dry_run": tuple(f"POST {route}" for route in DRY_RUN_ROUTES),
     "changed_from": ("GET /kv/{key}", "GET /answers/{path}"),
     "expected": (),

@@ -204,7 +204,16 @@ async def test_an_index_spares_the_scan_and_a_scan_pauses(monkeypatch):
 
 @pytest.mark.parametrize(
     "query",
-    ["where=host=1", "where=/host", "where=/n>=1", "where=/n=1&" * 17, "limit=0", "limit=10001"],
+    [
+        "where=host=1",
+        "where=/host",
+        "where=/n>=1",
+        "where=/n==1",
+        "wher=/n=1",
+        "where=/n=1&" * 17,
+        "limit=0",
+        "limit=10001",
+    ],
 )
 async def test_a_bad_query_is_refused(node, query):
     status, body = await node.get(f"/state?{query}")
