@@ -218,7 +218,7 @@ async def test_an_index_spares_the_scan_and_a_scan_pauses(monkeypatch):
 async def test_a_bad_query_is_refused(node, query):
     status, body = await node.get(f"/state?{query}")
 
-    assert (status, body["error"]["message"][:8]) == (400, f"{query[:5]} = ")
+    assert (status, body["error"]["message"].partition(" = ")[0]) == (400, query.split("=")[0])
 
 
 @pytest.mark.parametrize("path", ["/state", "/watch"])
