@@ -185,10 +185,13 @@ class SnapshotStore:
 
     async def note_review(self, note: ReviewNote, records: Sequence[NewRecord]) -> list[int]:
         """Store a note together with records of our log, and return their offsets."""
-        noted, appends = NewRecord(REVIEW_KEY, note.encode()), []
+        pages = self.receipts.unstored_pages()
+        noted = [*pages, NewRecord(REVIEW_KEY, note.encode())]
+        appends = [Append(SNAPSHOTS, self._partition, noted, topic_id=self._snapshots_id)]
         if records:
             appends.append(Append(STATE, self._partition, records, topic_id=self.topic_ids[STATE]))
-        offsets = await self._append_with_receipts(noted, appends)
+        offsets = await self._writer.append_all(appends)
+        self.receipts.note_stored(pages)
         self.review_note = note
         return offsets[1] if records else []
 
@@ -234,7 +237,9 @@ class SnapshotStore:
                     return written, False
                 written += await self._write_buckets(unwritten, flush)
             await flush()
-            await self._append_with_receipts(NewRecord(MANIFEST_KEY, manifest, headers))
+            pages = self.receipts.unstored_pages()
+            await self._append([*pages, NewRecord(MANIFEST_KEY, manifest, headers)])
+            self.receipts.note_stored(pages)
             unsaved = []
         finally:
             state.dirty.update(unsaved)
@@ -264,15 +269,6 @@ class SnapshotStore:
         for bucket, number in stale:
             self._chunks[bucket].discard(number)
         return len(records)
-
-    async def _append_with_receipts(
-        self, record: NewRecord, others: Sequence[Append] = ()
-    ) -> list[list[int]]:
-        pages = self.receipts.unstored_pages()
-        own = Append(SNAPSHOTS, self._partition, [*pages, record], topic_id=self._snapshots_id)
-        offsets = await self._writer.append_all([own, *others])
-        self.receipts.note_stored(pages)
-        return offsets
 
     async def _append(self, records: list[NewRecord]) -> None:
         # A manifest in a topic that has lost its buckets would load as an empty partition.
