@@ -204,12 +204,21 @@ async def test_an_index_spares_the_scan_and_a_scan_pauses(monkeypatch):
 
 @pytest.mark.parametrize(
     "query",
-    ["where=host=1", "where=/host", "where=/n>=1", "where=/n=1&" * 17, "limit=0", "limit=10001"],
+    [
+        "where=host=1",
+        "where=/host",
+        "where=/n>=1",
+        "where=/n==1",
+        "wher=/n=1",
+        "where=/n=1&" * 17,
+        "limit=0",
+        "limit=10001",
+    ],
 )
 async def test_a_bad_query_is_refused(node, query):
     status, body = await node.get(f"/state?{query}")
 
-    assert (status, body["error"]["message"][:8]) == (400, f"{query[:5]} = ")
+    assert (status, body["error"]["message"].partition(" = ")[0]) == (400, query.split("=")[0])
 
 
 @pytest.mark.parametrize("path", ["/state", "/watch"])
