@@ -96,7 +96,8 @@ def test_every_command_in_a_document_parses(path):
 
     assert usage_errors(code_lines(text)) == []
     assert usage_errors(inline_code(text), allowed=omissions) == []  # prose may abbreviate
-    assert usage_errors(short_commands(text), allowed=omissions) == []
+    # These may have placeholders as values.
+    assert usage_errors(short_commands(text), allowed=(*omissions, click.BadParameter)) == []
 
 
 def short_commands(text):
