@@ -1,7 +1,5 @@
 """A running mirror follows its link's controller and reports forecasts, in virtual time."""
 
-from functools import partial
-
 import pytest
 
 from streams.links.control import MIRROR, LinkControl
@@ -14,7 +12,8 @@ from streams.links.control import MIRROR, LinkControl
 async def test_configured_encoding_reaches_the_units(pair, encoding, small, burst):
     control = LinkControl()
     await pair.restart(east={"encoding": encoding})
-    pair.source.ship = partial(pair.source.ship, control=control)
+    ship = pair.source.ship
+    pair.source.ship = lambda *arguments, **_: ship(*arguments, control=control)
 
     for word, expected in (("a" * 9_000, small), ("b" * 600_000, burst)):
         await pair.mirror(word)

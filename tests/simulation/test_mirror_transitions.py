@@ -340,7 +340,7 @@ async def test_two_files_move_all_topics_with_their_options_and_without_heartbea
     assert (await command(opposite, "reverse", "b"))["topics"] == ["t"]
     b.write("t", "b")
     await processes.rows(opposite)
-    assert opposite.rules.get("b", "t").follow_settings is True
+    assert opposite.rules.rule_of("b", "t").follow_settings is True
     assert opposite.rule_store.overrides() == []
     assert (await command(opposite, "promote", "b"))["problems"] == []
     await command(forward, "reverse", "a")

@@ -42,7 +42,7 @@ class Brokers:
     def forget_all_but(self, _addresses):
         pass
 
-    async def send(self, address, request, _lane):
+    async def send(self, address, request, _lane, _on_bytes=None):
         await pause_s(0.01)
         if isinstance(request, Fetch):
             return await self._fetch(address[1], request)

@@ -102,11 +102,11 @@ class RuleStore:
         await self._write(source, topic, None)
         await self._read_back()
 
-    async def forget(self, rules: Iterable[Rule]) -> None:
+    async def forget(self, rule_keys: Iterable[str]) -> None:
         """Delete stored rules and their reversals without a trace."""
         keys: list[str] = []
-        for rule in rules:
-            keys += (REVERSED + rule.key, *stored_rule(rule.key, None))
+        for rule_key in rule_keys:
+            keys += (REVERSED + rule_key, *stored_rule(rule_key, None))
         await self._view.delete(keys)
 
     async def follow_file(self, source: str, topic: str) -> Rule:

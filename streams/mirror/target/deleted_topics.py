@@ -96,12 +96,17 @@ class DeletedTopics:
         """The marks go last: after a failure, they lead to the rules again."""
         context = self._context
         await context.rule_store.catch_up()
-        await context.rule_store.forget(
-            rule for rule in self._commands_rules() if self._is_spent(rule, deleted, remaining)
-        )
+        rules = (r for r in self._commands_rules() if self._is_spent(r, deleted, remaining))
+        await context.rule_store.forget([*(rule.key for rule in rules), *self._returned(deleted)])
         await context.marks.forget(self._source, deleted)
         names = sorted(deleted)
         log.info("mirror.forgotten", source=self._source, count=len(names), topics=names[:10])
+
+    def _returned(self, topics: Collection[str]) -> set[str]:
+        """Return the keys of the rules that a failback has given up for a pattern."""
+        rules = self._context.rules
+        keys = {f"{self._source}/{topic}" for topic in topics} - {r.key for r in rules.configured}
+        return {key for key in keys if key in rules.reversals and rules.stored.get(key) is None}
 
     def _is_spent(self, rule: Rule, deleted: Collection[str], remaining: Collection[str]) -> bool:
         """A glob that was resumed ends with its last topic, if a wider rule takes the next."""

@@ -379,7 +379,9 @@ async def session(  # noqa: C901, PLR0913 - both ends and the line between them
 
     async with asyncio.TaskGroup() as tasks:
         regions = (source.settings.region, target.settings.region)
-        tasks.create_task(source.ship(regions[1], (answer, submit), begun, capabilities, control))
+        tasks.create_task(
+            source.ship(regions[1], (answer, submit), begun, capabilities, control=control)
+        )
         tasks.create_task(
             target.take(
                 SourceNode(regions[0], str(sorted(partitions)), partitions, capabilities),
