@@ -10,6 +10,8 @@ from dwcp.cli.kafka_option import kafka_options
 from dwcp.cli.output import console, emit_json, json_option
 from schemas.errors import ConfigError
 
+_POLLS_MAX = 50
+_POLL_S = 0.1
 _MIB = 1 << 20
 
 
@@ -77,7 +79,18 @@ async def _quotas(
     async with KafkaLog(client) as log:
         if change is not None:
             await log.set_quota(*change)
+            for _ in range(_POLLS_MAX):  # brokers hear of it after the controller
+                if _has_rates(rows := await log.quotas(), *change):
+                    return rows
+                await asyncio.sleep(_POLL_S)
         return await log.quotas()
+
+
+def _has_rates(
+    rows: list[dict[str, Any]], kind: str, name: str | None, rates: dict[str, float | None]
+) -> bool:
+    row = next((row for row in rows if (row["kind"], row["name"]) == (kind, name)), {})
+    return all(row.get(quota_name) == rate for quota_name, rate in rates.items())
 
 
 def _show(rows: list[dict[str, Any]], *, as_json: bool) -> None:

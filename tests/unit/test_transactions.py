@@ -116,6 +116,12 @@ def test_every_error_code_has_a_name_or_keeps_its_number():
     assert explain(broker_error(999, "why")) == "ERROR_CODE_999: why"
 
 
+def test_a_denial_omits_the_brokers_dump_of_the_request():
+    detail = "Request Request(processor=1, connectionId=a-b, buffer=java.nio.HeapByteBuffer[pos=9])"
+    error = broker_error(31, f"{detail} needs ALTER permission.")
+    assert explain(error) == "CLUSTER_AUTHORIZATION_FAILED: the request needs ALTER permission."
+
+
 async def test_sequence_numbers_begin_at_0_again(broker, writer):
     writer._producer._sequences["orders", 0] = 2**31 - 2
     await write(writer, 2)

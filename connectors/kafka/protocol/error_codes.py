@@ -1,9 +1,11 @@
 """The error codes of Kafka 4.4 that aiokafka lacks or misnames."""
 
+import re
 from typing import Any, Final
 
 from aiokafka import errors
 
+_REQUEST_DUMP: Final = re.compile(r"^Request Request\(.*\)")  # Java's objects, in a denial
 _NAMES: Final = {
     9: "REPLICA_NOT_AVAILABLE",
     13: "NETWORK_EXCEPTION",
@@ -109,7 +111,7 @@ def error_name(error: BaseException) -> str | None:
 def broker_error(code: int, detail: str | None = None) -> errors.BrokerResponseError:
     """Return the exception for an error code."""
     kind = error_class(code)
-    return kind(detail) if detail else kind()
+    return kind(_REQUEST_DUMP.sub("the request", detail)) if detail else kind()
 
 
 def raise_for(code: int, detail: str | None = None) -> None:

@@ -58,7 +58,8 @@ def acl_warning(region: str) -> str:
     """Return the text of `acl_warnings`."""
     return (
         f"only the read ACLs of topics are copied: if {region} enforces ACLs, grant those for "
-        "groups, writes and transactional ids before the clients start there"
+        "groups, writes and transactional ids before the clients start there, unless "
+        "`dwcp mirror drill --grant` has"
     )
 
 
