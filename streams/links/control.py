@@ -5,8 +5,8 @@ from typing import Any, Final
 
 from transport.amst.capacity import Capacity, CapacityEstimator
 from transport.amst.samples import SAMPLE_NS, LinkSample
+from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.hde.controller import THRESHOLD, EncodingController, Mode
-from transport.session.control import MIRROR_WINDOW_BYTES_MAX
 
 STATE: Final = "state"
 MIRROR: Final = "mirror"

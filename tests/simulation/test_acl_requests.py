@@ -1,7 +1,9 @@
 """Kafka's ACL requests, on brokers that apply a change at different times."""
 
 import math
+import sys
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from aiokafka.errors import KafkaConnectionError
@@ -51,7 +53,8 @@ async def test_a_change_waits_for_every_listed_broker(is_dead):
         await change_acls(Brokers(math.inf, is_dead=is_dead), FENCE, [])
 
 
-async def test_an_iam_login_is_recognised():
+async def test_an_iam_login_is_recognised(monkeypatch):
+    monkeypatch.setitem(sys.modules, "aws_msk_iam_sasl_signer", Mock())  # an optional extra
     login = {"security_protocol": "SASL_SSL", "sasl_mechanism": "AWS_MSK_IAM"}
     config = KafkaClientConfig.model_validate(login | {"aws": {"region": "eu-west-1"}})
     client = login | sasl_settings("kafka.client", config, "first:1")  # fetches no token

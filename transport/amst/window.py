@@ -9,6 +9,7 @@ import math
 from typing import Final
 
 WINDOW_BYTES_MIN: Final = 64 << 10
+MIRROR_WINDOW_BYTES_MAX: Final = 128 << 20  # of one class of mirrored topics
 START_BYTES: Final = 192 << 10
 _QUEUE_NS: Final = 1_000_000_000
 _ROUND_TRIPS: Final = 3  # to arrive, and to repair a lost packet twice

@@ -47,7 +47,6 @@ from transport.session.events import (
 
 MIRROR_FLOWS: Final = {Traffic.CONTROL: 3, Traffic.STATE: 4, Traffic.CATCH_UP: 5, Traffic.BULK: 6}
 MIRROR_UNIT_BYTES_MAX: Final = 40 << 20  # the largest batch of a copied topic, and its names
-MIRROR_WINDOW_BYTES_MAX: Final = 128 << 20
 MOVE_FLOW: Final = 7
 MOVE_WINDOW_BYTES: Final = 32 << 20  # of images, unreported
 MOVE_UNIT_BYTES_MAX: Final = 5 << 20

@@ -8,6 +8,7 @@ from schemas.errors import CreditExceededError, PeerRefusedError
 from schemas.registry import Record
 from transport.amst.decoder import Payload
 from transport.amst.reassembly import FlowLimits, FlowReport
+from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.frame import Frame, FrameType
 from transport.hde.flow import Find, FlowDecoder
 from transport.hde.unit import FLAG_KEY, read_unit_header, unit_bytes_max
@@ -20,7 +21,6 @@ from transport.session.control import (
     BUCKET_UNIT_BYTES_MAX,
     MIRROR_FLOWS,
     MIRROR_UNIT_BYTES_MAX,
-    MIRROR_WINDOW_BYTES_MAX,
     MOVE_FLOW,
     MOVE_UNIT_BYTES_MAX,
     MOVE_WINDOW_BYTES,

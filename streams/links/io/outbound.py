@@ -17,6 +17,7 @@ from transport.aio.stream_pool import StreamPool, Target
 from transport.aio.wire import Wire
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
+from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.frame import FrameType
 from transport.messages import WIDE_WINDOWS
 from transport.session.control import (
@@ -26,7 +27,6 @@ from transport.session.control import (
     BUCKET_UNIT_BYTES_MAX,
     MIRROR_FLOWS,
     MIRROR_UNIT_BYTES_MAX,
-    MIRROR_WINDOW_BYTES_MAX,
     MOVE_FLOW,
     MOVE_WINDOW_BYTES,
     STATE_FLOW,

@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-from aiokafka.conn import AIOKafkaConnection
 
+from connectors.kafka.clients import Connection
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.protocol.fetch import Fetch
 from connectors.log import NewRecord
@@ -170,14 +170,14 @@ async def test_a_fetcher_that_ends_by_itself_ends_the_tail(
 ) -> None:
     topic = await topic_in(fronted)
     await log.append(topic, 0, [NewRecord(None, b"first")])
-    send, is_broken = AIOKafkaConnection.send, False
+    send, is_broken = Connection.send, False
 
-    def break_fetches(self: AIOKafkaConnection, request: Any, **rest: bool) -> Any:
+    def break_fetches(self: Connection, request: Any, **rest: bool) -> Any:
         if is_broken and isinstance(request, Fetch):
             raise ValueError("what the reader does not expect")
         return send(self, request, **rest)
 
-    monkeypatch.setattr(AIOKafkaConnection, "send", break_fetches)
+    monkeypatch.setattr(Connection, "send", break_fetches)
     async with contextlib.aclosing(log.tail(topic, {0: 0})) as tail:
         await anext(tail)
         is_broken = True
