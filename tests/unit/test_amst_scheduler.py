@@ -326,3 +326,20 @@ def test_small_urgent_frames_take_the_control_connection() -> None:
     assert piece is not None
     assert (piece.payload, piece.holders) == (b"now", {CONTROL_STREAM})
     assert made.take_urgent(0) is None
+
+
+@pytest.mark.parametrize(
+    ("window_bytes", "state_share", "count"),
+    [(8 << 20, 64, 16), (64 << 10, 64, 1), (8 << 20, 1, 2)],
+)
+def test_a_little_state_overtakes_a_backlog_within_its_share(window_bytes, state_share, count):
+    made = scheduler(1)
+    made.window.size_bytes = window_bytes
+    made.shares.set({Traffic.STATE: state_share})
+    submit(made, bytes(1_500), bytes(1_500), traffic=Traffic.BULK)
+    taken(made, 1)
+    submit(made, *[bytes(1_000)] * 30)
+
+    pieces = iter(lambda: made.take_urgent(0), None)
+
+    assert [piece.traffic for piece in pieces] == [Traffic.STATE] * count

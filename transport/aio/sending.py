@@ -147,7 +147,7 @@ class SendStreams:
             self._changed.notify_all()
 
     def take_urgent(self, queue: Callable[[Frame], int]) -> int:
-        """Hand the control connection small frames of the first class.
+        """Hand the control connection the small frames that must not wait.
 
         Args:
             queue: Takes one, and returns its size with the header.

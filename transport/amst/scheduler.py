@@ -32,6 +32,7 @@ from transport.amst.window import StreamWindow
 from transport.frame import FLAG_LAST
 
 _SMOOTHING: Final = 8  # as RFC 6298 smooths round trips
+_OVERTAKING_PART: Final = 64  # of the window, so that state does not delay a thin link's heartbeats
 
 
 @dataclass(slots=True)
@@ -160,13 +161,22 @@ class SendScheduler:
         return self._hand_over(piece, stream, now_ns)
 
     def take_urgent(self, now_ns: int) -> Piece | None:
-        """Return a small frame of the first class for the control connection, or None."""
+        """Return a small frame for the control connection, or None.
+
+        It is of the first class, or state that would otherwise wait for a backlog's lost packets.
+        """
         if CONTROL_STREAM not in self._streams:
             self.open_stream(CONTROL_STREAM, now_ns)
-        first = self._first(Traffic.CONTROL)
-        if first is None or len(first) > URGENT_BYTES_MAX or not first.flags & FLAG_LAST:
+        waiting = self.shares.order([traffic for traffic in Traffic if self.queue_bytes[traffic]])
+        traffic, room_bytes = Traffic.CONTROL, URGENT_BYTES_MAX
+        if len(waiting) > 1 and waiting[0] is Traffic.STATE:
+            traffic = Traffic.STATE
+            room_bytes = min(room_bytes, self.window.size_bytes // _OVERTAKING_PART)
+            room_bytes -= self._streams[CONTROL_STREAM].held_bytes
+        first = self._first(traffic)
+        if first is None or len(first) > room_bytes or not first.flags & FLAG_LAST:
             return None
-        piece = self._pop(Traffic.CONTROL)
+        piece = self._pop(traffic)
         return None if piece is None else self._hand_over(piece, CONTROL_STREAM, now_ns)
 
     def on_report(self, flow: int, before: int, ranges: Iterable[Range], now_ns: int) -> None:

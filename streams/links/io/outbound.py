@@ -150,7 +150,7 @@ class OutboundLink:
     def submit(self, flow: int, traffic: Traffic, unit: bytes) -> None:
         """See `OutboundPort`."""
         self._streams.submit(flow, traffic, unit)
-        if traffic is Traffic.CONTROL:  # only these may take the control connection
+        if traffic <= Traffic.STATE:  # only these may take the control connection
             self.flush()
 
     async def _open(self, tasks: asyncio.TaskGroup) -> bool:
