@@ -61,6 +61,16 @@ class RealRegions:
     async def outage(self):
         with self._outages.shared():
             yield
+        eventually(self._is_linked, "the link from west, without which a failback is refused")
+
+    def _is_linked(self):
+        try:
+            self._regions["east"].ask(
+                "/mirror/cutover?dry_run=true", {"from": "west", "topic": "x"}
+            )
+        except RefusedError as error:
+            return "there is no link" not in str(error)
+        return True
 
     async def fail_over(self, topics, groups):
         await self.post("west", "/mirror/promote", {"from": "east", "topic": topics, "force": True})
