@@ -83,6 +83,7 @@ class Rounds:
         self._losses = Losses()
         self._quota_until_s = 0.0
         self._received_bytes = 0
+        self._mean_bytes_per_s = self._mean_at_s = 0.0  # over about `QUOTA_S`, with the pauses
         self._first_bytes: dict[Channel, tuple[float, int]] = {}  # when, and after how many others
 
     def plan(self, busy: Container[Channel], wait_ms: int) -> dict[Channel, Round]:
@@ -123,8 +124,12 @@ class Rounds:
     def note_bytes(self, channel: Channel, size_bytes: int) -> None:
         """Count a piece of a response. Time counts from the first: a broker may have waited."""
         if channel not in self._first_bytes:
-            self._first_bytes[channel] = (asyncio.get_running_loop().time(), self._received_bytes)
+            now_s = asyncio.get_running_loop().time()
+            self._first_bytes[channel] = (now_s, self._received_bytes)
+            self._mean_bytes_per_s *= math.exp((self._mean_at_s - now_s) / QUOTA_S)
+            self._mean_at_s = now_s
         self._received_bytes += size_bytes
+        self._mean_bytes_per_s += size_bytes / QUOTA_S
 
     def note_progress(self, channel: Channel) -> None:
         """Take note that a response is still arriving."""
@@ -155,6 +160,8 @@ class Rounds:
             self._throughput.note(size_bytes, took_s, usual_s=ROUND_S / 2)
         elif now_s > self._quota_until_s:
             self._throughput.note(size_bytes * round_.shares, took_s * round_.shares, math.inf)
+        if now_s < self._quota_until_s:
+            self.slow_rate.note(self._mean_bytes_per_s, now_s)
         return took_s
 
     def note_failure(self, channel: Channel) -> None:
