@@ -209,7 +209,7 @@ async def test_an_index_spares_the_scan_and_a_scan_pauses(monkeypatch):
         "where=/host",
         "where=/n>=1",
         "where=/n==1",
-        "filter=/n=1",
+        "wher=/n=1",  # codespell:ignore - a misspelt filter must not return everything
         "where=/n=1&" * 17,
         "limit=0",
         "limit=10001",
