@@ -20,6 +20,7 @@ from tests.harness.asking import shown
 from tests.harness.described import Description
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
+from tests.harness.waiting import until
 
 GO = ROOT / "clients" / "go"
 TOKENS = {"read_token": "read-0123456789abcdef", "write_token": "write-0123456789abcdef"}
@@ -238,9 +239,15 @@ async def test_answers_match_the_openapi_description(regions):
         description.check(method, path, status, answer.headers, text)
         return text
 
+    async def knows_north():
+        known = (await get_json(url, "/federation", ACCESS))["regions"]
+        return any(row["region"] == "north" for row in known)
+
     with socket.create_server(("127.0.0.1", 0)) as silent_peer:
         for call in calls_of_services(f"127.0.0.1:{silent_peer.getsockname()[1]}"):
             text = await check(*call)
+            if call[:2] == (200, "/federation/join"):  # nodes learn it from dwcp.settings
+                await until(knows_north, 30, "the join")
             if call[1] == "/moves" and "id" in (move := json.loads(text)):
                 await check(200, "/moves/cancel", {"id": move["id"]})
 
