@@ -30,7 +30,7 @@ from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from schemas.errors import NodeError
 from schemas.framing import merged_entity
 from streams.topics import MERGED, STATE
-from tests.harness.releases import RELEASES, unpack_release
+from tests.harness.releases import BEFORE_RULES_2, unpack_release
 
 ORIGIN: Final = "eu-west"
 PEER: Final = "us-east"
@@ -149,7 +149,7 @@ async def two_regions(
 def state_config_of(commit: str | None) -> dict[str, Any]:
     """Return the `state` settings that are measured, as far as a commit has them."""
     state = {"merged_topic": True, "snapshot_interval_s": StateConfig().snapshot_interval_s}
-    if not (commit or "").startswith(RELEASES):  # they have only merge rules 1
+    if not (commit or "").startswith(BEFORE_RULES_2):
         state["merge_rules"] = 2
     return state
 

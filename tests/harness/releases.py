@@ -14,7 +14,9 @@ FIRST = "635789f"
 SECOND = "eba383a"  # reports version 0.1.0, as the first does
 THIRD = "cce596a"  # 0.2.0
 FOURTH = "4d0c8a2"  # 0.3.0
-RELEASES = (FIRST, SECOND, THIRD, FOURTH)
+FIFTH = "80026a5"  # 0.4.0
+RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
+BEFORE_RULES_2 = (FIRST, SECOND, THIRD, FOURTH)
 
 
 @dataclass(frozen=True)
