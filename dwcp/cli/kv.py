@@ -83,14 +83,17 @@ def dump(source: str, client: dict[str, Any], *, as_json: bool) -> None:
     """
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.consensus.io.topic import replay_all  # noqa: PLC0415
+    from streams.consensus.numbering import client_items  # noqa: PLC0415
 
     async def replayed() -> "list[Group]":
         async with KafkaLog(client) as log:
             return await replay_all(log, source)
 
     groups = asyncio.run(replayed())
-    every = [(key, item) for group in groups for key, item in group.machine.items.items()]
-    items = [(key, item) for key, item in every if not item.expires_ms]  # others end by themselves
+    # Keys with a lease end by themselves.
+    items = [
+        pair for group in groups for pair in client_items(group.machine, is_leased=False).items()
+    ]
     if as_json:
         emit_json({"keys": len(items)})
         return

@@ -5,6 +5,7 @@ import contextlib
 import os
 import time
 from collections import deque
+from collections.abc import Mapping
 from typing import Any, Final
 
 import structlog
@@ -15,6 +16,8 @@ from streams.consensus.group import Entry, Group, entry_of, from_snapshot
 from streams.consensus.log import GroupLog, Part, Written
 from streams.consensus.machine import Answer, Command
 from streams.consensus.member import Member, Request
+from streams.consensus.numbering import EPOCHS_KEY, client_items, epoch_commands, numbering_of
+from streams.consensus.scopes import Scope
 
 log = structlog.get_logger(__name__)
 
@@ -27,6 +30,8 @@ SNAPSHOT_ENTRIES: Final = 5_000
 SNAPSHOT_BYTES: Final = 32 << 20
 WAITING_MAX: Final = 10_000
 RESIGN_S: Final = 2.0
+CATCH_UP_S: Final = 10.0
+"""How long after its start a node waits to learn a group's leases."""
 _LATENCIES: Final = 500
 
 
@@ -38,17 +43,28 @@ class GroupAgent:
         log_: Its log.
         node: This node's name.
         url: Its web address, where other nodes send requests while it leads.
+        scopes: The configured scopes of key-spaces.
 
     Attributes:
         changed: Set at every entry that is read, then replaced: wait for it to see changes.
     """
 
-    def __init__(self, name: str, log_: GroupLog, node: str, url: str) -> None:
+    def __init__(
+        self,
+        name: str,
+        log_: GroupLog,
+        node: str,
+        url: str,
+        scopes: Mapping[str, Scope] | None = None,
+    ) -> None:
         self.name = name
         self.changed = asyncio.Event()
         self._log = log_
         self._node = node
         self._url = url
+        self._scopes = scopes or {}
+        self._started_ms = time.time_ns() // 1_000_000
+        self._catch_up_deadline_s = time.monotonic() + CATCH_UP_S
         self._group = Group()
         self._member: Member | None = None
         self._waiting: dict[Request, asyncio.Future[Answer | None]] = {}
@@ -98,7 +114,9 @@ class GroupAgent:
             return None
         if len(self._waiting) >= WAITING_MAX:
             raise UnavailableError(f"{WAITING_MAX:,} requests are already pending")
-        request, began_s = Request(command), time.monotonic()
+        numbering = numbering_of(member.group.machine, command.key)
+        request = Request(numbering.to_machine(command))
+        began_s = time.monotonic()
         future: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
         self._waiting[request] = future
         member.submit(request)
@@ -115,12 +133,27 @@ class GroupAgent:
         finally:
             self._waiting.pop(request, None)
         self._latencies_ms.append((time.monotonic() - began_s) * 1_000)
-        return answer
+        return None if answer is None else numbering.to_client(answer, command.operation)
 
     def look(self, key: str) -> tuple[Answer, float | None]:
         """Return a key as this node last read it, and how old that is, seconds."""
         age_s = max(0.0, time.time() - self._read_ms / 1_000) if self._read_ms else None
-        return self._group.machine.get(key), age_s
+        machine = self._group.machine
+        return numbering_of(machine, key).to_client(machine.get(key)), age_s
+
+    async def catch_up(self) -> None:
+        """Wait for an entry that was written since this node started, or until `CATCH_UP_S`."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._catch_up_deadline_s - time.monotonic()):
+                while self._read_ms < self._started_ms:
+                    await self.changed.wait()
+
+    def is_leased(self, key: str) -> bool:
+        """Tell whether a key's lease still runs, counting the time since the last entry too."""
+        machine = self._group.machine
+        item = machine.items.get(key)
+        _, age_s = self.look(key)
+        return item is not None and item.expires_ms > machine.clock_ms + (age_s or 0) * 1_000
 
     def values(self, prefix: str) -> dict[str, str]:
         """Return the values that this node last read below a prefix, by the rest of their key."""
@@ -147,7 +180,7 @@ class GroupAgent:
             "is_leader": self.is_leader,
             "trouble": self._trouble,
             "age_s": None if age_s is None else round(age_s, 3),
-            "keys": len(machine.items),
+            "keys": len(machine.items) - (EPOCHS_KEY in machine.items),
             "sessions": len(machine.sessions),
             "locks": [
                 {
@@ -156,8 +189,7 @@ class GroupAgent:
                     "fence": item.version,
                     "remaining_ms": item.expires_ms - machine.clock_ms,
                 }
-                for key, item in machine.items.items()
-                if item.expires_ms
+                for key, item in client_items(machine, is_leased=True).items()
             ],
             "latency_ms": _percentiles(self._latencies_ms),
         }
@@ -175,7 +207,8 @@ class GroupAgent:
                     self._read_ms = written.time_ms
             # A new name each time: what an earlier member sent may still come.
             name = f"{self._node}/{os.urandom(3).hex()}"
-            self._member = member = Member(name, self._url, self._group, _now_ms())
+            member = Member(name, self._url, self._group, _now_ms(), self._claim_commands)
+            self._member = member
             self._trouble = ""
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._write(member))
@@ -185,6 +218,9 @@ class GroupAgent:
                     if self._is_snapshot_due(part) and member.is_leader:
                         snapshot = self._group.to_snapshot(part.to_offset)
                         tasks.create_task(self._keep(snapshot, part.to_offset))
+
+    def _claim_commands(self) -> tuple[Command, ...]:
+        return epoch_commands(self._group, self._scopes, time.time_ns() // 1_000)
 
     def _read(self, member: Member, written: Written) -> None:
         entry = entry_of(written.data)

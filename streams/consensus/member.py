@@ -9,6 +9,7 @@ A follower that has read nothing for `SILENCE_MS` claims the next term by an ent
 another entry takes that index first, the claim is void and nothing has happened.
 """
 
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from streams.consensus.group import Entry, Group
@@ -47,12 +48,21 @@ class Member:
         url: Its web address.
         group: The state, read as far as the log was when the node started.
         now_ms: Time by a clock that never jumps back.
+        claim_commands: Returns the commands of an entry that claims a term.
     """
 
-    def __init__(self, node: str, url: str, group: Group, now_ms: int) -> None:
+    def __init__(
+        self,
+        node: str,
+        url: str,
+        group: Group,
+        now_ms: int,
+        claim_commands: Callable[[], tuple[Command, ...]] = tuple,
+    ) -> None:
         self.node = node
         self.group = group
         self._url = url
+        self._claim_commands = claim_commands
         self._waiting: list[Request] = []
         self._sent: Entry | None = None
         self._asked: list[Request] = []
@@ -96,11 +106,12 @@ class Member:
             self._asked = self._take_batch()
             elapsed_ms = min(now_ms - self._sent_ms, ELAPSED_MS_MAX)
             term = self.group.term
+            commands = tuple(r.command for r in self._asked if r.command.operation != "get")
         elif self.is_silent(now_ms):
             term, elapsed_ms = self.group.term + 1, 0
+            commands = self._claim_commands()
         else:
             return None
-        commands = tuple(r.command for r in self._asked if r.command.operation != "get")
         index = self.group.index + 1
         self._sent = Entry(term, index, self.node, self._url, elapsed_ms, commands)
         self._sent_ms = now_ms

@@ -50,6 +50,9 @@ class KeySpaces:
         if not space or not name:
             raise InvalidChangeError("key", key, "write KEY-SPACE/NAME, such as locks/scheduler")
         check_entity_id(key)
-        scope = self._scopes.get(space, Scope.REGIONAL)
+        return self.place_in(self._scopes.get(space, Scope.REGIONAL), key)
+
+    def place_in(self, scope: Scope, key: str) -> Place:
+        """Return where a key would be if its key-space had this scope."""
         count = self._group_count if scope is Scope.REGIONAL else 1
-        return Place(scope, partition_of(space, count))
+        return Place(scope, partition_of(key.partition("/")[0], count))

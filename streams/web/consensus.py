@@ -36,6 +36,7 @@ from schemas.consensus_errors import AnswerLostError, UnavailableError
 from schemas.errors import InvalidChangeError
 from streams.consensus.agent import GroupAgent
 from streams.consensus.machine import Answer, Command
+from streams.consensus.numbering import NO_SESSION
 from streams.consensus.scopes import KeySpaces, Place, Scope
 from streams.resources.io.lending import ACCOUNTS
 from streams.web.answers.common import Problem
@@ -111,7 +112,7 @@ class KeyRoutes:
             return await self._converging.get(request, key)
         agent = self._agent(place)
         if "changed_from" in query:
-            await self._wait(agent, key, query)
+            await self._wait(self._former_lessor(key, place) or agent, key, query)
         if "changed_from" in query or query.get("stale") == "true":
             answer, age_s = agent.look(key)
             if age_s is None:
@@ -144,7 +145,13 @@ class KeyRoutes:
             written = {"value": body["value"]} if "value" in body else {}
             return web.json_response(_shown(key, place, answer) | written)
 
-        return await self._decide(await _Call.of(request), self._agent(place), command, answered)
+        agent = self._agent(place)
+        if command.ttl_ms and command.expected == 0:  # it takes a lock
+            for other in self._other_agents(key, place):
+                await other.catch_up()
+            if lessor := self._former_lessor(key, place):
+                return _refused(key, Answer("Conflict", lessor.look(key)[0].version))
+        return await self._decide(await _Call.of(request), agent, command, answered)
 
     async def execute(self, key: str, body: dict[str, Any] | None) -> web.Response:
         """Read a linearizable key for the node itself or, with a body, write it."""
@@ -167,15 +174,17 @@ class KeyRoutes:
 
     async def open_session(self, request: web.Request) -> web.Response:
         """Open a client session."""
-        place = self._spaces.place(f"{request.match_info['space']}/session")
+        key = f"{request.match_info['space']}/session"
+        place = self._spaces.place(key)
         if place.scope is Scope.GLOBAL:
-            return web.json_response(Session(session=0))
+            # Not 0: after a change of scope, a group would apply each retry under that again.
+            return web.json_response(Session(session=NO_SESSION))
 
         def answered(answer: Answer) -> web.Response:
             return web.json_response(Session(session=answer.version))
 
         return await self._decide(
-            await _Call.of(request), self._agent(place), Command("open"), answered
+            await _Call.of(request), self._agent(place), Command("open", key), answered
         )
 
     async def show(self, _: web.Request) -> web.Response:
@@ -194,6 +203,16 @@ class KeyRoutes:
         if place.scope not in self._groups:
             raise UnavailableError(f"no group of scope {place.scope.value} is configured here")
         return self._groups[place.scope][place.group]
+
+    def _other_agents(self, key: str, place: Place) -> list[GroupAgent]:
+        """Return the groups that would have a key under another scope."""
+        scopes = self._groups.keys() - {place.scope}
+        return [self._agent(self._spaces.place_in(scope, key)) for scope in scopes]
+
+    def _former_lessor(self, key: str, place: Place) -> GroupAgent | None:
+        """Return the group where a lease from before a change of scope still runs."""
+        others = self._other_agents(key, place)
+        return next((agent for agent in others if agent.is_leased(key)), None)
 
     async def _wait(self, agent: GroupAgent, key: str, query: Mapping[str, str]) -> None:
         """Wait until a key changes; only so many may do so."""

@@ -109,7 +109,7 @@ class WebNode(contextlib.AsyncExitStack):
     async def join_group(self, name, scopes, encrypted=()):
         """Serve keys and locks, and wait until the region's group has a leader."""
         await self.log.create_topics(topics.log_specs(1, 1))
-        self.agent = agent = GroupAgent("regional-0", TopicLog(self.log, 0), name, self.url)
+        self.agent = agent = GroupAgent("regional-0", TopicLog(self.log, 0), name, self.url, scopes)
         self.keys = KeyRoutes(KeySpaces(scopes, 1), {Scope.REGIONAL: [agent]}, encrypted)
         self.entities = GlobalKeys(self.manager, self.routes.writer, self.routes.forwarder)
         self.keys.add_to(self.app, self.entities)

@@ -42,7 +42,8 @@ class ConsensusModule(Module):
         client = {**node.client, "request_timeout_ms": REQUEST_TIMEOUT_MS}
         log = KafkaLog(client, append_timeout_s=APPEND_TIMEOUT_S)
         stack.push_async_callback(log.close)
-        count, own = config.consensus.groups, (config.node_name, config.web_url)
+        count = config.consensus.groups
+        own = (config.node_name, config.web_url, config.consensus.scopes)
         await prepare_topics(log, count, node.replication_factor)
         self._groups[Scope.REGIONAL] = [
             GroupAgent(f"regional-{n}", TopicLog(log, n), *own) for n in range(count)

@@ -141,6 +141,27 @@ async def test_a_command_that_is_sent_again_changes_nothing(nodes: Nodes) -> Non
     assert (await nodes.ask("add", "a", "1", session=session, sequence=1)).refusal
 
 
+async def test_a_wiped_raft_log_refuses_earlier_sessions_and_fences(tmp_path: Path) -> None:
+    @contextlib.asynccontextmanager
+    async def holding_lock(folder: Path) -> AsyncIterator[tuple[Nodes, int, int]]:
+        async with on_raft(folder) as logs, contextlib.AsyncExitStack() as stack:
+            nodes = Nodes(logs)
+            nodes.start(0)
+            stack.push_async_callback(nodes.stop_all)
+            session = (await nodes.ask("open", "")).version
+            taken = await nodes.ask("put", "lock", "1", session=session, sequence=1)
+            yield nodes, session, taken.version
+
+    async with holding_lock(tmp_path / "old") as (_, old_session, old_fence):
+        pass
+    async with holding_lock(tmp_path / "new") as (nodes, _, fence):
+        taken = await nodes.ask("put", "lock", "2", session=old_session, sequence=1)
+        renewed = await nodes.ask("renew", "lock", expected=old_fence, ttl_ms=1_000)
+
+    assert (taken.refusal, renewed.refusal) == ("SessionExpired", "Conflict")
+    assert fence > old_fence
+
+
 async def lock_when_free(nodes, holder, ttl_ms):
     async with asyncio.timeout(ANSWER_S):
         while (answer := await nodes.ask("put", "lock", holder, expected=0, ttl_ms=ttl_ms)).refusal:

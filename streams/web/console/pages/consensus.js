@@ -44,7 +44,7 @@ export default function Consensus() {
                 (lock) => html`<tr key=${lock.name}>
                   <td><b>${lock.name}</b></td>
                   <td class="below">${lock.holder.replace(/^"|"$/g, "")}</td>
-                  <td class="number">${count(lock.fence)}</td>
+                  <td class="number">${lock.fence}</td>
                   <td class="number less">${span(Math.max(0, lock.remaining_ms) / 1000)}</td>
                 </tr>`,
               )}

@@ -1,0 +1,174 @@
+"""A session or version of one consensus log means nothing in another."""
+
+import asyncio
+import contextlib
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+from dwcp_client import Client, DwcpError
+
+from connectors.embedded.host import LOOPBACK, free_port
+from connectors.memory import MemoryLog
+from streams.consensus.agent import GroupAgent
+from streams.consensus.group import Entry
+from streams.consensus.io.topic import TopicLog, prepare_topics
+from streams.consensus.machine import Command
+from streams.consensus.scopes import KeySpaces, Scope
+from streams.web.consensus import KeyRoutes
+from streams.web.routes import errors_as_json
+from streams.web.state.global_keys import GlobalKeys
+from tests.harness.memory_region import cancel, new_cluster
+
+LOCK = "jobs/lock"
+MOVES = [(Scope.REGIONAL, Scope.LOCAL), (Scope.LOCAL, Scope.REGIONAL)]
+
+
+class RestartedNode(contextlib.AsyncExitStack):
+    """Has a regional and a local group, and keeps its address."""
+
+    def __init__(self, global_keys):
+        super().__init__()
+        self.global_keys = global_keys
+        self.port = free_port()
+        self.url = f"http://{LOOPBACK}:{self.port}"
+        self.logs = {}
+
+    async def replace_logs(self, *, by_older_release=False):
+        await self.aclose()
+        for scope in (Scope.REGIONAL, Scope.LOCAL):
+            kafka = MemoryLog(new_cluster())
+            await prepare_topics(kafka, 1, 1)
+            self.logs[scope] = TopicLog(kafka, 0)
+            if by_older_release:
+                await self.logs[scope].append(Entry(1, 1, "old/a", "", 0, ()).to_bytes())
+
+    async def restart(self, jobs=Scope.REGIONAL):
+        await self.aclose()
+        await asyncio.sleep(1)
+        scopes = {"jobs": jobs}
+        groups = {}
+        for scope, log in self.logs.items():
+            agent = GroupAgent(scope, log, "node", self.url, scopes)
+            self.push_async_callback(cancel, asyncio.create_task(agent.run()))
+            groups[scope] = [agent]
+        app = web.Application(middlewares=[errors_as_json])
+        KeyRoutes(KeySpaces(scopes, 1), groups).add_to(app, self.global_keys)
+        await self.enter_async_context(TestServer(app, port=self.port))
+
+
+@pytest.fixture(params=[False, True], ids=["new logs", "logs of an older release"])
+async def server(node, request):
+    global_keys = GlobalKeys(node.manager, node.routes.writer, node.routes.forwarder)
+    async with RestartedNode(global_keys) as server:
+        await server.replace_logs(by_older_release=request.param)
+        yield server
+
+
+@pytest.fixture
+async def clients(server):
+    async with Client(server.url) as first, Client(server.url) as second:
+        yield first.keys, second.keys
+
+
+async def take(keys):
+    return (await keys.put(LOCK, "holder", expected=0, ttl_s=60)).version
+
+
+async def assert_conflict(call):
+    with pytest.raises(DwcpError) as refused:
+        await call
+    assert refused.value.reason == "Conflict"
+
+
+async def test_a_session_of_a_lost_log_does_not_get_the_answer_of_another(server, clients):
+    first, second = clients
+    await server.restart()
+    await first.put("jobs/a", 1)
+    await server.replace_logs()
+    await server.restart()
+    await second.put("jobs/a", 1)
+    await take(second)
+
+    await assert_conflict(take(first))
+
+
+async def test_a_holder_of_a_lost_log_cannot_renew_or_release_the_next_lock(server, clients):
+    first, second = clients
+    await server.restart()
+    old_fence = await take(first)
+    await server.replace_logs()
+    await server.restart()
+    new_fence = await take(second)
+
+    await assert_conflict(first.renew(LOCK, old_fence, 60))
+    await assert_conflict(first.put(LOCK, None, expected=old_fence))
+    assert new_fence > old_fence
+
+
+@pytest.mark.parametrize(("before", "after"), MOVES)
+async def test_a_write_takes_effect_after_a_change_of_scope(server, clients, before, after):
+    first, second = clients
+    await server.restart(before)
+    await first.put("jobs/a", 1)
+    await server.restart(after)
+    await second.put("jobs/a", 2)
+    await second.put("jobs/a", 3)
+    await first.put("jobs/a", 4)
+
+    assert (await second.get("jobs/a")).value == 4
+
+
+@pytest.mark.parametrize(("before", "after"), MOVES)
+async def test_a_lease_outlasts_a_change_of_scope_and_fences_rise(server, clients, before, after):
+    first, second = clients
+    await server.restart(before)
+    old_fence = await take(first)
+    await server.restart(after)
+
+    await assert_conflict(take(second))
+    await assert_conflict(first.renew(LOCK, old_fence, 60))
+    async with second.lock(LOCK, wait_s=70) as moved:
+        pass
+    await server.restart(before)
+    async with first.lock(LOCK, wait_s=5) as moved_back:
+        assert old_fence < moved.fence < moved_back.fence
+
+
+async def test_a_client_of_a_formerly_global_key_space_opens_a_session(server, clients):
+    keys, _ = clients
+    await server.restart(Scope.GLOBAL)
+    await keys.put("jobs/a", 1)
+    await server.restart()
+    await keys.add("jobs/a", 1)
+
+    assert len((await server.logs[Scope.REGIONAL].replay()).machine.sessions) == 1
+
+
+async def test_other_key_spaces_keep_their_sessions_and_versions(server, clients):
+    keys, _ = clients
+    await server.restart()
+    written = await keys.put("other/a", 1)
+    await server.restart(Scope.LOCAL)
+    await keys.put("other/a", 2, expected=written.version)
+
+    assert len((await server.logs[Scope.REGIONAL].replay()).machine.sessions) == 1
+
+
+@pytest.mark.parametrize("server", [True], indirect=True)
+async def test_old_and_new_leaders_accept_the_same_sessions(server, node):
+    """An older leader passes a client's numbers to the state machine as they are."""
+    log = server.logs[Scope.REGIONAL]
+    commands = (Command("open"), Command("add", "jobs/n", "1", session=1, sequence=1))
+    await log.append(Entry(1, 2, "old/a", "", 0, commands).to_bytes())
+    await server.restart()
+
+    async def post(path, **body):
+        async with node.client.session.post(server.url + path, json=body) as response:
+            return await response.json()
+
+    repeated = await post("/kv/jobs/n", add=1, session=1, sequence=1)
+    opened = await post("/sessions/jobs")
+
+    assert (repeated["value"], repeated["version"]) == (1, 2)
+    assert opened["session"] in (await log.replay()).machine.sessions
