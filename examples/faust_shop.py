@@ -30,9 +30,8 @@ class Order(faust.Record):
     quantity: int
 
 
-# A table has as many partitions as the topic that feeds it: `state.partition_count`, and one.
-products = app.entity_table("products", partitions=4)
-prices = app.Table("prices", key_type=str, partitions=1)
+products = app.entity_table("products")
+prices = app.Table("prices", key_type=str, partitions=1)  # as a service log's topic has
 
 
 @app.exactly_once(app.topic("orders", value_type=Order))

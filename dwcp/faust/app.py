@@ -13,6 +13,7 @@ from connectors.producer import STATE_TOPIC
 from connectors.records import records_until
 from connectors.regions import visible_partition_count
 from dwcp.faust import exact_json
+from dwcp.faust.agents import Agent, Sensors
 from dwcp.faust.driver import CommittedTransport
 from dwcp.faust.models import Change, MergedEntity, MergedSchema
 from dwcp.faust.once import Derive, OnceAgent
@@ -30,12 +31,22 @@ REQUEST_BYTES_MAX: Final = 100 << 20  # a broker's default; each topic has its o
 
 
 class App(faust.App):  # type: ignore[misc] # faust is untyped
-    """`faust.App` for the Kafka of one region. It reads committed records only."""
+    """`faust.App` for the Kafka of one region. It reads committed records only.
+
+    Attributes:
+        unfinished: By running actor, the messages at which it left its loop; see `agents`.
+    """
 
     def __init__(self, *args: Any, **settings: Any) -> None:
-        defaults = {"producer_max_request_size": REQUEST_BYTES_MAX, "PartitionAssignor": Assignor}
+        defaults = {
+            "producer_max_request_size": REQUEST_BYTES_MAX,
+            "PartitionAssignor": Assignor,
+            "Agent": Agent,
+        }
         super().__init__(*args, **defaults | settings)
         exact_json.install()
+        self.sensors = Sensors(self)
+        self.unfinished: dict[Any, list[Any]] = {}
         self.on_rebalance_complete.connect(self._widen_changelogs)
         self._widened: set[str] = set()
         self._kafka_log: Log | None = None
@@ -46,8 +57,13 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         """Return the topic of merged state: entity ids as keys, a `MergedEntity` as every value."""
         return self.topic(MERGED, schema=MergedSchema())
 
-    def entity_table(self, name: str, *, partitions: int, value_type: Any = MergedEntity) -> Any:
-        """Return a table by entity id, for agents of merged state; give `state.partition_count`."""
+    def entity_table(
+        self, name: str, *, partitions: int | None = None, value_type: Any = MergedEntity
+    ) -> Any:
+        """Return a table by entity id, with as many partitions as `dwcp.merged`.
+
+        Give `partitions` only for a table that is filled from another topic.
+        """
         table = EntityTable(
             self,
             name=name,

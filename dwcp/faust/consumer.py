@@ -6,8 +6,9 @@ fetched and reads the group's offsets again.
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from itertools import chain
+from typing import Any, Final, TypeVar
 
 from aiokafka import OffsetAndMetadata
 from aiokafka.consumer.fetcher import OffsetResetStrategy
@@ -16,16 +17,19 @@ from faust.types import TP
 
 from connectors.kafka import faust_consumer
 from connectors.kafka.cluster import Cluster
-from connectors.kafka.consumer.topic_identity import TopicIdentity, identify
+from connectors.kafka.consumer.topic_identity import TopicIdentity, count_partitions, identify
 from connectors.kafka.faust_consumer import Epoch, Fetched
 from connectors.kafka.faust_transport import client_settings
-from dwcp.faust.tables import drop_copies
+from connectors.topic_ids import NO_TOPIC_ID
+from dwcp.faust.tables import drop_copies, entity_tables
 from schemas.errors import LogError
 from streams.topics import MERGED
 
 CHECK_S: Final = 2.0
 POLL_S: Final = 0.1
 DRAIN_S: Final = 20.0  # at a stop; Kubernetes kills after 30 s by default
+
+T = TypeVar("T")
 
 
 class _Thread(faust_consumer.ConsumerThread):
@@ -62,6 +66,7 @@ class Consumer(faust_consumer.Consumer):
         super().__init__(*args, **options)
         self.identities: dict[str, TopicIdentity] = {}
         self.new_topics: set[str] = set()
+        self._last_ids: dict[str, str] = {}  # also of topics that are missing now
         self._cluster = Cluster(client_settings(self.app.conf, self.transport.url))
         self._checking = asyncio.Lock()
         self._is_drain_over = False
@@ -71,8 +76,22 @@ class Consumer(faust_consumer.Consumer):
         topics = set(topics)
         async with self._checking:
             added = topics - self.identities.keys() - self.app.tables.changelog_topics
-            self.identities |= await self._identify(added)
+            hidden = {name: TopicIdentity("", name, "") for name in added}
+            self.identities |= hidden | await self._ask(identify, added)
         await super().subscribe(topics)
+
+    async def partition_counts(self, topics: set[str]) -> dict[str, int]:
+        """Wait for Kafka, and return the counts of the topics that exist."""
+        return await self._ask(count_partitions, topics)
+
+    async def perform_seek(self) -> None:
+        """Open no partition if a new `dwcp.merged` does not fit an entity table."""
+        for table in entity_tables(self.app):
+            counts = {name: self.topic_partitions(name) for name in table.related_topics}
+            if error := table.mismatch(counts):
+                await self.app.crash(error)
+                return
+        await super().perform_seek()
 
     async def fetch(self, timeout_s: float) -> Fetched:
         """If a topic has changed, the result is of a past epoch, and is not delivered."""
@@ -99,23 +118,32 @@ class Consumer(faust_consumer.Consumer):
 
     async def _check_topics(self) -> None:
         async with self._checking:
-            present = await self._identify(set(self.identities))
+            present = self.identities | await self._ask(identify, set(self.identities))
             changed = {name for name in present if present[name] != self.identities[name]}
             if not changed or self.app.should_stop:
                 return
             self.log.warning("Rejoining, because topics were created or deleted: %s", changed)
             await self.commit(present.keys() - changed)
             self.close_partitions()
+            self.new_topics |= {name for name in changed if self._is_new(present[name])}
+            self._last_ids |= {n: t.topic_id for n, t in self.identities.items() if t.topic_id}
             self.identities = present
-            self.new_topics |= changed
             epoch = await self._thread.call_thread(self._thread.rejoin)
             while epoch == self.epoch and not self.should_stop:
                 await self.sleep(POLL_S)
 
-    async def _identify(self, topics: set[str]) -> dict[str, TopicIdentity]:
+    def _is_new(self, topic: TopicIdentity) -> bool:
+        """A broker whose metadata lags may call a topic unknown, which then returns with its id."""
+        if topic.topic_id == NO_TOPIC_ID:
+            return not self.identities[topic.name].topic_id
+        return topic.topic_id not in ("", self._last_ids.get(topic.name))
+
+    async def _ask(
+        self, question: Callable[[Cluster, set[str]], Awaitable[dict[str, T]]], topics: set[str]
+    ) -> dict[str, T]:
         while topics and not self.should_stop:
             try:
-                return await identify(self._cluster, topics)
+                return await question(self._cluster, topics)
             except LogError as error:
                 self.log.warning("Waiting for Kafka: %s", error)
                 await self.sleep(CHECK_S)
@@ -144,6 +172,13 @@ class Consumer(faust_consumer.Consumer):
                 self.log.warning("Stopping with events that are not committed")
             else:
                 draining.result()
+
+    def _filter_committable_offsets(self, tps: Iterable[TP]) -> dict[TP, int]:
+        offsets = super()._filter_committable_offsets(tps)
+        for message in chain.from_iterable(self.app.unfinished.values()):
+            if message.tp in offsets and message.generation_id == self.app.consumer_generation_id:
+                offsets[message.tp] = min(offsets[message.tp], message.offset)
+        return {} if self.crashed else offsets
 
     async def _commit(self, offsets: Mapping[TP, int]) -> bool:
         return await self.app.producer.store_changelogs() and await super()._commit(offsets)

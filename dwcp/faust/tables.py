@@ -1,6 +1,6 @@
 """What tables need to hold merged state."""
 
-from collections.abc import Container
+from collections.abc import Container, Mapping
 from typing import Any, Final
 
 import faust
@@ -9,18 +9,80 @@ from faust.web.apps.tables import TableKeyDetail
 
 from connectors.log import Log
 from dwcp.faust.models import MergedEntity
-from schemas.errors import LogError
+from schemas.errors import LogError, TopicMismatchError, UnknownPartitionError
 from schemas.partitioning import partition_of
-from streams.topics import MERGED, TopicSettings, merged_spec
+from streams.topics import MERGED, SERVICE_LOGS, TopicSettings, merged_spec
 
 log = structlog.get_logger(__name__)
 
 SIZE_LIMIT: Final = "max.message.bytes"
 WRAPPING_BYTES: Final = 64 << 10  # what JSON adds to an entity's record
+RETRY_S: Final = 2.0
 
 
 class EntityTable(faust.Table):  # type: ignore[misc] # faust is untyped
-    """Has keys as `dwcp.merged` has them. With keys in JSON, /table/ would ask the wrong worker."""
+    """Has keys as `dwcp.merged` has them. With keys in JSON, /table/ would ask the wrong worker.
+
+    Attributes:
+        sources: `dwcp.merged`, and any other topic whose events have changed the table.
+    """
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.sources = {MERGED}
+        self._given_count: int | None = options.get("partitions")
+
+    @property
+    def related_topics(self) -> set[str]:
+        """Its changelog, and the topics that may fill it."""
+        if self._given_count is None:
+            return {self.changelog_topic_name, MERGED}
+        read = {name for channel in self.app.topics if channel.acks for name in channel.topics}
+        return {self.changelog_topic_name, *read}
+
+    async def on_start(self) -> None:
+        """Settle the partition count before Faust creates the changelog."""
+        while not self.should_stop:
+            counts = await self.app.consumer.partition_counts(self.related_topics)
+            count = counts.get(self.changelog_topic_name) or self._given_count or counts.get(MERGED)
+            if count:
+                self.partitions = self.changelog_topic.partitions = count
+                if error := self.mismatch(counts):
+                    await self.app.crash(error)
+                else:
+                    await super().on_start()
+                return
+            self.log.warning("Waiting for %s: set state.merged_topic on the nodes", MERGED)
+            await self.sleep(RETRY_S)
+
+    def mismatch(self, counts: Mapping[str, int | None]) -> TopicMismatchError | None:
+        """Return why no topic can fill the table, given the partition counts of related topics."""
+        changelog = self.changelog_topic_name
+        topics = self.related_topics - {changelog}
+        if MERGED not in topics or any(self._may_fit(name, counts.get(name)) for name in topics):
+            return None
+        remedies = ["leave out `partitions`"] if self._given_count else []
+        if counts.get(changelog):
+            remedies.append(
+                f"stop all workers, delete {changelog}, and reset the group {self.app.conf.id} to "
+                f"the earliest offsets of {MERGED}, which fills the table again"
+            )
+        return TopicMismatchError(
+            f"table {self.name} has {self.partitions} partitions, but {MERGED} has "
+            f"{counts[MERGED]}: {'; '.join(remedies)}"
+        )
+
+    def partition_for_key(self, key: Any) -> Any:
+        """Faust calls this at each change."""
+        if event := faust.current_event():
+            self.sources.add(event.message.topic)
+        return super().partition_for_key(key)
+
+    def _may_fit(self, topic: str, count: int | None) -> bool:
+        """A missing topic may come with any count, but a service log always has one partition."""
+        if SERVICE_LOGS in topic:
+            count = 1
+        return not count or count == self.partitions
 
     def _serializer_from_type(self, kind: Any) -> Any:
         return "raw" if kind is str else super()._serializer_from_type(kind)
@@ -33,15 +95,18 @@ class AnyKeyPage(TableKeyDetail):  # type: ignore[misc] # faust is untyped
     view_path = "/table/{name}/{key:[^/]+}/"
 
 
+def entity_tables(app: Any) -> list[EntityTable]:
+    """Return the tables that `App.entity_table` has made."""
+    return [table for table in app.tables.values() if isinstance(table, EntityTable)]
+
+
 def drop_copies(app: Any, partitions: Container[int]) -> None:
     """Remove the entities of partitions of `dwcp.merged` that are about to be read from the start.
 
     Those that exist come again. The others may have no tombstone: it has expired, or has gone
     with an earlier topic. Values that an agent has derived stay, because nothing restores them.
     """
-    for table in app.tables.values():
-        if not isinstance(table, EntityTable):
-            continue
+    for table in entity_tables(app):
         copies = [
             key
             for key, value in table.items()
@@ -58,6 +123,9 @@ async def widen_changelog(kafka: Log, changelog: str) -> None:
     limit = int(merged_spec(TopicSettings()).settings[SIZE_LIMIT])
     try:
         described = await kafka.inspect_topics([MERGED, changelog])
+        failure = described.get(changelog)
+        if isinstance(failure, LogError) and not isinstance(failure, UnknownPartitionError):
+            raise failure  # its limit may be higher than ours
         limits = {
             name: int(topic.effective_settings.get(SIZE_LIMIT, 0))
             for name, topic in described.items()

@@ -12,7 +12,7 @@ app = App(
     broker_session_timeout=6,
     broker_heartbeat_interval=0.5,
 )
-entities = app.entity_table("entities", partitions=4)
+entities = app.entity_table("entities")
 
 
 @app.exactly_once(app.topic(NAME))

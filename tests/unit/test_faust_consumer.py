@@ -3,9 +3,12 @@
 import asyncio
 import contextlib
 import struct
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
+from uuid import UUID
 
 import pytest
+from aiokafka import errors
 from aiokafka.consumer.fetcher import READ_COMMITTED, PartitionRecords
 from aiokafka.record.memory_records import MemoryRecords
 from faust.transport.consumer import Consumer
@@ -137,3 +140,33 @@ async def test_resuming_twice_drops_no_record_of_a_standby_table():
     app.flow_control.resume()
 
     assert app.tables.changelog_queue.qsize() == 1
+
+
+@pytest.mark.parametrize(
+    ("code", "later_id", "rejoins", "is_new"),
+    [
+        (errors.LeaderNotAvailableError.errno, 1, 0, False),
+        (errors.TopicAuthorizationFailedError.errno, 1, 0, False),
+        (errors.UnknownError.errno, 1, 0, False),
+        (errors.UnknownTopicOrPartitionError.errno, 1, 2, False),  # a broker that lags
+        (errors.UnknownTopicOrPartitionError.errno, 2, 2, True),
+        (errors.LeaderNotAvailableError.errno, 2, 1, True),
+    ],
+)
+async def test_only_another_id_makes_a_topic_new(code, later_id, rejoins, is_new):
+    consumer = App("test").consumer
+    consumer._thread.thread_loop.close()
+    consumer._thread = AsyncMock()
+    consumer.commit = AsyncMock()
+    answers = [
+        SimpleNamespace(cluster_id="east", topics=[(code, "orders", UUID(int=topic_id))])
+        for code, topic_id in [(0, 1), (code, 0), (0, later_id), (0, later_id)]
+    ]
+    consumer._cluster = AsyncMock(ask_any=AsyncMock(side_effect=answers))
+    await consumer.subscribe(["orders"])
+
+    await consumer._check_topics()
+    await consumer._check_topics()
+
+    assert consumer._thread.call_thread.await_count == rejoins
+    assert ("orders" in consumer.new_topics) is is_new

@@ -57,6 +57,7 @@ THEIRS = {
     PartitionAssignor: "_perform_assignment",
     Conductor: "_tp_to_callback_lock",
     faust.App: "_create_directories _new_transport",
+    faust.Agent: "_execute_actor",
     faust.Table: "_serializer_from_type",
 }
 # The files that reach into them, each with its own private names.
@@ -70,8 +71,9 @@ OURS = {
     "streams/worker/faust_driver.py": "_has_room _create_batch_consumer",
     "streams/worker/batch_delivery.py": "",
     "dwcp/faust/driver.py": "_unstored _refusal _settle",
-    "dwcp/faust/consumer.py": "_cluster _checking _identify _check_topics _watch_topics"
-    " _is_drain_over",
+    "dwcp/faust/consumer.py": "_cluster _checking _ask _check_topics _watch_topics"
+    " _is_drain_over _last_ids _is_new",
+    "dwcp/faust/agents.py": "_run _actor",
     "dwcp/faust/rebalancing.py": "_assign_existing",
     "connectors/kafka/faust_consumer.py": "_progress _committing _sought_in _opened_in _deliver"
     " _collect_acks",

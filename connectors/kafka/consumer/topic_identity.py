@@ -5,14 +5,17 @@ topic. Our commits therefore have the topic's id in their metadata.
 """
 
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
-from aiokafka import OffsetAndMetadata
+from aiokafka import OffsetAndMetadata, errors
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.errors import mapped
+from connectors.kafka.protocol.error_codes import broker_error
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.topic_ids import may_be_same
+
+_MISSING: Final = errors.UnknownTopicOrPartitionError.errno
 
 
 class TopicIdentity(NamedTuple):
@@ -38,10 +41,26 @@ class TopicIdentity(NamedTuple):
 
 
 async def identify(cluster: Cluster, topics: Iterable[str]) -> dict[str, TopicIdentity]:
-    """Ask a broker; raises `LogError`."""
-    with mapped("ask for topic ids"):
-        answer = await cluster.ask_any(TopicQuestion([*topics]))
+    """Ask a broker, and leave out the topics that it refuses to describe; raises `LogError`."""
+    answer = await _describe(cluster, topics)
     return {
         name: TopicIdentity(answer.cluster_id or "", name, "" if code else topic_id.hex)
         for code, name, topic_id, *_ in answer.topics
+        if code in (0, _MISSING)
     }
+
+
+async def count_partitions(cluster: Cluster, topics: Iterable[str]) -> dict[str, int]:
+    """Ask a broker, and leave out the topics that it does not show; raises `LogError`."""
+    rows = (await _describe(cluster, topics)).topics
+    return {name: len(partitions) for code, name, _, _, partitions, *_ in rows if not code}
+
+
+async def _describe(cluster: Cluster, topics: Iterable[str]) -> Any:
+    """Raise at a passing error, which does not say whether its topic exists."""
+    with mapped("ask for topic ids"):
+        answer = await cluster.ask_any(TopicQuestion([*topics]))
+        for code, name, *_ in answer.topics:
+            if code not in (0, _MISSING) and (error := broker_error(code, name)).retriable:
+                raise error
+    return answer

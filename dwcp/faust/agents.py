@@ -1,0 +1,69 @@
+"""An agent that may fill an entity table ends the worker when it raises, and skips no event.
+
+Faust would acknowledge the event and restart the agent after it. The entity would then be missing
+from the table until its next change.
+
+That acknowledgement comes when the agent leaves its `async for`, which can be long before the
+exception leaves the agent. So commits stop at that event until the agent reads on or returns.
+"""
+
+import sys
+from collections.abc import Awaitable
+from contextvars import ContextVar
+from typing import Any
+
+import faust
+from faust.exceptions import DecodeError, PartitionsMismatch
+from faust.sensors import SensorDelegate
+
+from dwcp.faust.tables import entity_tables
+
+_actor: ContextVar[Any] = ContextVar("actor", default=None)
+
+
+class Agent(faust.Agent):  # type: ignore[misc] # faust is untyped
+    """Other agents restart as Faust's do."""
+
+    @property
+    def may_fill_entity_table(self) -> bool:
+        """Judged by its topics, because it can raise before its first write."""
+        topics = getattr(self.channel, "topics", ())
+        return any(table.sources.intersection(topics) for table in entity_tables(self.app))
+
+    async def _execute_actor(self, coro: Awaitable[Any], aref: Any) -> None:
+        await super()._execute_actor(self._run(coro, aref), aref)
+
+    async def _run(self, work: Awaitable[Any], actor: Any) -> None:
+        _actor.set(actor)
+        self.app.unfinished[actor] = []
+        try:
+            await work
+        except DecodeError:  # another producer's record, which holds no entity
+            raise
+        except Exception as error:
+            if self.may_fill_entity_table or isinstance(error, PartitionsMismatch):
+                error.add_note(f"The event is not committed: correct {self.name} and start again")
+                await self.app.crash(error)
+            raise
+        finally:
+            del self.app.unfinished[actor]
+
+
+class Sensors(SensorDelegate):  # type: ignore[misc] # faust is untyped
+    """Keeps `App.unfinished`. Faust's C extension has no other hook at an acknowledgement."""
+
+    def on_stream_event_in(self, *args: Any) -> Any:
+        """The agent reads on, so it has handled whatever ended its last loop."""
+        if messages := self.app.unfinished.get(_actor.get()):
+            messages.clear()
+        return super().on_stream_event_in(*args)
+
+    def on_stream_event_out(
+        self, tp: Any, offset: int, stream: Any, event: Any, state: Any = None
+    ) -> None:
+        """Note an event that is acknowledged only because its stream's iterator is closed."""
+        if isinstance(sys.exception(), GeneratorExit):
+            actor = _actor.get()
+            if actor in self.app.unfinished and actor.agent.may_fill_entity_table:
+                self.app.unfinished[actor].append(event.message)
+        super().on_stream_event_out(tp, offset, stream, event, state)
