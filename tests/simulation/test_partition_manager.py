@@ -2,12 +2,16 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from connectors.log import NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryCluster
+from dwcp.node.modules.state import StateModule
 from schemas.errors import LogUnavailableError, PartitionNotHeldError
+from schemas.log_trouble import LogTruncatedError
 from streams import topics
 from streams.state.partitions import manager as managers
 from streams.state.partitions.manager import writer_name
@@ -233,3 +237,35 @@ async def test_a_partition_task_that_ends_by_a_cancellation_of_nobody_fails_the_
     await site.manager.close()
 
     assert "partition 1" in str(site.failures[0])
+
+
+def is_ready(site: AssignedRegion) -> bool:
+    return StateModule.is_ready.fget(SimpleNamespace(partitions=site.manager))
+
+
+@pytest.mark.parametrize("working", [set(), {0}])
+async def test_a_node_is_ready_once_each_partition_was_recovered_or_needs_an_operator(
+    site: AssignedRegion, monkeypatch: pytest.MonkeyPatch, working: set[int]
+) -> None:
+    manager = site.manager
+    manager.assign(working)
+    await until_holds(site, *working)
+    outage = LogUnavailableError("no coordinator")
+    stopped = LogTruncatedError(topics.STATE, 1, 9, 5)
+
+    async def fail_with(error: Exception) -> None:
+        monkeypatch.setattr(manager, "recover", AsyncMock(side_effect=error))
+        await until(lambda: manager.troubles.get(1) is error, 2 * WAIT_S, "the trouble")
+
+    manager.assign({*working, 1})
+    for error in (outage, stopped, outage):
+        await fail_with(error)
+        assert is_ready(site) is (error is stopped)
+
+    del manager.recover
+    await until_holds(site, *working, 1)
+    assert is_ready(site)
+
+    manager._on_lost(1, LogUnavailableError("a write failed"))
+    await fail_with(outage)
+    assert is_ready(site)

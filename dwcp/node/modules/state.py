@@ -133,7 +133,7 @@ class StateModule(Module):
     @property
     def is_ready(self) -> bool:
         """See `Module`."""
-        return self.partitions.is_settled
+        return self.partitions.is_ready
 
     def status(self) -> Json:
         """See `Module`."""

@@ -66,6 +66,7 @@ class StateSettings:
 @dataclass(slots=True)
 class _Assignment:
     is_settled: bool = False  # its first recovery has succeeded or failed
+    was_recovered: bool = False
     is_revoked: bool = False
     interrupted: asyncio.Event = field(default_factory=asyncio.Event)  # by a loss or the revocation
 
@@ -134,6 +135,18 @@ class PartitionManager:
     def is_settled(self) -> bool:
         """Whether every assigned partition has been recovered, or is in trouble."""
         return all(assignment.is_settled for assignment in self._assignments.values())
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether every assigned partition has been recovered once, or waits for an operator.
+
+        A later loss does not count, or an outage of Kafka would take all nodes out of service.
+        Nor does trouble in a log: no node does better, and the operator has to reach this one.
+        """
+        return self.is_settled and all(
+            assignment.was_recovered or self._needs_operator(number)
+            for number, assignment in self._assignments.items()
+        )
 
     def get(self, number: int) -> OwnedPartition:
         """Return an active partition; raise `PartitionNotHeldError` for any other."""
@@ -230,6 +243,9 @@ class PartitionManager:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
+    def _needs_operator(self, number: int) -> bool:
+        return isinstance(self.troubles.get(number), LogTroubleError)
+
     def _revoke(self, numbers: frozenset[int]) -> None:
         for assignment in map(self._assignments.pop, numbers):
             assignment.is_revoked = True
@@ -249,9 +265,8 @@ class PartitionManager:
                 await self.release(number)
                 if not assignment.is_revoked:
                     assignment.interrupted.clear()
-                needs_operator = isinstance(self.troubles.get(number), LogTroubleError)
                 with contextlib.suppress(TimeoutError):
-                    delay_s = TROUBLE_S if needs_operator else RETRY_S
+                    delay_s = TROUBLE_S if self._needs_operator(number) else RETRY_S
                     await asyncio.wait_for(assignment.interrupted.wait(), delay_s)
         except asyncio.CancelledError:
             task = asyncio.current_task()
@@ -277,6 +292,7 @@ class PartitionManager:
             return
         if not assignment.is_revoked:
             self.troubles.pop(number, None)
+            assignment.was_recovered = True
             assignment.is_settled = True
             self._announce_active()
             await assignment.interrupted.wait()

@@ -9,6 +9,7 @@ spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}
   podManagementPolicy: Parallel
+  minReadySeconds: 30 # a pod can turn unready, or exit, when it takes up its work
   selector:
     matchLabels: {{- include "dwcp.labels" . | nindent 6 }}
   template:
@@ -85,7 +86,8 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 3
             terminationGracePeriodSeconds: 10
-          # An update stops at a pod whose settings for a source have never worked.
+          # An update stops at a pod that cannot recover its partitions, or whose settings
+          # for a source have never worked.
           readinessProbe:
             httpGet: {path: "/ready?sources=true", port: http, scheme: {{ include "dwcp.webScheme" . | upper }}}
             timeoutSeconds: 5
