@@ -104,6 +104,8 @@ def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) ->
     """Run local regions under load, and check that they converge.
 
     Then mirror a topic, replicate a consensus log, forecast a link, and gossip around a cut.
+
+    Exit code 1: a stage failed. The report's last lines name it, as `failures` does in JSON.
     """
     from dwcp.demo.view import render_result  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.node.logs import configure_logs  # noqa: PLC0415

@@ -1,10 +1,16 @@
-"""What the demo found out, and what it looks like while it runs; plain values only."""
+"""What the demo found out, which stages failed, and what it looks like while it runs. Pure."""
 
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 RegionState = Literal["up", "cut", "down"]
+
+# These catch a broken stage, not a slow machine or documents that do not compress.
+GROWTH_MAX: Final = 2  # a cut link sends again what was in flight
+FORECAST_SHARE_MIN: Final = 0.25  # of the link's rate; a busy machine does not fill it
+FORECAST_SHARE_MAX: Final = 2.0
+DIRECT_PATH_LENGTH: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,16 +142,18 @@ class DemoResult:
     gossip: GossipResult | None = None
     agent_records: dict[str, int] = field(default_factory=dict)
     """Records that each Faust agent of the first region has received."""
+    envelope_bytes: int = 0
+    """What all links may carry beside `raw_bytes`: ids, types, stamps and the nodes' records."""
+
+    @property
+    def failures(self) -> dict[str, str]:
+        """Why each failed stage has failed."""
+        return _failures_of(self)
 
     @property
     def has_passed(self) -> bool:
         """Whether every stage that ran delivered the right data."""
-        return (
-            self.converged
-            and not (self.mirror and self.mirror.differences)
-            and (not self.log or all(self.log.is_equal.values()))
-            and (not self.gossip or all(self.gossip.has_sum.values()))
-        )
+        return not self.failures
 
     def to_json(self) -> dict[str, Any]:
         """Return what `dwcp demo --json` prints: keys are added freely and never renamed."""
@@ -155,6 +163,7 @@ class DemoResult:
             "visible_ms": {"p50": p50, "p99": p99},
             "links": [link.to_json() for link in self.links],
             "differences": list(self.differences),
+            "failures": self.failures,
         }
 
 
@@ -189,3 +198,79 @@ class DemoSnapshot:
     """Since the first write, seconds."""
     regions: tuple[RegionSnapshot, ...]
     links: tuple[LinkResult, ...]
+
+
+def _failures_of(result: DemoResult) -> dict[str, str]:
+    """Return the cause by stage. A stage that did not run has none."""
+    causes = {
+        "produce": None if result.events else "Kafka stored no change",
+        "encode": _encoding_failure(result),
+        "transport": _transport_failure(result),
+        "state": None if result.converged else "the regions do not hold what was written",
+        "Faust agents": _agents_failure(result) if result.converged else None,
+    }
+    if result.gossip:
+        causes["gossip"] = gossip_failure(result.gossip)
+        causes["CRDT merge"] = _regions_failure(result.gossip.has_sum)
+    if result.log:
+        causes["consensus log"] = _regions_failure(result.log.is_equal)
+    if result.forecast:
+        causes["forecast"] = forecast_failure(result.forecast)
+    if result.mirror:
+        causes["mirror"] = _mirror_failure(result.mirror)
+    return {stage: cause for stage, cause in causes.items() if cause}
+
+
+def forecast_failure(forecast: ForecastResult) -> str | None:
+    """Say so if the forecast is missing, or far from the link's rate."""
+    if forecast.predicted_mbit_s is None:
+        return "the node made none"
+    least = FORECAST_SHARE_MIN * forecast.link_mbit_s
+    most = FORECAST_SHARE_MAX * forecast.link_mbit_s
+    if least <= forecast.predicted_mbit_s <= most:
+        return None
+    return f"{forecast.predicted_mbit_s:g} Mbit/s, expected {least:g} to {most:g}"
+
+
+def gossip_failure(gossip: GossipResult) -> str | None:
+    """Say so if the route is missing, or crosses the cut."""
+    if gossip.was_cut and len(gossip.path) <= DIRECT_PATH_LENGTH:
+        return "no route around the cut link"
+    return None if gossip.path else "no route"
+
+
+def _encoding_failure(result: DemoResult) -> str | None:
+    encoded = sum(link.encoded_bytes for link in result.links)
+    most = GROWTH_MAX * (sum(link.raw_bytes for link in result.links) + result.envelope_bytes)
+    return None if 0 < encoded <= most else f"{encoded:,} bytes, expected 1 to {most:,}"
+
+
+def _transport_failure(result: DemoResult) -> str | None:
+    if result.lost or result.duplicates:
+        return f"{result.lost:,} changes were lost, and {result.duplicates:,} came twice"
+    for link in result.links:
+        if link.raw_bytes and not link.wire_bytes:
+            return f"nothing crossed the link from {link.origin} to {link.target}"
+    return None
+
+
+def _agents_failure(result: DemoResult) -> str | None:
+    """Only the counter of the gossip stage is sure to be written both here and elsewhere."""
+    idle = [name for name in ("apply_deltas", "merge") if not result.agent_records.get(name)]
+    if len(idle) == 1 and not result.gossip:
+        idle = []
+    if result.forecast and not result.agent_records.get("predict_bandwidth"):
+        idle.append("predict_bandwidth")
+    return f"no record reached {', '.join(idle)}" if idle else None
+
+
+def _regions_failure(is_right: Mapping[str, bool]) -> str | None:
+    if wrong := [region for region in is_right if not is_right[region]]:
+        return f"wrong in {', '.join(wrong)}"
+    return None if is_right else "no region was compared"
+
+
+def _mirror_failure(mirror: MirrorResult) -> str | None:
+    if mirror.differences:
+        return f"{mirror.differences:,} records differ"
+    return None if mirror.records else "no record was compared"

@@ -22,6 +22,7 @@ from streams.topics import STATE
 
 POLL_S: Final = 0.25
 STALL_S: Final = 60.0  # without progress for this long, the regions will not get equal
+OWN_RECORDS_BYTES: Final = 4 << 10  # that a node adds to its region's changes
 
 Status = dict[str, Any]
 
@@ -94,6 +95,7 @@ async def run_demo(
     finally:
         watching.cancel()
     progress.phase = "auditing"
+    await _poll(progress)  # a sender may have answered before it sent the last change
     show(progress)
     return await _result(progress)
 
@@ -206,6 +208,7 @@ async def _result(progress: Progress) -> DemoResult:
     end_s = progress.equal_s or time.monotonic()
     settled_from_s = max(writers.last_s, progress.healed_s or 0.0)
     seconds = end_s - writers.first_s
+    envelope_bytes = writers.envelope_bytes + OWN_RECORDS_BYTES * len(cluster.regions)
     return DemoResult(
         converged=is_equal and not topics.lost and not topics.duplicates and not writers.failed,
         events=writers.stored,
@@ -225,6 +228,7 @@ async def _result(progress: Progress) -> DemoResult:
         sustained_events_per_s=_sustained(progress.standing, writers.stored),
         memory_mib=round(progress.memory_mib, 1),
         input_name=progress.plan.input_name,
+        envelope_bytes=envelope_bytes * (len(cluster.regions) - 1),
     )
 
 

@@ -12,16 +12,22 @@ from typing import Any, Final
 from dwcp.client.http import get_json, post_json
 from dwcp.client.moves import move_image
 from dwcp.demo.cluster import DemoCluster, DemoRegion
-from dwcp.demo.result import ForecastResult, GossipResult, LogResult
+from dwcp.demo.result import (
+    ForecastResult,
+    GossipResult,
+    LogResult,
+    forecast_failure,
+    gossip_failure,
+)
 from dwcp.demo.run import POLL_S, STALL_S
 from schemas.errors import NodeError
 from streams.move.status import MoveOrder
 
 LOG_PATH: Final = "/logs/scheduler"
 ENTRY_COUNT: Final = 100
-IMAGE: Final = "demo.img"
 NARROW_MBIT_S: Final = 20.0  # slow enough for a busy machine to fill
 SATURATED_S: Final = 10
+FILLS_MAX: Final = 4
 HORIZON_S: Final = 30
 BYTES_PER_MBIT: Final = 125_000
 
@@ -64,13 +70,26 @@ async def forecast_link(cluster: DemoCluster, delay_ms: float, mbit_s: float) ->
     mbit_s = min(mbit_s or NARROW_MBIT_S, NARROW_MBIT_S)
     for link in cluster.links[source.name, target.name]:
         link.reshape(delay_ms=delay_ms, rate_bytes_per_s=mbit_s * BYTES_PER_MBIT)
+    for _ in range(FILLS_MAX):  # a stall, or the link's earlier rate, can outweigh one fill
+        await _fill_link(source, target, mbit_s)
+        forecast = await _read_forecast(source, target, mbit_s)
+        if not forecast_failure(forecast):
+            break
+    return forecast
+
+
+async def _fill_link(source: DemoRegion, target: DemoRegion, mbit_s: float) -> None:
+    image = f"demo-{uuid.uuid4()}.img"  # --data-dir may hold the user's images
     source.images.mkdir(exist_ok=True)
     try:
-        (source.images / IMAGE).write_bytes(os.urandom(int(mbit_s * BYTES_PER_MBIT * SATURATED_S)))
-        await move_image(source.url, MoveOrder(IMAGE, target.name))
+        (source.images / image).write_bytes(os.urandom(int(mbit_s * BYTES_PER_MBIT * SATURATED_S)))
+        await move_image(source.url, MoveOrder(image, target.name))
     finally:
         for region in (source, target):
-            (region.images / IMAGE).unlink(missing_ok=True)
+            (region.images / image).unlink(missing_ok=True)
+
+
+async def _read_forecast(source: DemoRegion, target: DemoRegion, mbit_s: float) -> ForecastResult:
     forecasts = (await get_json(source.url, "/forecasts"))["forecasts"]
     (forecast,) = (forecast for forecast in forecasts if forecast["peer"] == target.name)
     rates = {horizon["horizon_s"]: horizon["predicted_mbit_s"] for horizon in forecast["horizons"]}
@@ -102,13 +121,18 @@ async def gossip_counter(cluster: DemoCluster, *, cut: bool) -> GossipResult:
         )
         for region in regions
     }
-    routes = (await get_json(last.url, "/status"))["origins"]
-    paths = [tuple(route["path"]) for route in routes if route["origin"] == first.name]
+
+    def outcome(status: Json) -> GossipResult:
+        paths = [tuple(row["path"]) for row in status["origins"] if row["origin"] == first.name]
+        return GossipResult(cut, max(paths, key=len, default=()), has_sum)
+
+    await _eventually(last, "/status", lambda status: not gossip_failure(outcome(status)))
+    result = outcome(await get_json(last.url, "/status"))
     for link in links:
         link.heal()
     # A later run in the same --data-dir must not find it in its audit.
     await post_json(first.url, "/state", {"entity": entity, "document": None})
-    return GossipResult(cut, max(paths, key=len, default=()), has_sum)
+    return result
 
 
 async def _eventually(region: DemoRegion, path: str, is_right: Callable[[Json], bool]) -> bool:

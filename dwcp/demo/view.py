@@ -66,6 +66,10 @@ def render_result(result: DemoResult) -> RenderableType:
         Text(),
         *_verdict(result),
         *_mirror_verdict(result),
+        *(
+            Padding(Text(f"{stage} FAILED: {cause}", style="bold red"), (0, 1))
+            for stage, cause in result.failures.items()
+        ),
     )
 
 

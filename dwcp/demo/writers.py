@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 from connectors.kafka.log import KafkaLog
 from connectors.producer import ProducerSettings, StateProducer
@@ -12,6 +13,8 @@ from dwcp.inputs.documents import EntityDocument
 from schemas.changes import StateChange
 from schemas.errors import DwcpError
 from schemas.ids import Dot, Version
+
+STAMP_BYTES: Final = 128  # of a change's origin, time and framing
 
 
 class Writers:
@@ -27,6 +30,7 @@ class Writers:
         stored: Changes acknowledged.
         failed: Messages of changes that were refused or whose outcome is unknown.
         raw_bytes: JSON text of the documents and patches written, by region.
+        envelope_bytes: The rest of those changes, in all regions.
         records: Changes in each record that Kafka acknowledged, by (region, partition, offset).
         ends: Next offset after the last acknowledged one, by region and partition.
         expected: What all regions have to hold in the end.
@@ -45,6 +49,7 @@ class Writers:
         self.stored = 0
         self.failed: list[str] = []
         self.raw_bytes = dict.fromkeys(bootstraps, 0)
+        self.envelope_bytes = 0
         self.records: dict[tuple[str, int, int], int] = {}
         self.ends: dict[str, dict[int, int]] = {region: {} for region in bootstraps}
         self.expected = Expected()
@@ -97,6 +102,8 @@ class Writers:
         self.stored += 1
         self.last_s = time.monotonic()
         self.raw_bytes[region] += _raw_bytes(change)
+        names = change["entity_id"] + change["entity_type"]
+        self.envelope_bytes += len(names.encode()) + STAMP_BYTES
         place = (region, dot.partition, dot.offset)
         self.records[place] = self.records.get(place, 0) + 1
         ends = self.ends[region]

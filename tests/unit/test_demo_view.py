@@ -47,6 +47,7 @@ RESULT = DemoResult(
     sustained_events_per_s=2_001.0,
     memory_mib=1_834.2,
     input_name="generated documents, seed 1",
+    agent_records={"apply_deltas": 499, "merge": 977, "predict_bandwidth": 121},
 )
 SNAPSHOT = DemoSnapshot(
     phase="writing",
@@ -219,7 +220,9 @@ def test_a_stage_that_is_wrong_in_one_region_fails_the_demo(stage, label, is_rig
     regions = {"us-east": True, "ap-south": is_right}
     outcomes = {
         "log": LogResult("eu-west", 100, regions),
-        "gossip": GossipResult(was_cut=True, path=("us-east", "ap-south"), has_sum=regions),
+        "gossip": GossipResult(
+            was_cut=True, path=("eu-west", "us-east", "ap-south"), has_sum=regions
+        ),
     }
     result = replace(RESULT, **{stage: outcomes[stage]})
     line = line_with(label, draw(render_result(result), 120))
@@ -233,3 +236,52 @@ def test_a_forecast_is_shown_only_if_the_node_made_one(predicted, text):
     result = replace(RESULT, forecast=ForecastResult("eu-west", "us-east", 20, 9, predicted))
 
     assert text in line_with("forecast", draw(render_result(result)))
+
+
+FORECAST = ForecastResult("a", "b", 20, 9, 19.4)
+GOSSIP = GossipResult(was_cut=True, path=("a", "b", "c"), has_sum={"c": True})
+
+
+@pytest.mark.parametrize(
+    ("stage", "fields"),
+    [
+        ("produce", {"events": 0}),
+        ("encode", {"links": (LinkResult("a", "b", 1_000, 5_000, 6_000),)}),
+        ("encode", {"links": (LinkResult("a", "b", 1_000, 0, 6_000),)}),
+        ("transport", {"links": (LinkResult("a", "b", 1_000, 100, 0),)}),
+        ("transport", {"duplicates": 1}),
+        ("state", {"converged": False, "agent_records": {}}),
+        ("Faust agents", {"agent_records": {}}),
+        ("Faust agents", {"agent_records": {"merge": 0, "apply_deltas": 1}, "gossip": GOSSIP}),
+        ("Faust agents", {"agent_records": {"merge": 1}, "forecast": FORECAST}),
+        ("gossip", {"gossip": replace(GOSSIP, path=("a", "c"))}),
+        ("gossip", {"gossip": replace(GOSSIP, was_cut=False, path=())}),
+        ("CRDT merge", {"gossip": replace(GOSSIP, has_sum={})}),
+        ("consensus log", {"log": LogResult("a", 100, {})}),
+        ("mirror", {"mirror": MirrorResult("a", "b", "orders", 0, 0)}),
+        ("mirror", {"mirror": MirrorResult("a", "b", "orders", 9, 1)}),
+        *(
+            ("forecast", {"forecast": replace(FORECAST, predicted_mbit_s=rate)})
+            for rate in (None, 0.2, 2_000, float("nan"))
+        ),
+    ],
+)
+def test_each_stage_can_fail_the_demo_and_is_named(stage, fields):
+    result = replace(RESULT, **fields)
+
+    assert not result.has_passed
+    assert [*result.to_json()["failures"]] == [stage]
+    assert f"{stage} FAILED" in draw(render_result(result))
+
+
+def test_one_small_change_on_a_busy_machine_passes():
+    result = replace(
+        RESULT,
+        events=1,
+        links=(LinkResult("a", "b", 2, 900, 50_000),),
+        envelope_bytes=1_000,
+        agent_records={"merge": 1, "apply_deltas": 0, "predict_bandwidth": 9},
+        forecast=replace(FORECAST, predicted_mbit_s=6),
+    )
+
+    assert result.has_passed
