@@ -7,6 +7,7 @@ and a node for each region, and writes `FOLDER/regions.json` once all are ready.
 import asyncio
 import contextlib
 import json
+import shutil
 import signal
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import psutil
 
+from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.host import data_folder
 from dwcp.client.http import STATUS_S, get_json
 from dwcp.topology import MESH
@@ -162,11 +164,28 @@ def stop_local(folder: Path) -> bool:
     return True
 
 
+def delete_local(folder: Path) -> None:
+    """Delete the data of stopped regions.
+
+    Raises:
+        NodeError: A broker still uses it, or the folder is a link.
+        OSError: Some of it is left.
+    """
+    for path in folder.glob("*/kafka"):
+        if BrokerFolder.at(path).is_in_use:
+            raise NodeError(f"a broker still runs: `dwcp kafka down --data-dir {path}` first")
+    if folder.is_symlink():
+        raise NodeError(f"{folder} is a link: delete the data in {folder.resolve()} yourself")
+    if folder.exists():
+        shutil.rmtree(folder)
+
+
 def _process(pid: int, folder: Path) -> psutil.Process | None:
     """Return our process, not another one that has its number by now."""
     try:
         process = psutil.Process(pid)
-        is_ours = process.status() != psutil.STATUS_ZOMBIE and str(folder) in process.cmdline()
+        is_alive = process.status() != psutil.STATUS_ZOMBIE
+        is_ours = is_alive and {"dwcp.local", str(folder)} <= set(process.cmdline())
     except psutil.Error:
         return None
     return process if is_ours else None

@@ -91,10 +91,25 @@ class BrokerFolder:
         return found[1] if found else ""
 
     def make(self) -> None:
-        """Make what is missing of the folder, for this user's eyes only."""
+        """Make what is missing of the folder, for this user's eyes only.
+
+        Raises:
+            BrokerStartError: A start would overwrite a file of another program.
+        """
+        self._require_ours()
         self.root.mkdir(parents=True, exist_ok=True, mode=0o700)
         self.console_path.parent.mkdir(exist_ok=True)
         (self.root / LOG_SETTINGS_NAME).touch()
+
+    def _require_ours(self) -> None:
+        properties = self.root / PROPERTIES_NAME
+        if self.lock_path.is_file() or f"log.dirs={DATA_NAME}" in _tail(properties, 0):
+            return
+        for path in (properties, self.root / LOG_SETTINGS_NAME, self.console_path):
+            if path.exists() and path.stat().st_size:
+                raise BrokerStartError(
+                    f"{path} is not DWCP's, and would be overwritten: choose another folder"
+                )
 
     def write_settings(self, properties: str, log_settings: str) -> None:
         """Write what the broker is to read at its start."""

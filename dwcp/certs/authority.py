@@ -29,6 +29,26 @@ DAYS: Final = 90
 _CLIENT_FILE: Final = "client-"
 
 
+def _holder_kind(uris: Iterable[str]) -> str | None:
+    """Return `region` or `client`; None for a CA, and for a certificate that is not for DWCP."""
+    matches = (re.match(r"dwcp://[^/]*/(region|client)/", uri) for uri in uris)
+    return next((match[1] for match in matches if match), None)
+
+
+def _check_replaceable(path: Path, uris: Sequence[str]) -> None:
+    """Names share the folder: the files of a region called `ca` would be those of the CA."""
+    try:
+        present = next(certs_x509.describe(path))
+    except ConfigError:  # missing or damaged
+        return
+    if _holder_kind(present.uris) != _holder_kind(uris):
+        remedy = (
+            f"{path.name} is another holder's certificate ({present.subject}): choose another "
+            "name, or give a region's certificate a --node"
+        )
+        raise ConfigError("name", path.stem, remedy)
+
+
 class Authority:
     """An authority in a folder.
 
@@ -68,14 +88,14 @@ class Authority:
         """
         check_region("--region", region)
         name = f"{region}.{quote(node, safe='')}" if node else region
-        uri = identity_uri(self._cluster(), region, node)
+        uri = identity_uri(self.cluster(), region, node)
         return self._issue(name, [uri], hosts, days)
 
     def issue_client(self, name: str, rights: Iterable[Right], *, days: int = DAYS) -> Issued:
         """Issue a certificate for a client of the web server; see `issue`."""
         if not re.fullmatch(r"[A-Za-z0-9_-]{1,40}", name):
             raise ConfigError("--client", name, "1 to 40 letters, digits, '_' and '-'")
-        cluster = self._cluster()
+        cluster = self.cluster()
         uris = [client_uri(cluster, name, right) for right in rights]
         return self._issue(f"{_CLIENT_FILE}{name}", uris, (), days)
 
@@ -88,7 +108,7 @@ class Authority:
         chosen = [
             one
             for one in self.issued()
-            if one.path != self.ca_path and region in (None, one.peer and one.peer.region)
+            if _holder_kind(one.uris) and region in (None, one.peer and one.peer.region)
         ]
         if not chosen:
             raise ConfigError("--region", region, "nothing was issued for it: `dwcp certs issue`")
@@ -118,11 +138,14 @@ class Authority:
         paths = sorted(self.folder.glob("*.pem"), key=lambda path: (path != self.ca_path, path))
         return [one for path in paths for one in certs_x509.describe(path)]
 
-    def _cluster(self) -> str:
+    def cluster(self) -> str:
+        """Return the federation that it certifies; raises ConfigError."""
         return certs_x509.cluster_of(self._open()[0])
 
     def _issue(self, name: str, uris: Sequence[str], hosts: Sequence[str], days: int) -> Issued:
         authority, authority_key = self._open()
+        path = self.folder / f"{name}.pem"
+        _check_replaceable(path, uris)
         if authority.not_valid_after_utc <= datetime.now(UTC):
             remedy = "it has expired: `dwcp certs rotate --authority`"
             raise ConfigError("--dir", str(self.folder), remedy)
@@ -138,7 +161,6 @@ class Authority:
             .add_extension(issuer, critical=False)
             .sign(authority_key, hashes.SHA256())
         )
-        path = self.folder / f"{name}.pem"
         self._write(self.folder / f"{name}.key", certs_x509.key_pem(key), is_secret=True)
         self._write(path, certs_x509.pem(certificate))
         return certs_x509.described(path, certificate)

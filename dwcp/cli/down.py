@@ -10,15 +10,13 @@ from dwcp.cli.output import console, emit_json, json_option, progress_console
 @json_option
 def down(*, delete: bool, as_json: bool) -> None:
     """Stop the regions that `dwcp up` started; their data stays."""
-    import shutil  # noqa: PLC0415 - `dwcp --help` stays fast
-
-    from dwcp.local import local_folder, stop_local  # noqa: PLC0415
+    from dwcp.local import delete_local, local_folder, stop_local  # noqa: PLC0415
 
     folder = local_folder()
     with progress_console.status("stopping"):
         is_stopped = stop_local(folder)
     if delete:
-        shutil.rmtree(folder, ignore_errors=True)
+        delete_local(folder)
     if as_json:
         emit_json({"stopped": is_stopped, "deleted": delete})
         return

@@ -9,7 +9,7 @@ from rich.progress import track
 from rich.table import Table
 
 from dwcp.cli.forecast_train import train
-from dwcp.cli.output import console, emit_json, json_option, progress_console
+from dwcp.cli.output import console, emit_json, json_option, progress_console, protect_inputs
 from schemas.errors import ConfigError
 
 _PLOTTED_S: Final = 30
@@ -69,6 +69,7 @@ def backtest(
     from streams.forecast import backtest as engine  # noqa: PLC0415
     from streams.forecast.models import load_lstm, load_river  # noqa: PLC0415
 
+    protect_inputs("--plot", plot, path, model)
     lstm = [] if model is None else [load_lstm(model, "--model")]
     links = read_observations(path)
     if name is not None:

@@ -12,7 +12,7 @@ import click
 from rich.progress import track
 
 from dwcp.cli.kafka_option import kafka_options
-from dwcp.cli.output import console, emit_json, json_option, progress_console
+from dwcp.cli.output import console, emit_json, json_option, progress_console, protect_inputs
 from schemas.errors import ConfigError
 
 # ruff: noqa: PLC0415 - `dwcp --help` stays fast
@@ -71,8 +71,7 @@ def train(
 
     if not output.parent.is_dir() or not os.access(output.parent, os.W_OK):
         raise ConfigError("--output", str(output), "give a file in a writable folder")
-    if path is not None and path.resolve() == output.resolve():
-        raise ConfigError("--output", str(output), "this is the input; give another file")
+    protect_inputs("--output", output, path, click.get_current_context().params.get("config_path"))
     try:
         from streams.forecast.examples import make_examples
         from streams.forecast.network import Training

@@ -9,6 +9,7 @@ import functools
 import os
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
 import click
@@ -37,6 +38,14 @@ def fail(error: DwcpError, *, as_json: bool) -> NoReturn:
         emit_json({"error": {"reason": error.reason, "message": str(error)}})
     progress_console.print(styled(f"{error.reason}:", "bold red"), str(error))
     sys.exit(ERROR)
+
+
+def protect_inputs(option: str, output: Path | None, *inputs: str | Path | None) -> None:
+    """Raise `ConfigError` if writing a file would replace one that the command reads."""
+    if output is None or not output.is_file():
+        return
+    if any(path and Path(path).is_file() and output.samefile(path) for path in inputs):
+        raise ConfigError(option, str(output), "this is the input; give another file")
 
 
 def report_silent(silent: list[str]) -> None:

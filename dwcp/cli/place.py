@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from rich.table import Table
 
-from dwcp.cli.output import console, emit_json, json_option
+from dwcp.cli.output import console, emit_json, json_option, protect_inputs
 
 if TYPE_CHECKING:
     from streams.placement.graph import TaskGraph
@@ -63,6 +63,7 @@ def place(path: str, regions: str, pins: tuple[str, ...], *, as_json: bool, **op
     from streams.placement.nodes import place_on_nodes  # noqa: PLC0415
     from streams.placement.planner import plan  # noqa: PLC0415
 
+    protect_inputs("--out", options["out"], path, options["links_path"], options["nodes_path"])
     chosen = inputs.parse_regions(regions)
     rates = inputs.load_links(options["links_path"], options["mbit_s"])
     graph = inputs.pinned(inputs.load_graph(path), pins)

@@ -54,6 +54,8 @@ def set_quota(
 
     if client_id and user:
         raise ConfigError("--user", user, "give either --client or --user")
+    if user == "" and not client_id:  # as from an unset shell variable
+        raise ConfigError("--user", user, "name a user, or leave it out to limit all clients")
     given = {PRODUCE: produce_mib, CONSUME: consume_mib}
     rates = {name: mib * _MIB or None for name, mib in given.items() if mib is not None}
     if not rates:

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from dwcp.cli.output import emit_json, json_option
+from dwcp.cli.output import emit_json, json_option, protect_inputs
 
 
 @click.command(
@@ -55,6 +55,7 @@ def start(  # noqa: PLR0913 - one for each option
     as_json: bool,
 ) -> None:
     """Run one region's node until SIGTERM or SIGINT."""
+    protect_inputs("--profile", profile, config_path)
     start_logs(log_json=log_json, as_json=as_json)
     import structlog  # noqa: PLC0415 - `dwcp --help` stays fast
 

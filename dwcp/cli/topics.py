@@ -66,9 +66,12 @@ async def _accept(
     client: dict[str, Any], region: str, partition: int, skip: dict[str, int], *, has_peers: bool
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
+    from connectors.regions import REGION_TOPIC, check_owner, region_of  # noqa: PLC0415
     from streams.state.admin import offset_reset  # noqa: PLC0415
 
     async with KafkaLog(client) as log:
+        if REGION_TOPIC in await log.list_topics() and (owner := await region_of(log)):
+            check_owner(region, owner)  # another name would not fence the partition's owner
         return await offset_reset.accept(log, region, partition, skip, has_peers=has_peers)
 
 

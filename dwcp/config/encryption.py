@@ -99,8 +99,8 @@ def add_master_key(path: Path) -> str:
         read_master_keys(path)
         old = read_json("encryption.keys", path)["keys"]
     made = {"kty": "oct", "alg": "A256GCM", "kid": kid, "k": _text(secret)}
-    new = path.with_suffix(".new")
-    new.touch(mode=0o600)
+    new = path.with_name(f".{path.name}.{kid}")
+    new.touch(mode=0o600, exist_ok=False)
     new.write_text(json.dumps({"keys": [made, *old]}, indent=1) + "\n")
     new.replace(path)
     return kid

@@ -17,7 +17,7 @@ from dwcp.demo.control import LinkControl
 from dwcp.demo.node import NodeProcess
 from dwcp.demo.shaper import ShapedLink
 from dwcp.topology import MESH, linked_pairs
-from schemas.errors import NodeError
+from schemas.errors import ConfigError, NodeError
 
 CLUSTER: Final = "demo"
 
@@ -270,6 +270,9 @@ class DemoCluster:
         authority = Authority(self._settings.data_dir / "certs")
         if not authority.ca_path.exists():  # else of an earlier run in the same folder
             authority.init(CLUSTER)
+        if (cluster := authority.cluster()) != CLUSTER:
+            remedy = f"it holds the certificates of the cluster {cluster}: choose another folder"
+            raise ConfigError("--data-dir", str(self._settings.data_dir), remedy)
         for name in self.regions:
             authority.issue(name)
 

@@ -10,7 +10,7 @@ import structlog
 from connectors.kafka.admin.access import Access
 from connectors.kafka.log import KafkaLog
 from connectors.log import TopicSpec
-from connectors.regions import claim_region, record_partition_count
+from connectors.regions import check_owner, claim_region, record_partition_count, region_of
 from dwcp.client.http import user_name
 from dwcp.config.compliance import check_kafka
 from dwcp.config.region import RegionConfig
@@ -92,6 +92,8 @@ async def prepare_topics(config: RegionConfig, log_: KafkaLog, names: Collection
     access = own_access(config, names)
     await log_.require_access(access)
     existing = await log_.list_topics()
+    if REGION in existing and (owner := await region_of(log_)):
+        check_owner(config.region, owner)  # before anything is created or altered
     specs = await own_specs(config, log_, names, existing)
     copies = specs[0].replication_factor
     if copies == _PAIR:

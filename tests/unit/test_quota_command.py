@@ -21,3 +21,13 @@ def test_the_table_has_the_change(monkeypatch, mib, before, after):
     result = CliRunner().invoke(main, command.split())
 
     assert json.loads(result.stdout)["quotas"] == after
+
+
+def test_an_empty_user_does_not_limit_all_clients(monkeypatch):
+    log = AsyncMock(quotas=AsyncMock(return_value=[]))
+    monkeypatch.setattr(KafkaLog, "__aenter__", AsyncMock(return_value=log))
+    command = "quota set --user= --produce-mib 0 --bootstrap 127.0.0.1:1"
+
+    result = CliRunner().invoke(main, command.split())
+
+    assert (result.exit_code, log.set_quota.await_count) == (3, 0)

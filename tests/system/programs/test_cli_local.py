@@ -37,7 +37,7 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
     folder = tmp_path / "dwcp" / "local"
     folder.mkdir(parents=True)
     holder = subprocess.Popen(
-        [sys.executable, "-ISc", "input()", str(folder)], stdin=subprocess.PIPE
+        [sys.executable, "-ISc", "input()", "dwcp.local", str(folder)], stdin=subprocess.PIPE
     )
     regions = [
         {"region": name, "url": node.url, "bootstrap": node.url.removeprefix("http://")}

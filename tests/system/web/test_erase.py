@@ -107,3 +107,11 @@ async def test_an_expired_entity_is_erased_too(region):
     await partition.catch_up()
 
     assert (report["entities"], store.get(SUBJECT).document) == (1, None)
+
+
+async def test_a_subject_whose_id_begins_alike_stays(region):
+    changes = [{"entity": SUBJECT + rest, "document": {}} for rest in ("", "/visits", "0", "0/x")]
+
+    _, report = await erased(region, None, *changes)
+
+    assert report["entities"] == 2
