@@ -122,6 +122,7 @@ def test_the_json_keeps_its_keys() -> None:
         "ratio": 48_213.46,
     }
     assert found.keys() == {
+        *("envelope_bytes", "failures"),
         *("converged", "events", "entities", "lost", "duplicates", "events_per_s", "visible_ms"),
         *("converge_s", "broker", "links", "differences", "cut_s", "heal_to_equal_s", "seconds"),
         *("sustained_events_per_s", "memory_mib", "input_name", "mirror"),

@@ -209,3 +209,8 @@ def test_a_child_whose_owner_was_killed_before_it_could_look_runs_nothing() -> N
         done = subprocess.run(command, capture_output=True, timeout=60, check=False)
 
     assert (done.returncode, done.stdout) == (1, b"")
+
+
+def test_the_host_gets_no_network_device() -> None:
+    with EmulatedWan(FAST):
+        assert "wan0" not in dict(socket.if_nameindex()).values()
