@@ -207,7 +207,8 @@ class VirtualSocket:
     def sendall(self, data: bytes | memoryview) -> None:
         """Send, and wait: the kernel takes bytes at its own pace, and connections differ."""
         self.send(data)
-        sleep(self._network.send_delay_s())
+        if self._is_blocking:  # asyncio's are not, and it uses `sendmsg` from Python 3.12 on
+            sleep(self._network.send_delay_s())
 
     def sendmsg(self, buffers: tuple[bytes, ...]) -> int:
         data = b"".join(buffers)
