@@ -1,12 +1,15 @@
-"""The names of aiokafka and Faust that we override, patch or read are still theirs.
+"""The names of other packages that we override, patch or read are still theirs.
 
 A name that has moved raises nothing where we override or assign it: our correction would just end.
 """
 
 import inspect
 import re
+import tomllib
+from importlib.metadata import packages_distributions, version
 
 import faust
+import mode
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from aiokafka.client import AIOKafkaClient
@@ -20,9 +23,13 @@ from aiokafka.protocol.metadata import MetadataRequest
 from faust.assignor import PartitionAssignor
 from faust.transport.conductor import Conductor
 from faust.transport.drivers import aiokafka as driver
+from faust.web.drivers.aiohttp import Web
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from river.linear_model import LinearRegression
 
 from connectors.kafka.clients import using
-from tests.harness.repository import ROOT, text_of
+from tests.harness.repository import PACKAGES, ROOT, name_of, text_of
 
 THEIRS = {
     AIOKafkaConnection: "connect connected send authenticator_oauth authenticator_gssapi _loop"
@@ -59,6 +66,10 @@ THEIRS = {
     faust.App: "_create_directories _new_transport",
     faust.Agent: "_execute_actor",
     faust.Table: "_serializer_from_type",
+    faust.Agent: "_actors",
+    Web: "_runner _transport_handlers",
+    mode.Service: "wait_first _crashed",
+    LinearRegression: "_weights",
 }
 # The files that reach into them, each with its own private names.
 OURS = {
@@ -99,6 +110,33 @@ def test_every_private_name_in_use_is_listed(file):
     used = re.findall(r"(?:\.|def |^    )(_[a-z]\w*)", text_of(ROOT / file), re.MULTILINE)
 
     assert not set(used) - set(" ".join([*THEIRS.values(), OURS[file]]).split())
+
+
+def test_every_private_name_that_the_linter_lets_pass_is_listed():
+    listed = {*" ".join(THEIRS.values()).split(), "_exception"}  # the last is asyncio's
+
+    assert not [
+        f"{name_of(path)}: {name}"
+        for package in PACKAGES
+        for path in (ROOT / package).rglob("*.py")
+        for line in text_of(path).splitlines()
+        if "SLF001" in line
+        for name in re.findall(r"(?<!self)\.(_[a-z]\w*)", line)
+        if name not in listed
+    ]
+
+
+def test_each_of_these_packages_is_pinned_to_the_version_under_test():
+    """`pip install .` does not read the lock file, and a patch release may move a private name."""
+    lines = tomllib.loads(text_of(ROOT / "pyproject.toml"))["project"]["dependencies"]
+    allowed = {canonicalize_name(r.name): str(r.specifier) for r in map(Requirement, lines)}
+    distributions = packages_distributions()
+    packages = {owner.__module__.partition(".")[0] for owner in THEIRS}
+    names = {canonicalize_name(name) for package in packages for name in distributions[package]}
+
+    assert {name: allowed.get(name) for name in names} == {
+        name: f"=={version(name)}" for name in names
+    }
 
 
 def test_a_global_name_that_a_method_does_not_use_cannot_be_replaced():

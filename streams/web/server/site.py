@@ -36,7 +36,15 @@ class BoundedSite(web.BaseSite):
         context: Returns how to encrypt, asked at each connection; None: plain.
     """
 
-    __slots__ = ("_address", "_connections_max", "_context", "_crowd", "_listening", "_tasks")
+    __slots__ = (
+        "_address",
+        "_connections_max",
+        "_context",
+        "_crowd",
+        "_listening",
+        "_tasks",
+        "_web_server",
+    )
 
     def __init__(
         self,
@@ -46,6 +54,7 @@ class BoundedSite(web.BaseSite):
         context: Callable[[], ssl.SSLContext] | None,
     ) -> None:
         super().__init__(runner)
+        self._web_server = runner.server
         self._address = address
         self._connections_max = connections_max
         self._context = context
@@ -82,7 +91,7 @@ class BoundedSite(web.BaseSite):
         task.add_done_callback(self._tasks.discard)
 
     async def _serve(self, connection: socket.socket, host: str) -> None:
-        server = self._runner.server
+        server = self._web_server
         assert isinstance(server, web.Server), "the runner was set up"
         if len(server.connections) - len(self._crowd) >= self._connections_max:
             await _turn_away(connection, f"{self._connections_max} connections are open: try later")
