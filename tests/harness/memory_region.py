@@ -133,7 +133,7 @@ class MemoryRegion:
             self.cluster.truncate(topics.STATE, partition, end)
 
     async def _follow(self, manager, topic):
-        starts = dict.fromkeys(self.partitions, 0)
+        starts = {p: self.cluster.offsets(topic)[p][0] for p in self.partitions}
         async with contextlib.aclosing(self.log.tail(topic, starts)) as tail:
             async for ranges in tail:
                 for part in ranges:

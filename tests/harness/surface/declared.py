@@ -69,6 +69,12 @@ def documented_imports(root):
     paths = [root / "README.md"]
     for folder in ("docs", "examples", "clients"):
         paths += [path for path in (root / folder).rglob("*") if path.suffix in (".md", ".py")]
+    client = root / "clients/python/dwcp_client"
+    if client.is_dir():  # it offers what it exports, not what its modules import from each other
+        paths = [path for path in paths if client not in path.parents]
+        yield from (
+            f"{client.name}.{name}" for name in importlib.import_module(client.name).__all__
+        )
     for path in paths:
         for text in _IMPORT.findall(path.read_text()):
             statement = ast.parse(text).body[0]

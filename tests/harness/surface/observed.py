@@ -22,6 +22,8 @@ GETS = (
     *("/kv/jobs/next", "/consensus"),
     *("/mirror/rules", "/mirror/readiness"),
     *("/logs", "/logs/raft", "/logs/raft/regions"),
+    *("/ready?sources=true", "/state?deleted=true", "/state?type=vm&limit=1"),
+    "/state/vm-east?versions=1",
 )
 POSTS = {
     "/state": {"entity": "vm-posted", "type": "vm", "document": {"power": "on"}},
@@ -29,6 +31,7 @@ POSTS = {
     "/state/verify": {},
     "/links/shape": {"pacing_mbit_s": 0},
     "/mirror": {"from": "east", "topic": "orders"},
+    "/mirror/forget-acls": {},
     "/kv/jobs/next": {"value": "a"},
     "/sessions/jobs": {},
     "/logs/raft": {"entries": [{"term": 1, "index": 1, "data": "YQ=="}], "regions": []},
@@ -46,6 +49,10 @@ COMMANDS = (
     "mirror drill --from east --to west --url URL",
     "mirror cutover payments --from east --to west --dry-run --url URL --source-url SOURCE",
     "mirror doctor PROPERTIES",
+    *(
+        "state add vm-posted /n=1 --idempotency-key once --url URL",
+        "state dump --complete --url URL",
+    ),
 )
 # Their keys are data, or depend on what happened to occur.
 _OPAQUE = ("document", "decisions", "choices", "zstd_levels", "refused_connections")

@@ -12,11 +12,11 @@ from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 from streams.ownership import assignment
 from tests.harness.events import header_before_switch
-from tests.harness.releases import FOURTH, THIRD
+from tests.harness.releases import FIFTH, FOURTH, THIRD
 from transport.messages import supported_capabilities
 
 
-@pytest.fixture(params=[THIRD, FOURTH])
+@pytest.fixture(params=[THIRD, FOURTH, FIFTH])
 def golden(request):
     return json.loads(Path(__file__).with_name(f"{request.param}.json").read_text())
 

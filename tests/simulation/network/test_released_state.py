@@ -1,0 +1,96 @@
+"""Today's nodes continue from the state and the consensus log that release 0.4.0 wrote.
+
+`state` is under merge rules 2. Of the three disks of `vm`, the first was amended before the
+snapshot, the second after it, and the patch of the third has not been reviewed. One change was
+refused. `host` has a lifetime of 60 s in the snapshot, and `lease` one of 90 s in the log.
+
+In `consensus`, session 1 took a lock for 30 s and added 1 to a key. After a snapshot, session 4
+added 10.
+"""
+
+import pytest
+
+from connectors.memory import MemoryCluster
+from streams import topics
+from tests.harness.memory_region import MemoryRegion, wall_ms
+from tests.harness.releases import FIFTH
+from tests.harness.simulated.web_region import WebRegion
+from tests.harness.upgrade.recorded import load_cluster
+from tests.harness.waiting import pause_s, until
+from tests.harness.web_node import WebNode
+
+VM = {"n": 111, "disks": [7, 8, 9], "tags": ["a", "b"], "power": "on"}
+LOCK = "/kv/locks/scheduler"
+
+
+@pytest.fixture
+async def region():
+    cluster = MemoryCluster(wall_ms)
+    await load_cluster(cluster, FIFTH, "state")
+    for partition, snapshot_offset in enumerate((8, 16, 9, 9)):
+        cluster.truncate(topics.STATE, partition, snapshot_offset)
+    async with WebRegion(merge_rules=1, cluster=cluster) as region:  # it appends no switch
+        yield region
+
+
+async def test_its_changes_are_amended_once_and_its_rules_stay_in_force(region):
+    assert await region.document("vm") == VM
+
+    await region.produce({"entity": "vm", "patch": {"/disks/0": 0}})
+    await region.move(region.partition_of("vm"), with_snapshot=True)
+
+    assert await region.document("vm") == VM | {"disks": [0, 8, 9]}
+    assert region.nodes[0].region.count(topics.DEADLETTER) == 1
+
+
+@pytest.mark.parametrize(("key", "amount", "offset"), [("in-snapshot", 1, 12), ("in-log", 10, 19)])
+async def test_a_write_that_it_stored_is_not_repeated(region, key, amount, offset):
+    change = {"entity": "vm", "add": {"/n": amount}}
+
+    status, answer = await region.nodes[0].post("/state", change, {"Idempotency-Key": key})
+
+    assert (status, answer["stored"][0]["offset"]) == (200, offset)
+    assert await region.document("vm") == VM
+
+
+async def test_its_etags_and_deadlines_hold(region):
+    node = region.nodes[0]
+    host = await node.read("/state/host")
+    assert (host["etag"], host["expires_at_ms"]) == ('"d7272b2791bf971c"', 1767225663520)
+
+    for wait_s, alive in ((45, {"vm", "host", "lease"}), (30, {"vm", "lease"}), (30, {"vm"})):
+        await pause_s(wait_s)
+        assert {line["entity"] for line in await node.lines("/state")} == alive
+
+
+@pytest.fixture(params=[(topics.LOG, 4), (topics.LOG_SNAPSHOTS, 1)], ids=["snapshot", "log"])
+async def leader(request):
+    """A node that has only the snapshot, or only the log, for the first entries."""
+    cluster = MemoryCluster(wall_ms)
+    await load_cluster(cluster, FIFTH, "consensus")
+    topic, start = request.param
+    cluster.truncate(topic, 0, start)
+    node = WebNode(MemoryRegion("eu-west", cluster))
+    await node.join_group("node-0", {})
+    async with node:
+        await until(lambda: node.agent.is_leader, 60, "the election")
+        yield node
+
+
+async def test_its_sessions_answer_a_retry_and_go_on(leader):
+    for session, sequence, amount, value in ((1, 2, 1, 1), (4, 1, 10, 11), (1, 3, 100, 111)):
+        command = {"add": amount, "session": session, "sequence": sequence}
+        status, answer = await leader.post("/kv/jobs/count", command)
+        assert (status, answer.get("value")) == (200, value)
+
+
+async def test_its_lock_is_held_until_it_expires_and_the_next_fence_is_higher(leader):
+    claim = {"value": "second", "expected": 0, "ttl_ms": 30_000}
+    assert (await leader.post(LOCK, claim))[0] == 409
+    assert (await leader.post(LOCK, {"renew": 2, "ttl_ms": 30_000}))[0] == 200
+
+    await pause_s(40)
+    status, answer = await leader.post(LOCK, claim)
+
+    assert status == 200
+    assert answer["version"] > 5
