@@ -107,6 +107,8 @@ def drop_copies(app: Any, partitions: Container[int]) -> None:
     with an earlier topic. Values that an agent has derived stay, because nothing restores them.
     """
     for table in entity_tables(app):
+        if app.consumer.topic_partitions(MERGED) not in (None, 0, table.partitions):
+            continue  # another topic fills it
         copies = [
             key
             for key, value in table.items()

@@ -8,6 +8,7 @@ from faust.serializers import codecs
 
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.faust import App, Change, MergedEntity
+from dwcp.faust.tables import drop_copies
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.partitioning import partition_of
 from schemas.registry import HEADER_BYTES, encode_event
@@ -113,3 +114,15 @@ async def test_a_topic_has_one_exactly_once_function(app):
     for topic in (app.topic("refunds", "orders"), app.topic(pattern="o.*")):
         with pytest.raises(ConfigError, match="each to one function"):
             app.exactly_once(topic)
+
+
+@pytest.mark.parametrize(("merged_count", "kept"), [(4, {"derived"}), (12, {"derived", "vm-ü"})])
+async def test_only_copies_that_come_again_are_dropped(app, merged_count, kept):
+    table = app.entity_table("vms", partitions=4)
+    table.data.update({"vm-ü": ENTITY, "derived": ENTITY})
+    table.send_changelog = lambda *_, **__: None
+    app.consumer = SimpleNamespace(topic_partitions={topics.MERGED: merged_count}.get)
+
+    drop_copies(app, range(merged_count))
+
+    assert set(table) == kept
