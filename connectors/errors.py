@@ -26,12 +26,12 @@ class NoTransactionsError(LogError):
 
 
 class OpenTransactionError(LogUnavailableError):
-    """After an election, committed records lie beyond the last stable offset."""
+    """Committed records lie beyond the last stable offset."""
 
     def __init__(self, topic: str, partition: int, stable_offset: int) -> None:
         super().__init__(
             f"an open transaction hides {topic}/{partition} from offset {stable_offset} on; if "
-            "that lasts, Kafka has lost its commit marker: see docs/internals/kafka-client.md"
+            "that lasts, Kafka has lost its marker: see docs/internals/kafka-client.md"
         )
         self.topic = topic
         self.partition = partition

@@ -153,6 +153,11 @@ class PartitionOffsets(NamedTuple):
     leader_epoch: int
 
 
+def is_held_back(bounds: PartitionOffsets | LogError) -> bool:
+    """Tell whether a result of `Log.partition_offsets` shows an open transaction."""
+    return not isinstance(bounds, LogError) and bounds.last_stable_offset < bounds.high_watermark
+
+
 class TransactionalProducer(NamedTuple):
     """Who wrote a transaction. Kafka names only the transactional ids that we may describe."""
 
@@ -797,11 +802,19 @@ class Log(Protocol):
         """Return who wrote the record at an offset, committed or not; None if that is unknown."""
         ...
 
-    async def restore_commit(self, tp: TopicPartition, end: int, id_prefix: str) -> bool:
-        """Write the lost marker of records before `end` that the caller knows were committed.
+    async def end_hanging_transactions(
+        self, ends: Mapping[TopicPartition, int | None], id_prefix: str
+    ) -> dict[TopicPartition, int]:
+        """Write the commit and abort markers that Kafka has lost in these partitions.
 
-        Fences their writer, unless it is an open one of this log. Returns False, without a commit,
-        if anything follows the records or their transactional id does not begin with `id_prefix`.
+        That fences the writer of such a transaction, unless it is an open one of this log.
+
+        Args:
+            ends: Where the caller's committed records end, if it has stored that with them.
+            id_prefix: Transactions of other transactional ids are left alone.
+
+        Returns:
+            The first offsets of those that are still open: in progress, or of unknown outcome.
         """
         ...
 

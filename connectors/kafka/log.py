@@ -22,6 +22,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from functools import partial
 from typing import Any, ClassVar, Final, Self
 
 from aiokafka import TopicPartition, errors
@@ -61,11 +62,11 @@ from connectors.kafka.producer.batches import (
     offsets_of,
 )
 from connectors.kafka.producer.idempotence import IdempotentProducer
-from connectors.kafka.producer.lost_markers import producer_at, repeat_last_markers, restore_commit
+from connectors.kafka.producer.lost_markers import LostMarkers
+from connectors.kafka.producer.open_transactions import producer_at
 from connectors.kafka.producer.partitions import UNTOLD_BYTES
 from connectors.kafka.producer.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.producer.receipts import written_keys
-from connectors.kafka.producer.transactions import Transactions
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import (
@@ -127,7 +128,8 @@ class KafkaLog:
         self._readers = ClusterPool(self._client)
         weakref.finalize(self, self._readers.abandon)
         self._throughputs: dict[str, Throughput] = {}  # by writer name: they outlive a failed one
-        self._writers = weakref.WeakSet[KafkaWriter]()
+        new_cluster = partial(Cluster, self._client)
+        self._markers = LostMarkers(self._cluster, new_cluster, transaction_timeout_ms)
         self._starting = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -193,7 +195,10 @@ class KafkaLog:
         self, name: str, partitions: Collection[tuple[str, int]]
     ) -> KafkaWriter:
         """See `Log`."""
-        await self.restore_markers(name, partitions)
+        # First, because taking the id makes the coordinator forget how its transaction ended.
+        with mapped(f"restore the markers of {name}"):
+            async with asyncio.timeout(2 * self._cluster.timeout_s):
+                await self._markers.end_hanging_of(name, partitions)
         writer = await self._open_writer([name], partitions)
         writer.watch_markers(partitions)
         return writer
@@ -201,27 +206,23 @@ class KafkaLog:
     async def restore_markers(
         self, name: str, partitions: Collection[tuple[str, int]], group: str = ""
     ) -> None:
-        """Call `repeat_last_markers` for a group, and for the partitions that are held back."""
-        producer = Transactions(Cluster(self._client), self._transaction_timeout_ms)
+        """See `LostMarkers.repeat_last`."""
         with mapped(f"restore the markers of {name}"):
-            try:
-                async with asyncio.timeout(2 * self._cluster.timeout_s):
-                    if (held := await leaders.held_back(self._cluster, partitions)) or group:
-                        await repeat_last_markers(producer, name, held, group)
-            finally:
-                await producer.close()
+            async with asyncio.timeout(2 * self._cluster.timeout_s):
+                await self._markers.repeat_last(name, partitions, group)
 
     async def _open_writer(
         self, names: Sequence[str], together: Collection[tuple[str, int]] = ()
     ) -> KafkaWriter:
         name = names[0]
         await self._say_so()
-        producer = Transactions(Cluster(self._client), self._transaction_timeout_ms)
+        producer = self._markers.new_producer()
         producer.together = together
         with mapped(f"take {name}"):
             try:
                 async with asyncio.timeout(2 * self._client["request_timeout_ms"] / 1_000):
                     await producer.start(names)
+                    await producer.check(together)
             except TimeoutError as error:
                 await producer.close()
                 remedy = "has it as many brokers as transaction.state.log.replication.factor says?"
@@ -230,7 +231,7 @@ class KafkaLog:
                 await producer.close()
                 raise
         writer = self._writer_over(producer, name)
-        self._writers.add(writer)
+        self._markers.writers.add(writer)
         return writer
 
     async def open_unfenced_writer(self, name: str) -> KafkaWriter:
@@ -346,15 +347,21 @@ class KafkaLog:
         with mapped(f"ask who wrote offset {offset} of {tp[0]}/{tp[1]}"):
             return await producer_at(self._cluster, tp, offset)
 
-    async def restore_commit(self, tp: tuple[str, int], end: int, id_prefix: str) -> bool:
+    async def end_hanging_transactions(
+        self, ends: Mapping[tuple[str, int], int | None], id_prefix: str
+    ) -> dict[tuple[str, int], int]:
         """See `Log`."""
-        producer = Transactions(Cluster(self._client), self._transaction_timeout_ms)
-        with mapped(f"restore the commit marker of {tp[0]}/{tp[1]}"):
-            try:
-                async with asyncio.timeout(self._transaction_timeout_ms / 1_000):
-                    return await restore_commit(producer, self._writers, tp, end, id_prefix)
-            finally:
-                await producer.close()
+        with mapped("restore lost transaction markers"):
+            async with asyncio.timeout(2 * self._cluster.timeout_s):
+                return await self._markers.end_hanging(ends, id_prefix)
+
+    async def restore_commit(self, tp: tuple[str, int], end: int, id_prefix: str) -> bool:
+        """As `end_hanging_transactions`; tell whether that made the records before `end` stable."""
+        hidden_before = await leaders.held_back(self._cluster, [tp])
+        if end - 1 not in hidden_before.get(tp, ()):
+            return False
+        await self.end_hanging_transactions({tp: end}, id_prefix)
+        return end - 1 not in (await leaders.held_back(self._cluster, [tp])).get(tp, ())
 
     async def topic_ids(self, topics: Sequence[str]) -> dict[str, str]:
         """See `Log`."""

@@ -176,6 +176,8 @@ class OffsetWriter:
         producer = self._producer = await start_producer(self._client)
         if (commit := await self._stable_commit()) is None:
             raise broker_error(_UNSTABLE_OFFSET_COMMIT)
+        if self._marked_at != self._cluster.connections.break_count:
+            raise LogUnavailableError("a connection broke, so an abort may have lost its markers")
         topic, partition = self._source
         topic_id = (await self._log.topic_ids([topic]))[topic]
         if not may_be_same(self._read_topic_id or topic_id, topic_id):

@@ -279,8 +279,15 @@ class MemoryLog:
         del tp, offset
         return None
 
-    async def restore_commit(self, tp: TopicPartition, end: int, id_prefix: str) -> bool:
+    async def end_hanging_transactions(
+        self, ends: Mapping[TopicPartition, int | None], id_prefix: str
+    ) -> dict[TopicPartition, int]:
         """See `Log`; this log has no markers to lose."""
+        del ends, id_prefix
+        return {}
+
+    async def restore_commit(self, tp: TopicPartition, end: int, id_prefix: str) -> bool:
+        """See `KafkaLog`."""
         del tp, end, id_prefix
         return False
 

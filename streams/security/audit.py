@@ -102,7 +102,7 @@ async def _append(log_: Log, region: str, act: Mapping[str, Any]) -> int:
 async def _open_writer(log_: Log, name: str) -> FencedWriter:
     if log_ not in _WITHOUT_TRANSACTIONS:
         try:
-            return await log_.open_writer(name)
+            return await log_.open_writer_of(name, [(topics.AUDIT, 0)])
         except NoTransactionsError:
             avoid_transactions(log_)
     return await log_.open_unfenced_writer(name)

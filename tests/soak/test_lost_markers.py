@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from connectors.kafka.log import KafkaLog
 from connectors.log import Append, NewRecord, TopicSpec
 from tests.harness.faults.broker import DamagedKafka, FrontedBroker
 from tests.harness.faust_kafka import Kafka
@@ -75,11 +76,15 @@ async def test_an_idle_app_restores_its_last_commit(site, kafka, lost, has_takeo
     assert not app.crashed
 
 
-async def test_a_transaction_that_lost_its_abort_markers_stays_aborted(site, kafka):
+@pytest.mark.parametrize("is_forgotten", [False, True])
+async def test_a_transaction_that_lost_its_abort_markers_stays_aborted(site, kafka, is_forgotten):
     await kafka.feed(b"1")
     killed = await kafka.transaction(f"{kafka.group}:{kafka.source}:0")
     await killed.send_and_wait(kafka.target, b"0")
-    await killed.abort_transaction()
+    if is_forgotten:  # a successor has taken the id
+        await (await kafka.log.open_writer(f"{kafka.group}:{kafka.source}:0")).close()
+    else:
+        await killed.abort_transaction()
     await until_marked(kafka.log, [kafka.target])
     await lose_markers(site, kafka.target)
 
@@ -112,7 +117,8 @@ async def test_both_parts_of_a_fenced_writer_s_transaction_become_readable(site,
     await writers[busy].append(*places[busy][0], [NewRecord(None, b"2")])
     await writers[busy].close()
     writers[busy] = await kafka.log.open_writer(busy)
-    writers[gone] = await kafka.log.open_writer_of(gone, places[gone])
+    async with KafkaLog({"bootstrap_servers": site.direct_bootstrap}) as other_process:
+        writers[gone] = await other_process.open_writer_of(gone, places[gone])
 
     await until_marked(kafka.log, topics)
     values = [await asyncio.to_thread(kafka.stock.values, topic) for topic in topics]

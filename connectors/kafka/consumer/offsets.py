@@ -134,10 +134,26 @@ async def partition_offsets(
 
 async def held_back(
     cluster: Cluster, partitions: Collection[TopicPartition]
-) -> list[TopicPartition]:
-    """Return those partitions in which a transaction is open."""
-    offsets = all_or_raise(await partition_offsets(cluster, partitions))
-    return [tp for tp, one in offsets.items() if one.last_stable_offset < one.high_watermark]
+) -> dict[TopicPartition, range]:
+    """Return the offsets that open transactions hide, in one round trip; raises `LogError`."""
+
+    async def ask(address: Address, leaders: Leaders) -> dict[TopicPartition, range | LogError]:
+        latest = dict.fromkeys(leaders, LATEST)
+        ends, stables = await gather_or_cancel(
+            _list(cluster, address, leaders, latest, isolation)
+            for isolation in (READ_UNCOMMITTED, READ_COMMITTED)
+        )
+        results: dict[TopicPartition, range | LogError] = {}
+        for tp in leaders:
+            match stables[tp], ends[tp]:
+                case int(stable), int(end):
+                    results[tp] = range(stable, end)
+                case (LogError() as error, _) | (_, LogError() as error):
+                    results[tp] = error
+        return results
+
+    hidden: dict[TopicPartition, range] = all_or_raise(await ask_leaders(cluster, partitions, ask))
+    return {tp: offsets for tp, offsets in hidden.items() if offsets}
 
 
 async def check_positions(

@@ -22,7 +22,7 @@ from connectors.kafka.protocol.requests import READ_COMMITTED, READ_UNCOMMITTED
 from connectors.log import EpochOffset, TopicPartition
 from schemas.errors import LogError, LogUnavailableError
 
-_KEYS_FETCH_BYTES: Final = 1 << 20
+SCAN_BYTES: Final = 1 << 20
 
 
 class Receipt(NamedTuple):
@@ -133,7 +133,7 @@ async def written_keys(cluster: Cluster, tp: TopicPartition, offsets: range) -> 
     keys: set[bytes] = set()
     at = offsets.start
     while at < offsets.stop:
-        data = await read_uncommitted(cluster, tp, at, _KEYS_FETCH_BYTES)
+        data = await read_uncommitted(cluster, tp, at, SCAN_BYTES)
         scan = scan_fetch(data, at, (), is_for_producing=False)
         if scan.error is not None:
             raise scan.error

@@ -8,9 +8,10 @@ A request that got no answer may still arrive, and Kafka would count it towards 
 that is open then: a late EndTxn commits half of it (KIP-890). So after such a request, the next
 transaction begins with a new producer epoch.
 
-A broker that restarts during a commit may complete it without writing its markers. The next marker
-then ends those records too, and an abort would lose them. So after a broken connection, a partition
-of the last commit gets an empty transaction before it gets new records.
+A broker that restarts may complete a transaction without writing its markers. The next marker then
+ends those records too: a commit would expose aborted records, and an abort would lose committed
+ones. So before its first write to a partition, and again after a broken connection, a producer
+looks for such a hanging transaction and ends it as `outcomes` says.
 
 Several batches of a partition may be in flight; the broker keeps their order by sequence numbers.
 It checks these only for a producer that it knows, so a partition's first batch goes alone.
@@ -20,8 +21,9 @@ timeout belongs to the producer epoch, so such a transaction begins with a new o
 """
 
 import asyncio
+import contextlib
 import math
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 import structlog
@@ -38,11 +40,14 @@ from connectors.kafka.cluster import RETRY_S, Cluster
 from connectors.kafka.connections import FAILURES, Address, Lane, shared_task
 from connectors.kafka.errors import is_transient
 from connectors.kafka.producer.idempotence import IdempotentProducer
+from connectors.kafka.producer.open_transactions import describe_transaction, open_transactions
+from connectors.kafka.producer.outcomes import OpenTransaction, Outcome, Outcomes
 from connectors.kafka.producer.producer_errors import partition_error, raise_for_producer
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from connectors.kafka.protocol.requests import InitProducerId, by_topic
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import TopicPartition
+from schemas.errors import LogError, LogUnavailableError
 
 log = structlog.get_logger(__name__)
 
@@ -60,19 +65,24 @@ class Transactions(IdempotentProducer):
     Args:
         cluster: Its own connections.
         timeout_ms: After how long the broker aborts an open transaction.
+        outcomes: What its predecessors in this process have learnt.
 
     Attributes:
-        together: Partitions that get that empty transaction together, whichever is written next.
+        together: Partitions that are checked for hanging transactions together, whichever of them
+            is written next.
+        first_epoch: The one that it was started with.
     """
 
-    def __init__(self, cluster: Cluster, timeout_ms: int) -> None:
+    def __init__(self, cluster: Cluster, timeout_ms: int, outcomes: Outcomes | None = None) -> None:
         super().__init__(cluster, timeout_ms)
+        self.first_epoch = -1
+        self._outcomes = outcomes or Outcomes()
         self.together: Collection[TopicPartition] = ()
         self._coordinator: Address | None = None
         self._needs_new_epoch = False
         self._added: Collection[TopicPartition] = ()
-        self._breaks_before_commit = 0  # `Connections.break_count` when the last one was sent
-        self._perhaps_unmarked: set[TopicPartition] = set()
+        self._checked: set[TopicPartition] = set()
+        self._checked_at_break = 0  # `Connections.break_count` when `_checked` was last emptied
         self._granted_ms, self._timeout_max_ms = timeout_ms, max(timeout_ms, TIMEOUT_MAX_MS)
         self._expires_s = math.inf
         self._wake_timers: list[asyncio.TimerHandle] = []
@@ -103,6 +113,7 @@ class Transactions(IdempotentProducer):
             except errors.UnsupportedVersionError as error:
                 raise NoTransactionsError(explain(error)) from error
             else:
+                self.first_epoch = self.epoch
                 return
 
     async def begin(self, partitions: Collection[TopicPartition], *, is_patient: bool) -> None:
@@ -118,36 +129,82 @@ class Transactions(IdempotentProducer):
         self.receipts = {}
         self._stop_waking()
         self._watched = () if is_patient else {*self._added, *partitions}
-        if self._needs_new_epoch or self._wanted_ms() != self._granted_ms:
-            await self._take_epoch()
-        await self._add(partitions)
+        connections = self.cluster.connections
+        while True:
+            await self.check({*partitions, *self.together})
+            await self._add(partitions)
+            # Only now is the last commit complete, so a restart may have lost its markers.
+            if not self._added or connections.break_count == self._checked_at_break:
+                break
+            await self._end(commit=True)
         self._expires_s = asyncio.get_running_loop().time() + self._granted_ms / 1_000
-        if self.cluster.connections.break_count != self._breaks_before_commit:
-            self._perhaps_unmarked.update(self._added)
-        self._added = [*partitions]
+        self._added = frozenset(partitions)
+        self._outcomes.note_unacknowledged(*self._identity, self._added)
         self._watched = () if is_patient else self._added
-        if unmarked := self._perhaps_unmarked & {*partitions, *self.together}:
-            self._perhaps_unmarked -= unmarked
-            await self._add(unmarked.difference(partitions))
-            await self.end(commit=True)
-            await self.begin(partitions, is_patient=is_patient)
-
-    async def add_group(self, group: str) -> None:
-        """Let the transaction's marker reach a group's offsets too."""
-        await self._coordinate(AddOffsetsToTxnRequest(self.name, *self._identity, group))
 
     async def end(self, *, commit: bool) -> None:
-        """Commit the transaction, or abort it.
+        """Commit the transaction, or abort it. After an abort the producer is fenced.
 
         Raises:
             LogUnavailableError: A repeated request waits for the marker of a partition that takes
                 no writes. Whether the transaction is committed is unknown then.
         """
-        self._breaks_before_commit = self.cluster.connections.break_count
-        if len(self.cluster.brokers) > 1:
-            loop = asyncio.get_running_loop()
-            self._wake_timers += (loop.call_later(s, self._wake_followers) for s in WAKE_S)
-        await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
+        if commit:
+            await self._end(commit=True)
+            self._outcomes.note_unacknowledged(*self._identity, ())
+        else:  # unlike EndTxn, this leaves a trace in the epochs
+            request = InitProducerId(self.name, self._granted_ms, *self._identity, {})
+            await self._coordinate(request, _check_aborting)
+
+    async def check(self, partitions: Collection[TopicPartition]) -> None:
+        """End its hanging transactions in these partitions. Call it between transactions."""
+        hanging: set[OpenTransaction] = set()
+        if (break_count := self.cluster.connections.break_count) != self._checked_at_break:
+            hanging.update(await self._hanging_elsewhere(partitions))
+            self._checked_at_break = break_count
+            self._checked.clear()
+            self._added = ()
+        if unchecked := {*partitions} - self._checked:
+            hanging.update(await self.hanging(unchecked))
+        if hanging:
+            await self.end_hanging({t: self._outcomes.marker_for(t) for t in sorted(hanging)})
+        self._checked |= unchecked
+
+    async def hanging(self, partitions: Collection[TopicPartition]) -> list[OpenTransaction]:
+        """Return what its producer id has open; that includes a commit whose marker is late."""
+        while True:
+            try:
+                transactions = await open_transactions(self.cluster, partitions)
+            except LogUnavailableError:
+                await self._back_off(partitions)
+            else:
+                return [*filter(self._may_end, transactions)]
+
+    async def end_hanging(self, outcomes: Mapping[OpenTransaction, Outcome]) -> None:
+        """Write markers until these transactions have ended. Call it between transactions."""
+        partitions = {transaction.tp for transaction in outcomes}
+        self._watched = {*self._watched, *partitions} if self._watched else ()
+        while hanging := [t for t in await self.hanging(partitions) if t in outcomes]:
+            for outcome in (Outcome.COMMIT, Outcome.ABORT):
+                if tps := [t.tp for t in hanging if outcomes[t] is outcome]:
+                    await self.write_markers(tps, outcome)
+                    log.warning(
+                        "transaction.marker_restored",
+                        id=self.name,
+                        marker=outcome.value,
+                        partitions=len(tps),
+                        first="{}/{}".format(*tps[0]),
+                    )
+            await asyncio.sleep(RETRY_S)
+
+    async def write_markers(
+        self, partitions: Collection[TopicPartition], outcome: Outcome, group: str = ""
+    ) -> None:
+        """Run an empty transaction in partitions, and in a group's offsets."""
+        await self._add(partitions)
+        if group:
+            await self._coordinate(AddOffsetsToTxnRequest(self.name, *self._identity, group))
+        await self._end(commit=outcome is Outcome.COMMIT)
 
     async def close(self) -> None:
         """See `IdempotentProducer`."""
@@ -155,6 +212,26 @@ class Transactions(IdempotentProducer):
         for task in self._waking:
             task.cancel()
         await super().close()
+
+    async def _hanging_elsewhere(
+        self, partitions: Collection[TopicPartition]
+    ) -> list[OpenTransaction]:
+        """Look at the other partitions that it wrote to, but wait for none that is unavailable."""
+        others = [tp for tp in self._checked - {*partitions} if not self.partitions.refusal(tp)]
+        with contextlib.suppress(LogError):
+            transactions = await open_transactions(self.cluster, others)
+            return [*filter(self._may_end, transactions)]
+        return []
+
+    def _may_end(self, transaction: OpenTransaction) -> bool:
+        """A later epoch belongs to a successor."""
+        return transaction.producer_id == self.producer_id and transaction.epoch <= self.epoch
+
+    async def _end(self, *, commit: bool) -> None:
+        if len(self.cluster.brokers) > 1:
+            loop = asyncio.get_running_loop()
+            self._wake_timers += (loop.call_later(s, self._wake_followers) for s in WAKE_S)
+        await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
 
     def _wake_followers(self) -> None:
         """Send the coordinator a request whose answer does not matter.
@@ -185,6 +262,8 @@ class Transactions(IdempotentProducer):
         return self._expires_s + self.timeout_ms / 2_000 - asyncio.get_running_loop().time()
 
     async def _add(self, partitions: Collection[TopicPartition]) -> None:
+        if self._needs_new_epoch or self._wanted_ms() != self._granted_ms:
+            await self._take_epoch()
         if topics := by_topic({tp: tp[1] for tp in partitions}):
             request = AddPartitionsToTxnRequest(self.name, *self._identity, topics)
             await self._coordinate(request, _check_added)
@@ -203,6 +282,7 @@ class Transactions(IdempotentProducer):
                 self._timeout_max_ms = max(self.timeout_ms, timeout_ms * 3 // 4)
         self._granted_ms = timeout_ms
         self._identity = (response.producer_id, response.producer_epoch)
+        self._outcomes.note_granted(*self._identity)
         self._sequences.clear()
         self._needs_new_epoch = False
 
@@ -220,6 +300,9 @@ class Transactions(IdempotentProducer):
                 if self._coordinator is None:
                     kind = CoordinationType.TRANSACTION
                     self._coordinator = await self.cluster.coordinator(kind, self.name)
+                if self.producer_id < 0:  # taking the id makes the coordinator forget the outcome
+                    last = await describe_transaction(self.cluster, self._coordinator, self.name)
+                    self._outcomes.note_description(last)
                 response = await self._send(self._coordinator, request, Lane.QUICK)
                 check(response)
             except errors.ConcurrentTransactions:
@@ -248,6 +331,11 @@ class Transactions(IdempotentProducer):
         count = ROUND_SHARE * self.timeout_ms / 1_000 / max(request_s, MARKERS_S)
         has_quota = self.cluster.connections.throttled_until_s > 0
         self._in_flight_max = 1 if has_quota else max(1, min(IN_FLIGHT_MAX, int(count)))
+
+
+def _check_aborting(response: Any) -> None:
+    if response.error_code != errors.ConcurrentTransactions.errno:
+        raise_for_producer(response.error_code)
 
 
 def _check_added(response: Any) -> None:

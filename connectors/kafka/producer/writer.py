@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from aiokafka import errors
@@ -23,8 +24,10 @@ from connectors.kafka.errors import mapped, our_error
 from connectors.kafka.producer.batches import BATCH_BYTES, batch_sizes, build_batches, check_size
 from connectors.kafka.producer.claims import Claim
 from connectors.kafka.producer.idempotence import SENDING_SHARE, IdempotentProducer
+from connectors.kafka.producer.outcomes import OpenTransaction, Outcome
 from connectors.kafka.producer.producers import STOP_S
 from connectors.kafka.producer.receipts import WrittenEnds, high_watermarks, read_uncommitted
+from connectors.kafka.producer.transactions import Transactions
 from connectors.log import (
     Append,
     Checkpoint,
@@ -228,15 +231,17 @@ class KafkaWriter:
         self._is_patient = False
         return offset
 
-    def is_open_as(self, producer_id: int, id_prefix: str) -> bool:
-        """Tell whether it still writes, with this producer id and such a transactional id."""
+    def first_epoch_as(self, producer_id: int, id_prefix: str) -> int | None:
+        """Return None unless it still writes, with this producer id and such a transactional id."""
         is_open = self._failure is None and not self._is_closed
         is_named = self._name.startswith(id_prefix)
-        return is_open and is_named and self._producer.producer_id == producer_id
+        if is_open and is_named and self._producer.producer_id == producer_id:
+            return self._transactions.first_epoch
+        return None
 
-    async def commit_nothing(self, tp: TopicPartition) -> None:
-        """Write a commit marker to a partition; see `lost_markers`."""
-        await self._shielded(self._transact([tp], lambda: asyncio.sleep(0), ()))
+    async def end_hanging(self, outcomes: Mapping[OpenTransaction, Outcome]) -> None:
+        """See `Transactions`."""
+        await self._shielded(self._take_turn(lambda: self._transactions.end_hanging(outcomes)))
 
     def watch_markers(self, partitions: Collection[TopicPartition]) -> None:
         """Supply these partitions' lost markers from now on, also while nothing is written."""
@@ -258,13 +263,29 @@ class KafkaWriter:
         with mapped(f"close {self._name}"):
             await self._producer.close()
 
+    @property
+    def _transactions(self) -> Transactions:
+        assert isinstance(self._producer, Transactions), "only they have markers"
+        return self._producer
+
+    async def _take_turn(self, write_markers: Callable[[], Awaitable[None]]) -> None:
+        """Use the producer between two transactions; an error ends the writer."""
+        try:
+            async with self._turn, stall_timeout(self._append_timeout_s):
+                self._check_open()
+                await write_markers()
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - raised as ours
+            self._failure = self._failure or self._our_error(error, is_ending=False)
+            raise self._failure from None
+
     async def _watch(self, partitions: Collection[TopicPartition]) -> None:
         cluster, checked = self._producer.cluster, 0
         while self._failure is None and not self._is_closed:
             if (break_count := cluster.connections.break_count) != checked:
                 with contextlib.suppress(LogError, *FAILURES):  # until Kafka is back
-                    for tp in await held_back(cluster, partitions):
-                        await self.commit_nothing(tp)
+                    if await held_back(cluster, partitions):
+                        check = partial(self._transactions.check, partitions)
+                        await self._shielded(self._take_turn(check))
                     checked = break_count
             await asyncio.sleep(WATCH_S)
 

@@ -43,6 +43,7 @@ class Api(IntEnum):
     IncrementalAlterConfigs = 44
     DescribeClientQuotas = 48
     AlterClientQuotas = 49
+    DescribeProducers = 61
     DescribeTransactions = 65
     ListTransactions = 66
     DescribeShareGroupOffsets = 90

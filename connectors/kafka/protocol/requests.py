@@ -211,6 +211,36 @@ class IncrementalAlterConfigs(VersionedRequest):
         )
 
 
+class DescribeProducers(VersionedRequest):
+    """Asks a leader for the producers of partitions, and where their open transactions start."""
+
+    API, VERSIONS, FLEXIBLE_FROM = Api.DescribeProducers, (0,), 0
+
+    @staticmethod
+    def request(v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        topics = v.array(topic=v.text, partitions=v.array(Int32), tags=v.tags)
+        return schema(topics=topics, tags=v.tags)
+
+    @staticmethod
+    def response(v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        producers = v.array(
+            producer_id=Int64,
+            producer_epoch=Int32,
+            last_sequence=Int32,
+            last_timestamp_ms=Int64,
+            coordinator_epoch=Int32,
+            transaction_start_offset=Int64,
+            tags=v.tags,
+        )
+        partitions = v.array(
+            partition=Int32, error_code=Int16, message=v.text, producers=producers, tags=v.tags
+        )
+        topics = v.array(topic=v.text, partitions=partitions, tags=v.tags)
+        return schema(throttle_time_ms=Int32, topics=topics, tags=v.tags)
+
+
 class DescribeTransactions(VersionedRequest):
     """Asks a coordinator for the state of transactional ids."""
 

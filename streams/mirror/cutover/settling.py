@@ -17,12 +17,14 @@ from typing import Any, Final
 
 import structlog
 
-from connectors.log import Log, TopicPartition
+from connectors.log import Log, TopicPartition, is_held_back
+from connectors.topic_ids import may_be_same
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.mirror.positions.store import PositionStore, PositionStores
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.sharing.workload import Duty, share_writer
+from streams.security.kafka_access import group_of
 
 log = structlog.get_logger(__name__)
 
@@ -70,6 +72,33 @@ class Settler:
         except TimeoutError:
             text = f"the transactions that mirror {source} have not ended in {FENCE_S:g} s"
             raise LogUnavailableError(text) from None
+        try:
+            await self._end_hanging(source)
+        except LogError as error:  # nothing can commit any more, so the promotion stands
+            log.warning("mirror.markers_not_restored", source=source, error=str(error))
+
+    async def _end_hanging(self, source: str) -> None:
+        """Nobody checks a promoted topic again, and a lost marker would hide its new records."""
+        promoted = [rule.topic for rule in self._rules.rules.of(source) if rule.promoted]
+        if not promoted:
+            return
+        topic_ids = {
+            (topic.name, number): topic.topic_id
+            for topic in await self._log.describe_topics(promoted)
+            for number in range(topic.partition_count)
+        }
+        ends: dict[TopicPartition, int | None] = {
+            tp: None
+            for tp, bounds in (await self._log.partition_offsets([*topic_ids])).items()
+            if is_held_back(bounds)
+        }
+        if not ends:
+            return
+        for tp, position in (await self._stores.of(source).read()).positions.items():
+            is_valid = tp in ends and may_be_same(position.target_id, topic_ids[tp])
+            if is_valid and position.target_end is not None:
+                ends[tp] = position.target_end.offset
+        await self._log.end_hanging_transactions(ends, f"{group_of(self._region)}-mirror-")
 
     async def _is_confirmed(self, source: str, ask_others: AskOthers) -> bool:
         is_confirmed = False

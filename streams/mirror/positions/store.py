@@ -21,7 +21,7 @@ from streams import topics
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.timing import now_s
 from streams.mirror.positions.offset_map import OffsetMap, Span
-from streams.mirror.positions.reader import SlotReader
+from streams.mirror.positions.reader import SlotReader, past_hanging
 from streams.mirror.positions.records import claim_key
 from streams.mirror.positions.slot_contents import Change, PendingWrite, SlotContents
 from streams.mirror.sharing.workload import Duty, Workload
@@ -78,6 +78,7 @@ class PositionStore:
         self.wants_transactions = wants_transactions
         self.refusal: NoTransactionsError | None = None
         self._log = log_
+        self._region = region
         self._id_prefix = f"{group_of(region)}-mirror-{source}-"
         self._membership = membership or Membership()
         self._predecessors = predecessors
@@ -126,7 +127,8 @@ class PositionStore:
                 await writer.check_partition(topics.MIRROR, slot)  # the other slots keep the writer
                 await self._membership.require()  # another source's writer may be fenced by now
                 offset = await self._shielded(self._claim(writer, slot), [slot])
-                self.contents[slot] = await self.read(slot, offset + 1)
+                read = self.read(slot, offset + 1)
+                self.contents[slot] = await past_hanging(self._log, self._region, slot, read)
             except BaseException:
                 await self._leave_writer(slot)
                 raise

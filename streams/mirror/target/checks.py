@@ -10,7 +10,7 @@ import structlog
 
 from connectors.batches.record_batch import read_records
 from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdChangedError
-from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition
+from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition, is_held_back
 from connectors.stalls import stall_timeout
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
 from streams.mirror.inspection.checksums import digest
@@ -73,6 +73,10 @@ class TargetChecks:
             self._log.partition_offsets([partition.target for partition in partitions]),
             self.check_ends(partitions),
         )
+        if held_back := [p for p in partitions if is_held_back(bounds[p.target])]:
+            errors = await self._end_hanging(held_back)
+            bounds |= await self._log.partition_offsets([p.target for p in held_back])
+            bounds |= errors
         beyond = {p: self._beyond_position(p, bounds[p.target]) for p in partitions}
         occupied = []
 
@@ -124,21 +128,20 @@ class TargetChecks:
                 offset_map = self._stores.of(topic.rule.source).offset_map(partition.tp)
                 first_lost = offset_map.to_source(error.diverged_at) or None
                 partition.fail(Problem(Cause.TARGET_TRUNCATED, str(error), first_lost), now_s())
-        unmarked = {partition.target for partition in partitions if partition.is_at_least_once}
-        for target, error in errors.items():
-            if isinstance(error, OpenTransactionError) and target not in unmarked:
-                await self._restore_commit(target, ends[target].offset)
 
-    async def _restore_commit(self, target: TopicPartition, end: int) -> None:
-        """The stored position proves that the records before `end` were committed with it."""
-        name, number = target
+    async def _end_hanging(self, partitions: Sequence[Partition]) -> dict[TopicPartition, LogError]:
+        """Restore lost markers as the stored positions say; return who must not write yet."""
+        ends = {partition.target: _committed_end(partition) for partition in partitions}
         try:
-            if await self._log.restore_commit(target, end, self._id_prefix):
-                log.warning("mirror.commit_restored", topic=name, partition=number, offset=end)
+            first_offsets = await self._log.end_hanging_transactions(ends, self._id_prefix)
         except LogError as error:
-            log.warning(
-                "mirror.commit_not_restored", topic=name, partition=number, error=str(error)
-            )
+            log.warning("mirror.markers_not_restored", error=str(error))
+            return dict.fromkeys(ends, error)
+        return {
+            tp: OpenTransactionError(*tp, offset)
+            for tp, offset in first_offsets.items()
+            if offset < (ends[tp] or 0)
+        }
 
     async def keep_watching(self, partitions: Collection[Partition]) -> None:
         """Renew the evidence that the mirror partitions are intact, until cancelled."""
@@ -170,6 +173,8 @@ class TargetChecks:
             has_new_leader = last is None or last.leader_epoch != offsets.leader_epoch
             if end is not None and (has_new_leader or offsets.high_watermark < end.offset):
                 suspects.append(partition)
+        if stuck := [p for p, _, check in answered if p.evidence.is_stuck(check.bounds)]:
+            await self._end_hanging([p for p in stuck if p.phase is Phase.COPYING])
         await self.check_ends(suspects)
         for partition, request_id, check in answered:
             if partition.request_id == request_id:
@@ -341,6 +346,15 @@ class TargetChecks:
 
 def _leading(batches: Sequence[bytes]) -> Iterator[LogRecord]:
     return islice((record for batch in batches for record in read_records(batch)), COMPARED_MAX)
+
+
+def _committed_end(partition: Partition) -> int | None:
+    """Return where the stored position says that our records end; None if it does not say."""
+    if partition.decision is not None:
+        return None
+    if (position := partition.valid_position) is None:
+        return 0
+    return None if position.target_end is None else position.target_end.offset
 
 
 def _would_repeat(partition: Partition) -> bool:

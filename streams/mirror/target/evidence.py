@@ -104,11 +104,15 @@ class Evidence(NamedTuple):
             case Problem():
                 return self._replace(problem=finding)
 
+    def is_stuck(self, bounds: PartitionOffsets) -> bool:
+        """Tell whether a transaction was already open at the last check; ours end sooner."""
+        if (last := self.bounds) is None:
+            return False
+        return last.high_watermark > last.last_stable_offset == bounds.last_stable_offset
+
     def _open_transaction(self, check: EndCheck) -> Problem | None:
-        """Name a transaction that was already open at the last check; ours end sooner."""
-        last, stable, end = self.bounds, check.bounds.last_stable_offset, check.required_end
-        is_stuck = last is not None and last.high_watermark > last.last_stable_offset == stable
-        if not is_stuck or end is None or stable >= end.offset:
+        stable, end = check.bounds.last_stable_offset, check.required_end
+        if not self.is_stuck(check.bounds) or end is None or stable >= end.offset:
             return None
         text = f"an open transaction hides {check.tp[0]}/{check.tp[1]} from offset {stable} on"
         return Problem(Cause.OPEN_TRANSACTION, text)

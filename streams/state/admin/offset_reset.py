@@ -45,7 +45,8 @@ async def accept(
     """
     # A refusal must not shut the holder out.
     await _look(log_, region, partition, skip, has_peers=has_peers)
-    writer = await log_.open_writer(writer_name(region, partition))
+    written = [(topics.SNAPSHOTS, partition), (topics.STATE, partition)]
+    writer = await log_.open_writer_of(writer_name(region, partition), written)
     try:
         bounds, before = await _look(log_, region, partition, skip, has_peers=has_peers)
         after = accepted_manifest(before, region, bounds, skip)

@@ -17,9 +17,6 @@ keys are written again, even if their committed records are right.
 Another producer's records show as offsets that our records and commit markers do not account for.
 All keys since the last check are then written again. A key that belongs in another partition is
 only reported: our tombstone for it would delete a live entity from consumers' tables.
-
-If Kafka loses the marker of our last transaction, we commit it, even if it was aborted: its records
-are states that we arrive at too, and their versions were reserved.
 """
 
 import asyncio
@@ -254,7 +251,7 @@ class MergedPublisher:
     async def _read(self) -> TopicContents:
         start, stable, end, _ = await self._bounds()
         if stable < end:
-            await self._restore_commit(end)  # the next attempt finds its marker
+            await self._end_hanging()  # the next attempt finds its marker
             raise LogUnavailableError(
                 f"{MERGED}/{self._partition} has an open transaction at offset {stable}"
             )
@@ -266,9 +263,9 @@ class MergedPublisher:
                 contents.add(record)
         return contents
 
-    async def _restore_commit(self, end: int) -> None:
-        if await self._log.restore_commit((MERGED, self._partition), end, self._transactional_id):
-            log.warning("merged.commit_restored", partition=self._partition, offset=end)
+    async def _end_hanging(self) -> None:
+        ends = {(MERGED, self._partition): None}
+        await self._log.end_hanging_transactions(ends, self._transactional_id)
 
     async def _bounds(self) -> PartitionOffsets:
         tp = (MERGED, self._partition)
@@ -318,7 +315,7 @@ class MergedPublisher:
             )
         uncommitted_before, self._uncommitted = self._uncommitted, range(stable, end)
         if stable < end and self._uncommitted == uncommitted_before:
-            await self._restore_commit(end)
+            await self._end_hanging()
         if end > self._unchecked.stop:
             await self._supersede(range(self._unchecked.start, end))
         elif stable == end == self._unchecked.stop:  # a pending marker could hide a record

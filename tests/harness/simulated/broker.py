@@ -27,10 +27,14 @@ from aiokafka.protocol.produce import ProduceRequest_v7
 
 from connectors.batches.record_batch import build_batch, read_header, read_records, sealed
 from connectors.kafka.cluster import Cluster
-from connectors.kafka.errors import mapped
-from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
+from connectors.kafka.log import (
+    APPEND_TIMEOUT_S,
+    REQUEST_TIMEOUT_MS,
+    TRANSACTION_TIMEOUT_MS,
+    KafkaLog,
+)
 from connectors.kafka.producer.idempotence import IdempotentProducer
-from connectors.kafka.producer.transactions import Transactions
+from connectors.kafka.producer.lost_markers import LostMarkers
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.capabilities import Capabilities
 from connectors.kafka.protocol.error_codes import CORRECTED, broker_error, explain
@@ -68,6 +72,13 @@ class _Transaction:
     def is_ongoing(self):
         return bool(self.partitions) and self.is_commit is None
 
+    @property
+    def state(self):
+        if self.is_commit is None:
+            return "Ongoing" if self.partitions else "Empty"
+        phase = "Prepare" if self.partitions else "Complete"
+        return phase + ("Commit" if self.is_commit else "Abort")
+
     def require(self, *, epoch=None, fenced="PRODUCER_FENCED"):
         """Refuse an old epoch, and everything while markers are being written."""
         if epoch not in (None, self.epoch):
@@ -91,6 +102,9 @@ class FakeBroker:
     Attributes:
         failures: How often `dice` lose or hold up requests, answers and markers; 0.1 is often.
         produce_stalls: Times `failures`, the share of Produce requests that take seconds.
+        marker_losses: Times `failures`, the share of markers that a restart loses.
+        unmarked: Partitions whose next marker is lost in a restart.
+        unsupported: Names of requests that it lacks.
         produce_errors: Names of error codes, with which the next batches are refused.
         unanswered: Names of requests whose next answer is lost; `on_unanswered` is called then.
         bytes_per_s: At which Produce requests arrive.
@@ -104,6 +118,9 @@ class FakeBroker:
         self.dice = dice or random.Random(0)
         self.failures = failures
         self.produce_stalls = 0.1
+        self.marker_losses = 0.0
+        self.unmarked = []
+        self.unsupported = set()
         self.produce_errors = []
         self.unanswered, self.on_unanswered = set(), lambda: None
         self.bytes_per_s = math.inf
@@ -128,18 +145,23 @@ class FakeBroker:
         return not is_open and asyncio.get_running_loop().time() > self._last_arrival_s
 
     def attach(self, log):
-        """Let a `MemoryLog` open real writers; returns it."""
-        log.open_writer, log.open_unfenced_writer = self.open_writer, self.open_unfenced_writer
+        """Let a `MemoryLog` open real writers, as a process of its own; returns it."""
+        process = self.new_process()
+        log.open_writer, log.open_writer_of = process.open_writer, process.open_writer_of
+        log.end_hanging_transactions = process.end_hanging_transactions
+        log.open_unfenced_writer = self.open_unfenced_writer
+        return log
+
+    def new_process(self):
+        """Return a `KafkaLog` for transactions, which knows nothing of earlier writers."""
+        log = KafkaLog({"bootstrap_servers": ADDRESS[0]})
+        log._cluster, log._throughputs = self._client(), self._throughputs
+        log._markers = LostMarkers(log._cluster, self._client, TRANSACTION_TIMEOUT_MS)
         return log
 
     async def open_writer(self, name, *spare_names):
-        """As `KafkaLog.open_writer`."""
-        client = self._client()
-        producer = Transactions(client, TRANSACTION_TIMEOUT_MS)
-        with mapped(f"take {name}"):
-            async with asyncio.timeout(2 * client.timeout_s):
-                await producer.start([name, *spare_names])
-        return KafkaWriter(producer, APPEND_TIMEOUT_S, self._throughputs[name])
+        """As `KafkaLog.open_writer`, in a new process."""
+        return await self.new_process().open_writer(name, *spare_names)
 
     async def open_unfenced_writer(self, name):
         """As `KafkaLog.open_unfenced_writer`."""
@@ -169,6 +191,7 @@ class FakeBroker:
         """Deliver a request, even if its sender has given up by then."""
         loop = asyncio.get_running_loop()
         name = type(request).__name__.removesuffix("Request")
+        handler = self._handler(name)
         answer = loop.create_future()
 
         def settle(set_outcome, outcome):
@@ -177,7 +200,7 @@ class FakeBroker:
 
         def arrive():
             try:
-                response = self._HANDLERS[name](self, request)
+                response = handler(self, request)
             except Exception as error:  # noqa: BLE001 - the loop would only log it
                 answer.set_exception(AssertionError(f"the fake broker failed: {error!r}"))
                 return
@@ -202,6 +225,11 @@ class FakeBroker:
         if delay_s > (timeout_s := max(self.request_timeout_s, getattr(request, "arrival_s", 0))):
             loop.call_later(timeout_s, settle, answer.set_exception, errors.RequestTimedOutError())
         return await answer
+
+    def _handler(self, name):
+        if name in self.unsupported:
+            raise errors.UnsupportedVersionError
+        return self._HANDLERS[name]
 
     def _happens(self, weight):
         return self.dice.random() < weight * self.failures
@@ -246,6 +274,7 @@ class FakeBroker:
                 named = None if request.producer_epoch < 0 else request.producer_epoch
                 transaction.require(epoch=named)
                 transaction.epoch, transaction.last_epoch = transaction.epoch + 1, named
+            transaction.is_commit = None
             transaction.timeout_s = request.timeout_ms / 1_000
 
         code, _ = _attempt(bump)
@@ -307,6 +336,10 @@ class FakeBroker:
         for tp in partitions:
             if tp in waiting:
                 continue
+            if self._loses_marker(tp):
+                transaction.partitions.remove(tp)
+                self.break_count += 1
+                continue
             producer = self._producers[tp][transaction.producer_id]
             for header in () if transaction.is_commit else producer.undecided:
                 self.cluster.abort(tp, header.base_offset, header.next_offset)
@@ -324,6 +357,58 @@ class FakeBroker:
             transaction.partitions.remove(tp)
             self._update_last_stable_offset(tp)
         self.cluster.appended.set()
+
+    def _loses_marker(self, tp):
+        if tp in self.unmarked:
+            self.unmarked.remove(tp)
+            return True
+        return self.marker_losses and self._happens(self.marker_losses)
+
+    def _describe_transactions(self, request):
+        (name,) = request.ids
+        code = 0 if name in self._transactions else CODES["TRANSACTIONAL_ID_NOT_FOUND"]
+        known = self._transactions.get(name, _Transaction(-1))
+        topics = [(*row, {}) for row in by_topic({tp: tp[1] for tp in known.partitions})]
+        row = (code, name, known.state, 0, 0, known.producer_id, known.epoch, topics, {})
+        return SimpleNamespace(transactions=[row])
+
+    def _list_transactions(self, request):
+        rows = [
+            (name, known.producer_id, known.state, {})
+            for name, known in self._transactions.items()
+            if known.producer_id in request.producer_ids
+        ]
+        return SimpleNamespace(error_code=0, transactions=rows)
+
+    def _describe_producers(self, request):
+        def row(tp):
+            producers = [
+                (producer_id, producer.epoch, 0, 0, 0, producer.undecided[0].base_offset, {})
+                for producer_id, producer in self._producers[tp].items()
+                if producer.undecided
+            ]
+            return tp[1], _attempt(partial(self._bounds, tp))[0], None, producers, {}
+
+        topics = [(t, [row((t, n)) for n in numbers], {}) for t, numbers, _ in request.topics]
+        return SimpleNamespace(topics=topics)
+
+    def _list_offsets(self, request):
+        """Writers ask only for the latest offsets."""
+
+        def row(tp):
+            code, bounds = _attempt(partial(self._bounds, tp))
+            _, stable, end, _ = bounds or (-1,) * 4
+            return tp[1], code, -1, stable if request.isolation_level else end
+
+        topics = [(t, [row((t, n)) for n, *_ in rows]) for t, rows in request.topics]
+        return SimpleNamespace(topics=topics)
+
+    def _bounds(self, tp):
+        if not self.cluster.has(*tp):
+            raise _RefusedError("UNKNOWN_TOPIC_OR_PARTITION")
+        if tp in self.cluster.leaderless:
+            raise _RefusedError("NOT_LEADER_OR_FOLLOWER")
+        return self.cluster.bounds(tp)
 
     def _update_last_stable_offset(self, tp):
         producers = self._producers[tp].values()
@@ -397,9 +482,7 @@ class FakeBroker:
     def _read(self, tp, offset, bytes_max):
         if tp[0] is None:
             raise _RefusedError("UNKNOWN_TOPIC_ID")
-        if tp in self.cluster.leaderless:
-            raise _RefusedError("NOT_LEADER_OR_FOLLOWER")
-        start, stable, end, _ = self.cluster.bounds(tp)
+        start, stable, end, _ = self._bounds(tp)
         if not start <= offset <= end:
             raise _RefusedError("OFFSET_OUT_OF_RANGE")
         data = b""
@@ -420,6 +503,10 @@ class FakeBroker:
         "InitProducerId": _init_producer_id,
         "AddPartitionsToTxn": _add_partitions,
         "EndTxn": _end_transaction,
+        "DescribeTransactions": _describe_transactions,
+        "ListTransactions": _list_transactions,
+        "DescribeProducers": _describe_producers,
+        "ListOffsets": _list_offsets,
         "Produce": _produce,
         "Fetch": _fetch,
     }

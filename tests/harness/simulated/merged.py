@@ -44,15 +44,14 @@ class MergedLog(SlowLog):
             raise OutcomeUnknownError("the simulation aborts")
         return offsets
 
-    async def restore_commit(self, tp, end, id_prefix):
+    async def end_hanging_transactions(self, ends, id_prefix):
         """The open transaction is that of the partition's publisher."""
         await self.pause()
-        is_last = end == self._cluster.offsets(tp[0])[tp[1]][1]
-        if not is_last or not f"dwcp-{REGION}-merged-{tp[1]}".startswith(id_prefix):
-            return False
-        self._cluster.open_transactions.pop(tp, None)
-        self._cluster.append(*tp, NewRecord(None, None), is_aborted=True)
-        return True
+        for tp in ends.keys() & self._cluster.open_transactions.keys():
+            if f"dwcp-{REGION}-merged-{tp[1]}".startswith(id_prefix):
+                del self._cluster.open_transactions[tp]
+                self._cluster.append(*tp, NewRecord(None, None), is_aborted=True)
+        return {}
 
     async def end_offsets(self, topic, partitions=None):
         ends = await super().end_offsets(topic, partitions)

@@ -31,6 +31,7 @@ FAULTS: Final = (
     # Another one begins meanwhile; the first wakes up and thinks that nothing has happened.
     Fault("pause copier", ("",), (3.0, 12.0), weight=2),
     Fault("kill broker", BROKERS, (0.0, 3.0), weight=3),
+    Fault("broker outage", BROKERS, (12.0, 25.0), weight=2),  # beyond the transaction timeout
     Fault("pause broker", BROKERS, (2.0, 12.0), weight=2),
 )
 PREFIX: Final = "east."

@@ -59,6 +59,7 @@ class Victims:
         self._carry_out: dict[str, Repair] = {
             "kill node": self._kill_node,
             "kill broker": self._kill_broker,
+            "broker outage": self._kill_broker,
             "kill both": self._kill_both,
             "pause node": self._pause_node,
             "pause broker": self._pause_broker,
@@ -77,6 +78,8 @@ class Victims:
         return [
             Fault("kill node", nodes, (0.0, 2.0), weight=4),
             Fault("kill broker", regions, (0.0, 2.0), weight=3),
+            # Longer than the transaction timeout: a starting broker may abort without markers.
+            Fault("broker outage", regions, (12.0, 25.0), weight=2),
             Fault("kill both", nodes, (0.0, 2.0), weight=2),
             Fault("pause node", nodes, (1.0, 14.0), weight=2),
             Fault("pause broker", regions, (0.5, 8.0), weight=1),

@@ -147,8 +147,9 @@ async def test_all_clients_find_a_broker_that_returns_at_another_address(site, l
     await writer.close()
 
 
-async def test_a_lost_commit_marker_is_replaced_before_an_abort_can_take_its_place(site, log):
-    """One writer's next transaction is aborted; the other one is idle, and must not be fenced."""
+async def test_a_lost_marker_is_replaced_before_the_opposite_one_can_take_its_place(site, log):
+    """After a commit, one writer aborts and one is idle. After an abort, a new process commits."""
+    retried = await new_topic(log, 2)
     aborted, idle = topics = [await new_topic(log, 2) for _ in range(2)]
     writers = {topic: await log.open_writer(f"marker-{topic}") for topic in topics}
     first, second = in_batches(source_records(2), 1)
@@ -156,16 +157,25 @@ async def test_a_lost_commit_marker_is_replaced_before_an_abort_can_take_its_pla
         await copy(writer, topic, [first])
 
     async def has_markers():
-        return all([(await log.end_offsets(topic))[0] == 2 for topic in topics])
+        return all([(await log.end_offsets(topic))[0] == 2 for topic in (*topics, retried)])
 
     def give_up(_):
         raise LogError("no checkpoint")
 
+    failed = await log.open_writer(f"marker-{retried}")
+    with pytest.raises(LogError, match="no checkpoint"):
+        await failed.append_some([Append(retried, 0, (), [first])], [], give_up)
+    await failed.close()
+    await (await log.open_writer(f"marker-{retried}")).close()
     await until(has_markers, 30, "the markers")
     await site.stop()
-    for topic in topics:
+    for topic in (*topics, retried):
         site.lose_last_batch(topic)
     await site.start()
+
+    async with log_of(site) as other_process:
+        writers[retried] = await other_process.open_writer(f"marker-{retried}")
+        await copy(writers[retried], retried, [first])
 
     with pytest.raises(LogError, match="no checkpoint"):
         await writers[aborted].append_some([Append(aborted, 0, (), [second])], [], give_up)
