@@ -6,17 +6,19 @@ import json
 
 import pytest
 
+from connectors.kafka.consumer.offsets import held_back
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, NewRecord, TopicSpec
 from tests.harness.faults.broker import DamagedKafka, FrontedBroker
 from tests.harness.faust_kafka import Kafka
 from tests.harness.faust_workers import http
 from tests.harness.kafka import unique_topic
+from tests.harness.mirror_run import TwoClusters
 from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running, running_regions
 from tests.harness.servers import call
 from tests.harness.stock import StockKafka
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 OFFSETS = "__consumer_offsets"
 
@@ -164,3 +166,38 @@ def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path,
 
         write(b'{"entity": "a", "patch": {"/disks/-": 3}}')
         until_shown([1, 2, 3])
+
+
+@pytest.mark.timeout(1_800)
+def test_mirror_run_copies_each_record_once_through_long_outages(tmp_path):
+    """Each kill strikes an open transaction, which the starting broker aborts."""
+    source, target = new_broker(tmp_path / "a"), Broker(tmp_path / "b")
+    expected = {number: [] for number in range(3)}
+    copies = [("A.orders", number) for number in expected]
+
+    async def kill_in_transaction():
+        async with (
+            KafkaLog({"bootstrap_servers": source.bootstrap}) as a,
+            KafkaLog({"bootstrap_servers": target.direct_bootstrap}) as b,
+        ):
+            while not await held_back(b._cluster, copies):
+                for number, values in expected.items():
+                    values.append(b"%d" % len(values))
+                    await a.append("orders", number, [NewRecord(None, values[-1])])
+            target.broker.kill()
+        await target.broker.wait_died()
+        await pause_s(22)
+        await target.broker.start()
+
+    def is_copied():
+        copied = StockKafka(target.direct_bootstrap).read("A.orders")
+        return {n: [r.value for r in records.values()] for n, records in copied.items()} == expected
+
+    with running(source, target):
+        clusters = TwoClusters(tmp_path, source.bootstrap, target.direct_bootstrap)
+        clusters.a.create("orders", 3)
+        with clusters.mirror_run(clusters.properties("A->B.topics = orders")) as run:
+            run.until(lambda: "A.orders" in clusters.b.admin.list_topics().topics, "the copy")
+            for _ in range(8):
+                call(kill_in_transaction())
+                run.until(is_copied, "each record once")

@@ -102,7 +102,7 @@ class FakeBroker:
     Attributes:
         failures: How often `dice` lose or hold up requests, answers and markers; 0.1 is often.
         produce_stalls: Times `failures`, the share of Produce requests that take seconds.
-        marker_losses: Times `failures`, the share of markers that a restart loses.
+        abort_losses: Times `failures`, the share of abort markers that a restart loses.
         unmarked: Partitions whose next marker is lost in a restart.
         unsupported: Names of requests that it lacks.
         produce_errors: Names of error codes, with which the next batches are refused.
@@ -118,7 +118,7 @@ class FakeBroker:
         self.dice = dice or random.Random(0)
         self.failures = failures
         self.produce_stalls = 0.1
-        self.marker_losses = 0.0
+        self.abort_losses = 1.0
         self.unmarked = []
         self.unsupported = set()
         self.produce_errors = []
@@ -336,7 +336,7 @@ class FakeBroker:
         for tp in partitions:
             if tp in waiting:
                 continue
-            if self._loses_marker(tp):
+            if self._loses_marker(transaction, tp):
                 transaction.partitions.remove(tp)
                 self.break_count += 1
                 continue
@@ -358,11 +358,11 @@ class FakeBroker:
             self._update_last_stable_offset(tp)
         self.cluster.appended.set()
 
-    def _loses_marker(self, tp):
+    def _loses_marker(self, transaction, tp):
         if tp in self.unmarked:
             self.unmarked.remove(tp)
             return True
-        return self.marker_losses and self._happens(self.marker_losses)
+        return not transaction.is_commit and self._happens(self.abort_losses)
 
     def _describe_transactions(self, request):
         (name,) = request.ids

@@ -117,7 +117,6 @@ class Schedule:
         compacts: Whether `dwcp.mirror` is compacted.
         promotes: Whether a promotion is forced.
         at_least_once: The topics that are written without transactions.
-        marker_losses: See `FakeBroker`.
     """
 
     seed: int
@@ -130,7 +129,6 @@ class Schedule:
     compacts: bool = False
     promotes: bool = False
     at_least_once: Collection[str] = ()
-    marker_losses: float = 0.0
 
 
 class MirrorReport(NamedTuple):
@@ -175,7 +173,6 @@ class World:
         self.dice = random.Random(self.schedule.seed)
         self.east, self.west = (MemoryCluster(lambda: 0) for _ in range(2))
         self.broker = FakeBroker(self.west, self.dice, self.schedule.failures)
-        self.broker.marker_losses = self.schedule.marker_losses
         for cluster in (self.east, self.west):
             for spec in topics.topic_specs(topics.TopicSettings(SLOTS)):
                 cluster.create(spec)
@@ -458,7 +455,7 @@ def _has_only_repeats(row: dict[str, Any]) -> bool:
     )
 
 
-def run_mirror(seed: int, marker_losses: float = 0.0) -> MirrorReport:
+def run_mirror(seed: int) -> MirrorReport:
     """Run the schedule of a seed."""
     random.seed(seed)  # the audit log waits a random time before it tries again
     schedule = (
@@ -475,7 +472,6 @@ def run_mirror(seed: int, marker_losses: float = 0.0) -> MirrorReport:
         ),
         Schedule(seed, rebalances=0.3, compacts=True, promotes=True),
     )[seed % 3]
-    schedule.marker_losses = marker_losses
     if seed % 2:  # frequent overruns make an operator's decision coincide with a rebalance
         schedule.retention = 0.15
     # Without compaction, claims must do alone: the fence by keys would hide their faults.

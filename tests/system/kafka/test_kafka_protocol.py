@@ -191,3 +191,4 @@ async def test_a_lost_marker_is_replaced_before_the_opposite_one_can_take_its_pl
 
     assert await committed_values(aborted) == [b"0"]
     assert await committed_values(idle) == [b"0", b"1"]
+    assert await committed_values(retried) == [b"0"]

@@ -13,7 +13,6 @@ from connectors.embedded.launch import fetched_jars
 from connectors.embedded.settings import tool_command
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.mirror_regions import RegionPair, until_status
-from tests.harness.oracles.mirror import named_cause
 from tests.harness.polling import eventually
 from tests.harness.regions import running_regions
 from tests.harness.servers import call
@@ -93,17 +92,21 @@ def test_a_failover_waits_for_a_transactional_commit(regions):
 @pytest.fixture(scope="module")
 def returned(regions):
     """Both brokers move. The target's also changes its password, and loses commit markers."""
-    names = ("intact", "unmarked", "followed")
+    names = ("intact", "unmarked", "followed", "aborted")
     oracles = {name: mirrored(regions, name, numbered("a", 5)) for name in names}
     source, target = (region.broker for region in regions.cluster.regions.values())
     target.require_password("the second password")
     call(each(broker.stop() for broker in (source, target)))
-    target.lose_last_batch(oracles["unmarked"].copy)
-    target.lose_last_batch(oracles["followed"].copy)
+    for name in names[1:]:
+        target.lose_last_batch(oracles[name].copy)
     call(each(broker.start() for broker in (source, target)))
     eventually(lambda: "SaslAuthenticationFailed" in kafka_health(regions.target), "the cause")
     regions.target.kafka.write(oracles["followed"].copy, [b"foreign"])
     oracles["followed"].optional.add(b"foreign")
+    command = tool_command(find_java(), call(fetched_jars()), "TransactionsCommand")
+    command += ["--bootstrap-server", target.direct_bootstrap, "abort"]
+    command += ["--topic", oracles["aborted"].copy, "--partition", "0", "--start-offset", "0"]
+    subprocess.run(command, check=True, timeout=TIMEOUT_S)
     target.password.write_text("the second password")
     return oracles
 
@@ -119,19 +122,15 @@ def test_mirror_and_state_go_on(regions, returned):
     eventually(lambda: not any(map(kafka_health, both)), "good health")
 
 
-def test_a_lost_commit_marker_is_written_again(regions, returned):
-    returned["unmarked"].until_equal()
-    regions.source.kafka.write("unmarked", numbered("b", 5))
-    returned["unmarked"].until_equal()
+@pytest.mark.parametrize("topic", ["unmarked", "followed"])
+def test_a_lost_commit_marker_is_written_again(regions, returned, topic):
+    returned[topic].until_equal()
+    regions.source.kafka.write(topic, numbered("b", 5))
+    returned[topic].until_equal()
 
 
-def test_a_hanging_transaction_before_other_records_is_left_to_the_operator(regions, returned):
-    oracle = returned["followed"]
-    until_status(regions, oracle.topic, lambda row: "marker" in named_cause(row, 0), "the cause")
-    command = tool_command(find_java(), call(fetched_jars()), "TransactionsCommand")
-    command += ["--bootstrap-server", regions.target.broker.direct_bootstrap, "abort"]
-    command += ["--topic", oracle.copy, "--partition", "0", "--start-offset", "0"]
-    subprocess.run(command, check=True, timeout=TIMEOUT_S)
+def test_committed_records_that_an_operator_has_aborted_can_be_copied_again(regions, returned):
+    oracle = returned["aborted"]
     until_status(regions, oracle.topic, lambda row: row["cause"] == "TargetTruncated", "the loss")
     regions.mirror("resume", oracle.topic, at="earliest")
     oracle.until_equal()
