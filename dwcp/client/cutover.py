@@ -3,8 +3,9 @@
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -23,8 +24,9 @@ from streams.mirror.cutover.plan import (
     next_step,
 )
 from streams.mirror.cutover.promotion import acl_warning
-from streams.mirror.cutover.report import Report, unequal_tables
+from streams.mirror.cutover.report import Report, Stranded, unequal_tables
 from streams.mirror.model.problems import Cause
+from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.offset_sync.selection import BATCH_GROUPS
 from streams.mirror.stranded.model import Choice, Finding, Reconciliation
 
@@ -94,6 +96,7 @@ class Cutover:
             await self._compare()
         if plan.reverse and self._source is None:
             report.notes.append(self._not_reversed())
+        await self._preview_settings()
         report.ok = not report.problems
 
     async def run(self, wait_s: float) -> None:
@@ -112,6 +115,7 @@ class Cutover:
         await self._lift(_DRY)
         if not is_dry_run:
             await self._enter(Step.ABORTING)
+            await self._restore_settings(self._plan.failback)
             await self._lift()
             await self._enter(Step.ABORTED)
         self.report.ok = True
@@ -153,6 +157,7 @@ class Cutover:
             force = all(plan.accepts(name, Cause.RECORDS_SKIPPED) for name in topics)
             answer = await self._target("/mirror/reverse", self._order(topics) | {"force": force})
             problems += [] if answer["reversed"] else answer["problems"]
+            self._warn_of_unplanned(answer, topics)
         for name in plan.overrun:
             await self._target(
                 "/mirror/resume", {"from": plan.source, "topic": name, "at": "earliest"}
@@ -176,10 +181,14 @@ class Cutover:
         await self._save_stranded()
         differing = [divergence for divergence in plan.divergences if divergence.may_differ]
         request = Reconciliation(home=plan.target, choices=[plan.choice], partitions=differing)
-        findings = await self._ask_survivor("appending", self._unless_aborted(), request)
+        try:
+            findings = await self._ask_survivor("appending", self._unless_aborted(), request)
+        finally:
+            await self._restore_settings(sorted({divergence.topic for divergence in differing}))
         appended = sum(finding.appended for finding in findings)
         if stranded is not None:
             stranded.appended = appended
+            self._check_appended(stranded, plan.choice, findings)
         if appended and (waiting := await self._drain()):
             return waiting
         unequal = unequal_tables(plan.choice, findings)
@@ -228,7 +237,8 @@ class Cutover:
         for topics in _portions(plan.topics, REVERSED_AT_ONCE):
             await self._enter(Step.REVERSE)
             order = self._order(topics) | {"from": plan.target, "to": plan.source}
-            answer = await self._source("/mirror/reverse", order)
+            answer = await self._source("/mirror/reverse" + self._unless_aborted(), order)
+            self._warn_of_unplanned(answer, {*topics} - {*plan.failback})
             report.unreplicated += answer["unreplicated"]
             refusals += answer["problems"]
             held_up += answer.get("held_up", ())  # 0.3.0 only warns
@@ -242,6 +252,60 @@ class Cutover:
             held_up += [*refusals, "see `dwcp mirror reverse --force`"]
         report.reversed = not held_up
         return held_up
+
+    async def _preview_settings(self) -> None:
+        """Add what the last step does to the originals. A failback's are in its plan already."""
+        plan = self._plan
+        report = self.report
+        if plan.unreversed and plan.settings is None:
+            report.notes.append(
+                f"{plan.target} runs a release before 0.5.0, which may copy a shorter retention "
+                "to its topics, and so delete records: upgrade it first"
+            )
+        if not plan.reverse or self._source is None:
+            return
+        try:
+            for topics in _portions(sorted({*plan.topics} - {*plan.failback}), REVERSED_AT_ONCE):
+                kept = sorted({*topics} & {*plan.keep_retention})
+                fields = {"from": plan.target, "topics": topics, "keep_retention": kept}
+                answer = await self._source(f"/mirror/reverse{_DRY}&show=settings", fields)
+                report.settings += map(SettingChange.model_validate, answer["settings"])
+                report.notes += answer["warnings"]
+        except NodeError as error:
+            report.notes.append(f"the changes to settings in {plan.source} are unknown: {error}")
+
+    def _warn_of_unplanned(self, reversal: Json, topics: Collection[str]) -> None:
+        changes = {*map(SettingChange.model_validate, reversal.get("settings", ()))}
+        unplanned = changes - {*self.report.settings}
+        self._warn(sorted(f"not in the plan: {c}" for c in unplanned if c.topic in topics))
+
+    async def _restore_settings(self, topics: list[str]) -> None:
+        """End the overrides that appending needs in the survivor, even a killed command's."""
+        if self._source is None or not topics:
+            return
+        try:
+            fields = {"from": self._plan.target, "topics": topics}
+            self._warn((await self._source("/mirror/settings/undo", fields))["warnings"])
+        except NodeError as error:
+            if error.status != HTTPStatus.NOT_FOUND:  # release 0.4.0 overrides nothing
+                self._warn(
+                    [f"timestamp settings may be overridden in {self._plan.source}: {error}"]
+                )
+
+    def _check_appended(self, planned: Stranded, choice: Choice, done: list[Finding]) -> None:
+        """Stop if stranded records are gone. A table needs fewer once its keys are rewritten."""
+        stranded = {(p.topic, p.partition): p.from_offset for p in planned.partitions}
+        tables = {
+            divergence.tp
+            for divergence in self._plan.divergences
+            if divergence.is_compacted and divergence.from_offset == stranded.get(divergence.tp)
+        }
+        saved = f"they are saved in {planned.file}" if planned.file else "they were not saved"
+        for tp, text in planned.shortfalls(choice, done).items():
+            if tp in tables or choice is Choice.SKIP:
+                self._warn([f"{text}: its keys were written or compacted since"])
+            else:
+                raise NodeError(f"{text}: the others have expired since, and {saved}")
 
     async def _save_stranded(self) -> None:
         """A producer in the old region may have stranded more since the first plan."""

@@ -58,7 +58,9 @@ from streams.mirror.target.task import MirrorTask
 from streams.mirror.target.trim_check import TrimCheck
 from streams.mirror.target.upstream import Upstream
 from streams.mirror.topics.acl_store import AclStore
+from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.mark_store import MarkStore
+from streams.mirror.topics.restorer import Restorer
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.settings_topic import SettingsView
@@ -131,8 +133,10 @@ class Mirror:
         self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
         self.journal = Journal(view, self.inspector)
         self.failback = Failback(log_, self.reverser, self.rule_store)
+        change_log = ChangeLog(log_, region, settings.node)
+        self.restorer = Restorer(log_, self.marks.saved_settings, change_log)
         self.reconciler = Reconciler(
-            log_, self.inspector, self.rules, self._translate_schemas, settings.node
+            log_, self.inspector, self.rules, self._translate_schemas, change_log, self.restorer
         )
         self.standby_rights = StandbyRights(self.clusters, self.rules, self.journal)
         self.offset_lookup = OffsetLookup(log_, self.rules, translator)
@@ -320,6 +324,7 @@ class Mirror:
                 self.rule_store,
                 self.marks,
                 self._acls,
+                self.failback.note_originals,
             )
             task = self._tasks[source] = MirrorTask(source, context)
             self._new_tasks.put_nowait(task)

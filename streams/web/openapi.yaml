@@ -430,7 +430,7 @@ paths:
   /mirror/reverse:
     post:
       summary: Mirror a topic that another region has promoted back to here, and list what never left
-      parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
+      parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}, {name: show, in: query, description: "In a dry run for `from` and `topics`, list only the changes to their settings", schema: {type: string, enum: [settings]}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topic: orders, force: false}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/forget-acls:
@@ -465,6 +465,11 @@ paths:
       summary: In the surviving region, replay or skip the stranded records of a cutover plan's divergences
       parameters: [{name: dry_run, in: query, description: Say what each choice would do, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {home: eu-west, choices: [skip], partitions: []}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/settings/undo:
+    post:
+      summary: Give promoted topics their timestamp settings back
+      requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topics: [orders]}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/settled:
     get:

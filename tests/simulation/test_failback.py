@@ -7,75 +7,16 @@ from functools import partial
 import pytest
 
 from connectors.log import NewRecord
-from connectors.memory import MemoryWriter
-from dwcp.client.cutover import Cutover
 from schemas.errors import ConfigError, NodeError, OutcomeUnknownError
 from streams.security.residency import Residency
 from tests.harness.oracles.round_trip import saved_records
-from tests.harness.simulated.lost_region import Flows, run_round_trips
+from tests.harness.simulated.lost_region import Loss, around_appends, run_round_trips
 from tests.harness.simulated.synced_group import either_route
 from tests.harness.waiting import pause_s
 
 COMPACTED = {"cleanup.policy": "compact"}
 SHORT_LIVED = COMPACTED | {"delete.retention.ms": "3000"}
 either_choice = pytest.mark.parametrize("choice", ["replay", "skip"])
-
-
-class Loss(Flows):
-    """Of the topic `t`. Records are written as `key=value`, and tombstones as `key=`."""
-
-    async def begin(self, shared, settings=None, **commits):
-        self.kafka["east"].create("t", 1, {"retention.ms": "-1"} | (settings or {}))
-        self.write("east", shared, **commits)
-        await self.protect()
-        await pause_s(8)
-
-    async def lose(self, stranded, away="", *, read_in_east=(), read_in_west=(), meanwhile=None):
-        async with self.outage():
-            self.write("east", stranded)
-            await self.fail_over()
-            self.write("west", away)
-            for region, groups in (("east", read_in_east), ("west", read_in_west)):
-                end = self.regions.kafka[region].offsets("t")[0][1]
-                self.write(region, "", **dict.fromkeys(groups, end))
-            if meanwhile:
-                meanwhile()
-
-    def write(self, region, words, partition=0, **commits):
-        pairs = (word.encode().split(b"=") for word in words.split())
-        self.kafka[region].write("t", [(p[0], p[-1] or None) for p in pairs], partition)
-        for group, offset in commits.items():
-            self.kafka[region].commit(group, "t", offset)
-
-    def read(self, region, group=None):
-        records = self.kafka[region].unread(group, "t")[0].values()
-        words = (r.key if r.key == r.value else b"%b=%b" % (r.key, r.value or b"") for r in records)
-        return b" ".join(words).decode()
-
-    def table(self, region):
-        last = dict(word.split("=") for word in self.read(region).split())
-        return " ".join(f"{key}={value}" for key, value in sorted(last.items()) if value)
-
-    def clean(self, region):
-        """Compact, and let the tombstones expire."""
-        self.compact(region, "t", 0)
-        log = self.regions.kafka[region]._partition("t", 0)
-        log.records = [record for record in log.records if record.value is not None]
-
-    async def planned(self, path=None, **fields):
-        posts = partial(self.post, "east"), partial(self.post, "west")
-        await (command := Cutover(*posts, {"from": "west", "topic": "*"} | fields, path)).prepare()
-        return command
-
-    async def come_back(self, wait_s=60, **fields):
-        command = await self.planned(**fields)
-        assert command.report.problems == []
-        await command.run(wait_s)
-        return command.report
-
-    async def verdict(self):
-        await pause_s(15)
-        return (await self.readiness())["verdict"]
 
 
 @pytest.fixture
@@ -227,19 +168,6 @@ async def test_it_appends_nothing_before_the_consumers_have_stopped(loss):
     loss.regions.west.groups_with_members.clear()
     assert (await loss.come_back()).ok
     assert loss.table("east") == loss.table("west") == "x=late y=lost"
-
-
-def around_appends(monkeypatch, before=lambda: None, after=lambda: None):
-    append_some = MemoryWriter.append_some
-
-    async def watched(writer, *arguments):
-        is_failback = "failback" in writer._name
-        _ = is_failback and before()
-        written = await append_some(writer, *arguments)
-        _ = is_failback and after()
-        return written
-
-    monkeypatch.setattr(MemoryWriter, "append_some", watched)
 
 
 @pytest.mark.parametrize(
@@ -414,3 +342,65 @@ async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
     with pytest.raises(NodeError, match="never leaves"):
         await loss.post("west", "/mirror/reconcile", request)
     assert loss.read("west") == "a"
+
+
+@either_route
+async def test_stranded_records_that_expire_meanwhile_need_the_operators_word(loss):
+    await loss.begin("a", billing=1)
+    await loss.lose("S T", "b")
+    loss.regions.west.groups_with_members.add("billing")
+    await loss.come_back(20, stranded="replay", accept_warnings=True)
+    loss.regions.east.truncate("t", 0, 2)
+    loss.regions.west.groups_with_members.clear()
+
+    assert "stranded offsets 1 to 1 have expired" in str((await loss.planned()).report.problems)
+    await pause_s(15)
+    assert "delete the topic" not in str((await loss.planned()).report.problems)
+    loss.write("west", "", billing=loss.regions.west.offsets("t")[0][1])
+    await pause_s(15)
+    assert (await loss.come_back(accept_warnings=True)).ok
+    assert loss.read("west") == "a b T"
+
+
+async def test_it_stops_if_fewer_records_are_replayed_than_its_plan_said(loss):
+    await loss.begin("a")
+    await loss.lose("S T", "b")
+    command = await loss.planned(stranded="replay")
+    loss.regions.east.truncate("t", 0, 3)
+    loss.regions.west.truncate("t", 0, 1)
+
+    with pytest.raises(NodeError, match="t/0: the plan had 2 records to append, and 0 were"):
+        await command.run(60)
+
+    assert not command.report.promoted
+
+
+@pytest.mark.parametrize("fault", ["end", "middle", "tombstone"])
+async def test_records_that_vanish_during_the_appends_are_not_passed_over(loss, monkeypatch, fault):
+    faults = {
+        "end": partial(loss.regions.east.truncate, "t", 0, 4),
+        "middle": partial(loss.regions.east.truncate, "t", 0, 3),
+        "tombstone": partial(loss.clean, "east"),
+    }
+    await loss.begin("y=old", COMPACTED if fault == "tombstone" else {})
+    await loss.lose("x=1 y= z=1")
+    monkeypatch.setattr("streams.mirror.inspection.inspector.PAGE_BYTES", 1)
+    around_appends(monkeypatch, after=faults[fault])
+
+    with pytest.raises(NodeError, match="offset 2 has been removed in east"):
+        await loss.come_back(stranded="replay")
+
+    assert loss.read("west") == "y=old x=1"
+
+
+async def test_compaction_of_superseded_stranded_records_stops_nothing(loss, monkeypatch):
+    await loss.begin("y=old", COMPACTED)
+    await loss.lose("x=1 y=1 y=2")
+    monkeypatch.setattr("streams.mirror.inspection.inspector.PAGE_BYTES", 1)
+    around_appends(monkeypatch, after=partial(loss.clean, "east"))
+
+    report = await loss.come_back(stranded="replay")
+
+    assert report.ok
+    assert "the plan had 3 records to append, and 2 were" in str(report.warnings)
+    assert loss.table("west") == "x=1 y=2"

@@ -8,6 +8,7 @@ import pytest
 
 from connectors.batches.record_batch import ZSTD, build_batch, read_header, read_records
 from connectors.log import NewRecord
+from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_ids import OpenedBatch, SchemaId, without_id
@@ -110,3 +111,22 @@ async def test_batches_that_expand_a_lot_are_not_all_open_at_once():
         tracemalloc.stop()
     assert [read_records(batch)[0].value[:5] for batch in translated] == [framed(2, b"")] * 60
     assert peak_bytes < 30 << 20
+
+
+@pytest.mark.parametrize(
+    ("prefix", "relaxed"), [("", []), ("east.", ["/config/east.orders-value"])]
+)
+async def test_compatibility_is_turned_off_only_for_a_renamed_subject(prefix, relaxed):
+    changed = []
+
+    class Strict(Registry):
+        async def _ask(self, method, path, _body=None, *, but=0):
+            if method == "PUT":
+                changed.append(path)
+            elif not but:
+                raise SchemaRegistryError("incompatible")
+
+    version = '{"subject": "orders-value", "version": 1, "schema": "long"}'
+    with pytest.raises(SchemaRegistryError, match="incompatible"):
+        await Strict("").write([version], lambda subject: prefix + subject)
+    assert changed == relaxed

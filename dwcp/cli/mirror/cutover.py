@@ -130,7 +130,10 @@ def _finish(report: Report, outcome: str, options: Mapping[str, Any]) -> None:
         for warning in report["warnings"]:
             console.print(styled("warning:", "yellow"), visible(warning))
         for note in report.get("notes", ()):
-            console.print(styled("note:", "yellow"), note)
+            console.print(styled("note:", "yellow"), visible(note))
+        for topic, settings in report.get("restored", {}).items():
+            values = ", ".join(f"{name}={value}" for name, value in settings.items())
+            console.print(visible(f"{topic}: restored {values}"))
         console.print(f"{', '.join(report['topics'])}: {outcome}")
     if report["problems"] and not options["force"]:
         raise SystemExit(FAILED)

@@ -1,5 +1,6 @@
 """Prints the plan and the outcome of `dwcp mirror cutover`."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -9,6 +10,7 @@ from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import console, progress_console
 from streams.mirror.cutover.plan import Step
 from streams.mirror.cutover.report import Report, Stranded, key_list, unequal_tables
+from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.rights.comparison import acl_text
 from streams.mirror.stranded.model import Choice
 
@@ -49,6 +51,7 @@ def show_plan(plan: Report, *, is_reversing: bool) -> None:
     for number, (step, (text, details)) in enumerate(steps.items(), 1):
         console.print(f"{number:>{width}}. {step:<13}{text}")
         show_list(" " * (16 + width), details)
+    _show_settings(plan.settings)
     if stranded is not None:
         _show_stranded(plan, stranded)
     show_list("note:", plan.notes, "yellow")
@@ -79,6 +82,16 @@ def outcome(report: Report) -> str:
     if report.step is Step.REVERSE:
         return f"{text}. The clients can start in {report.target}."
     return f"{text}." if report.promoted else f"{text}, or add --abort. Any fence stays till then."
+
+
+def _show_settings(changes: Iterable[SettingChange]) -> None:
+    """Many topics get the same change, which must not crowd out the rare ones."""
+    topics = defaultdict[str, list[str]](list)
+    for change in changes:
+        topics[f"In {change.region}, {change.effect}:"].append(change.topic)
+    for heading, names in sorted(topics.items()):
+        console.print(visible(heading))
+        show_list(" ", names)
 
 
 def _show_stranded(plan: Report, stranded: Stranded) -> None:

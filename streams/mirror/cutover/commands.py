@@ -40,6 +40,7 @@ class Order(NamedTuple):
     dry_run: bool = False
     only: Collection[str] = ()  # narrows `topic` to these names
     confirm: Callable[[], Awaitable[None]] | None = None  # raises if its cutover was aborted
+    ends_cutover: bool = False
 
     def goes_ahead(self, problems: Sequence[str]) -> bool:
         """Tell whether anything is to be changed."""
@@ -127,8 +128,16 @@ async def promote(
     return result | {"notes": notes, "topics": topics, "promoted": not pending}
 
 
-async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: Status) -> Json:
+async def reverse(
+    store: RuleStore,
+    reverser: Reverser,
+    order: Order,
+    status: Status,
+    has_old_nodes: Callable[[], Awaitable[bool]] | None = None,
+) -> Json:
     """Mirror topics that were promoted in another region back into their originals here.
+
+    `has_old_nodes` tells whether a node of this region runs a release before 0.5.0.
 
     Raises:
         InvalidChangeError: They are not promoted, or share no past with the topics here.
@@ -143,6 +152,16 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
     pending = [await reverser.plan(source, name, positions) for name in topics if name not in done]
     problems = [text for plan in pending for text in plan.problems]
     warnings = [f"{name} is mirrored from {source} already" for name in done]
+    warnings += (text for plan in pending for text in plan.settings.warnings)
+    kept = [c for plan in pending if plan.rule.follow_settings for c in plan.settings.kept]
+    if kept and has_old_nodes and await has_old_nodes():
+        remedy = (
+            f"a node of this region runs a release before 0.5.0, which would copy {kept[0].setting}"
+            f"={kept[0].new} and could delete records: upgrade it, or undo that change in {source}"
+        )
+        raise InvalidChangeError("topic", kept[0].topic, remedy)
+    if order.ends_cutover:
+        pending = [plan.after_cutover() for plan in pending]
     if pending and order.goes_ahead(problems):
         # A rule that was added earlier has stopped, because the topic holds records.
         await store.save(
@@ -154,24 +173,15 @@ async def reverse(store: RuleStore, reverser: Reverser, order: Order, status: St
         await store.return_to_patterns(source, topics)
     for plan in (*done.values(), *pending):
         warnings += await _table_warnings(reverser.inspector, plan)
-    unreplicated = [
-        {
-            "topic": plan.rule.topic,
-            "partition": number,
-            "from_offset": partition.target,
-            "to_offset": partition.target_end,
-            "records": partition.unreplicated,
-        }
-        for plan in (*done.values(), *pending)
-        for number, partition in enumerate(plan.reversal.partitions if plan.reversal else ())
-        if partition.unreplicated and not partition.is_reconciled
-    ]
+    changes = [change for plan in pending for change in plan.settings.changes]
     return {
         "topics": topics,
         "problems": problems,
         "warnings": warnings + held_up,
         "held_up": held_up,
-        "unreplicated": unreplicated,
+        "unreplicated": _unreplicated([*done.values(), *pending]),
+        "settings": [change.model_dump() for change in changes],
+        "notes": [*map(str, changes)],
         "reversed": not pending or order.goes_ahead(problems),
     }
 
@@ -199,6 +209,21 @@ async def stored_reversals(
             unplaced.add(row["topic"])
     plans = {name: reverser.stored(source, name) for name in topics if name not in unplaced}
     return {name: plan for name, plan in plans.items() if plan}
+
+
+def _unreplicated(plans: Sequence[ReversalPlan]) -> list[Json]:
+    return [
+        {
+            "topic": plan.rule.topic,
+            "partition": number,
+            "from_offset": partition.target,
+            "to_offset": partition.target_end,
+            "records": partition.unreplicated,
+        }
+        for plan in plans
+        for number, partition in enumerate(plan.reversal.partitions if plan.reversal else ())
+        if partition.unreplicated and not partition.is_reconciled
+    ]
 
 
 async def _table_warnings(inspector: Inspector, plan: ReversalPlan) -> list[str]:

@@ -153,6 +153,8 @@ class Coordinator:
             foreseen = {
                 accepted_key(name, cause) for name in record.failback for cause in _FORESEEN
             }
+            for name, _ in await self._node.failback.expired(reversals):
+                warnings.add(accepted_key(name, Cause.STRANDED_EXPIRED))
             record.accepted = sorted({*record.accepted, *warnings, *stranded, *foreseen})
         has_stranded = any(p.unreplicated for n in differing for p in reversals[n].partitions)
         # `reverse`, and then `resume` or --accept-warnings, leave the records where they are.

@@ -4,26 +4,27 @@ The survivor has promoted the topics by force. See `stranded` for the records th
 """
 
 import asyncio
+import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from connectors.log import Log
+from connectors.log import Log, TopicPartition
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.commands import QUIET_S, Status, stored_reversals
 from streams.mirror.cutover.plan import Plan
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.groups.commits import committed_offsets
-from streams.mirror.inspection.inspector import LogRange, Page
+from streams.mirror.inspection.inspector import LogRange, Page, bounds_of, or_raise
 from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.retention import policies
+from streams.mirror.model.retention import policies, replay_overrides
 from streams.mirror.model.seams import Reversal
 from streams.mirror.model.timing import now_s
 from streams.mirror.positions.records import begun_reversal, due_reversal
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.rules.store import RuleStore
-from streams.mirror.stranded.model import Divergence
+from streams.mirror.stranded.model import Choice, Divergence
 
 PAGED_S: Final = 10.0  # for which the pages of a topic share one plan
 TOPICS_AT_ONCE: Final = 8
@@ -74,6 +75,21 @@ class Failback:
             topics = [name for name in topics if name not in done]
         return Returning(topics, reply["deleted"], reply["others"])
 
+    async def note_originals(self, source: str, empty: Collection[str]) -> None:
+        """Store which empty topics are originals: a rule fills those without any command."""
+        query = {"pattern": "*", "for_failback": True}
+        try:
+            reply = await self._inspector.queries.ask(source, "promoted", query)
+        except QueryError:  # most sources never had a mirror, and may hide its topics
+            return
+        reversals = {}
+        for name in sorted({*empty} & {*reply["topics"]} - {*reply["mirrored"]}):
+            with contextlib.suppress(InvalidChangeError, QueryError):
+                reversal = (await self._reverser.plan(source, name, {})).reversal
+                if reversal and reversal.target_id and not reversal.partitions:
+                    reversals[f"{source}/{name}"] = reversal
+        await self._store.save_reversals(reversals)
+
     async def reversals(self, source: str, topics: Collection[str]) -> dict[str, Reversal]:
         """Return the stored reversals that still describe these topics."""
         stored = self._store.rules.reversals
@@ -111,12 +127,27 @@ class Failback:
 
         await asyncio.gather(*map(add_topic, plan.failback))
         plan.divergences.sort(key=lambda divergence: divergence.tp)
+        _add_unreplayable(plan, await self.expired(reversals))
         self._paged = None
         if is_first:
             plan.problems += await self._still_written(plan)
             await self._add_commits(plan)
             plan.notes += _other_topics(plan, returning, {*await self._log.list_topics()})
         return reversals
+
+    async def expired(self, reversals: Mapping[str, Reversal]) -> dict[TopicPartition, int]:
+        """Return how many stranded offsets have expired since they were found, where any have."""
+        stranded = {
+            (name, number): partition
+            for name, reversal in reversals.items()
+            for number, partition in enumerate(reversal.partitions)
+            if partition.unreplicated and not partition.is_reconciled
+        }
+        counts = {
+            tp: min(or_raise(bounds).start_offset, stranded[tp].target_end) - stranded[tp].target
+            for tp, bounds in (await bounds_of(self._log, [*stranded])).items()
+        }
+        return {tp: count for tp, count in counts.items() if count > 0}
 
     async def page(self, source: str, range_: LogRange, rows: Status) -> Page:
         """Return the stranded records from an offset on; raises InvalidChangeError without any."""
@@ -155,6 +186,10 @@ class Failback:
     @staticmethod
     def _with_reversal(plan: Plan, planned: ReversalPlan) -> dict[str, Reversal]:
         name = planned.rule.topic
+        plan.settings = [*(plan.settings or ()), *planned.settings.changes]
+        plan.notes += filter(None, [planned.settings.error])
+        if planned.settings.blocker:
+            plan.problems.append(planned.settings.blocker)
         for text in planned.problems:
             plan.add_risk(name, Cause.RECORDS_SKIPPED, text)
         if planned.reversal is None or not planned.reversal.partitions:
@@ -203,6 +238,11 @@ class Failback:
                 f"in {plan.source}: add the others there"
             )
         plan.notes += _topic_differences(plan, name, home, survivor)
+        if any(d.records for d in divergences) and (
+            lifted := replay_overrides(survivor["settings"])
+        ):
+            values = ", ".join(f"{setting}={value}" for setting, value in lifted.items())
+            plan.notes.append(f"{name} has {values} in {plan.source} while records are appended")
         if name in plan.unreversed:
             _add_expired(plan, reversal, home, survivor)
 
@@ -259,6 +299,19 @@ def _topic_differences(plan: Plan, name: str, home: Json, survivor: Json) -> Ite
         if ours[setting] != theirs[setting] and not is_our_limit:
             values = f"{ours[setting]} in {plan.target}, and {theirs[setting]} in {plan.source}"
             yield f"{name} has {setting}={values}"
+
+
+def _add_unreplayable(plan: Plan, expired: Mapping[TopicPartition, int]) -> None:
+    for divergence in plan.divergences:
+        divergence.expired = expired.get(divergence.tp, 0)
+        if divergence.expired and plan.choice is Choice.REPLAY:
+            first = divergence.from_offset
+            text = (
+                f"{divergence.topic}/{divergence.partition}: the stranded offsets {first} to "
+                f"{first + divergence.expired - 1} have expired in {plan.target}, and can no "
+                "longer be replayed: keep any file that they were saved in"
+            )
+            plan.add_risk(divergence.topic, Cause.STRANDED_EXPIRED, text)
 
 
 def _add_expired(plan: Plan, reversal: Reversal, home: Json, survivor: Json) -> None:

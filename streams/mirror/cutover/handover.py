@@ -137,11 +137,13 @@ class Handovers:
         copies = {origin: await self._copy(origin, topic) for origin in origins}
         mirrored = [copy for copy in copies.values() if copy is not None]
         caught_up_ms = (copy.position.caught_up_ms for copy in mirrored)
+        reversal = self._rules.reversals.get(f"{peer}/{name}")
         return {
             "mirrored_ms": max([self._planned_ms(peer, name), *caught_up_ms]),
             "tables_in_doubt": [
                 copy.origin.partition for copy in mirrored if await self._is_in_doubt(copy, topic)
             ],
+            "is_original": reversal is not None and not reversal.was_standby,
             "topic_id": topic.info.topic_id,
             "options": {option: getattr(rule, option) for option in KEPT_OPTIONS},
             "partitions": [

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from pydantic import BaseModel, Field
 
 from streams.mirror.model.problems import without_refill
+from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.rights.policy import Hints
 from streams.mirror.stranded.model import Choice, Divergence
 
@@ -130,6 +131,8 @@ class Plan(Record):
         divergences: The partitions of a failback that are not reconciled yet.
         held_back: Groups whose synced offsets have yet to pass the stranded records.
         is_direct: The target's node can change the source cluster itself.
+        settings: What `standby` does to the topics here; None from a release before 0.5.0.
+        keep_retention: The topics whose rules have that option, which the mirror back inherits.
     """
 
     problems: list[str] = []
@@ -145,6 +148,8 @@ class Plan(Record):
     promoted: bool = False
     grants: list[AclRow] = []
     is_direct: bool = False
+    settings: list[SettingChange] | None = None
+    keep_retention: list[str] = []
 
     def add_risk(self, topic: str, cause: str, text: str) -> None:
         """Add a problem that the operator may accept."""

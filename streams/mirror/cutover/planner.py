@@ -19,6 +19,7 @@ from streams.mirror.rights.comparison import Scope, Shortfall, Use, acl_rows, co
 from streams.mirror.rights.fence import denies_everyone, plan_fence
 from streams.mirror.rights.policy import Policy
 from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.rules import match_rules
 from streams.mirror.status.readiness import risks
 from streams.mirror.stranded.model import Choice
 
@@ -34,6 +35,9 @@ class Planner:
     def __init__(self, node: Node, record: Record) -> None:
         self.plan = Plan.model_validate(record.to_json())
         self.plan.is_direct = record.source in node.clusters.logs
+        self.plan.settings = []
+        rules = match_rules(node.rules.of(record.source), record.topics)
+        self.plan.keep_retention = [name for name, rule in rules.items() if rule.keep_retention]
         self._node = node
         self._clusters = node.clusters
         self._source, self._region = record.source, record.target

@@ -6,8 +6,10 @@ from typing import Any, Final
 
 from pydantic import BaseModel, Field
 
+from connectors.log import TopicPartition
 from streams.mirror.cutover.plan import ANYWAY, AclRow, Plan, Step
 from streams.mirror.model.problems import Cause
+from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.stranded.model import Choice, Divergence, Finding, GroupEffect, Keys, Outcome
 
 KEYS_NAMED: Final = 20  # in one line
@@ -45,6 +47,20 @@ class Stranded(BaseModel):
     partitions: list[StrandedPartition] = []
     choices: dict[Choice, Totals] = {}
 
+    def shortfalls(self, choice: Choice, done: Iterable[Finding]) -> dict[TopicPartition, str]:
+        """Say in which partitions fewer records were appended than this plan has announced."""
+        appended = {(finding.topic, finding.partition): finding.appended for finding in done}
+        texts = {}
+        for planned in self.partitions:
+            tp = (planned.topic, planned.partition)
+            promised = planned.outcomes.get(choice, Outcome()).appends
+            if (count := appended.get(tp, 0)) < promised:
+                texts[tp] = (
+                    f"{_name(planned)}: the plan had {promised:,} records to append, and "
+                    f"{count:,} were appended"
+                )
+        return texts
+
 
 class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     """The command's JSON.
@@ -52,6 +68,7 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     Attributes:
         unreplicated: Records that passed the fence, as `dwcp mirror reverse` lists them.
         lifted: The ACLs that an abort has removed.
+        settings: What mirroring back does to the settings of the original topics.
     """
 
     source: str = Field(alias="from")
@@ -67,6 +84,7 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     problems: list[str]
     notes: list[str]
     stranded: Stranded | None = None
+    settings: list[SettingChange] = []
     reversed: bool = False
     waiting: list[str] = []
     warnings: list[str] = []
@@ -77,7 +95,8 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     @classmethod
     def of(cls, plan: Plan) -> "Report":
         """Begin a report."""
-        report = cls.model_validate(plan.model_dump(exclude={"stranded", "waiting"}))
+        report = cls.model_validate(plan.model_dump(exclude={"stranded", "waiting", "settings"}))
+        report.settings = sorted(plan.settings or (), key=lambda change: change.topic)
         if plan.divergences:
             records = sum(divergence.records for divergence in plan.divergences)
             report.stranded = Stranded(choice=plan.choice, records=records)

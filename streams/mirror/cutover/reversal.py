@@ -16,11 +16,12 @@ from connectors.log import EpochOffset, TopicDescription, TopicPartition
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
+from streams.mirror.cutover.settings_preview import SettingsPreview, preview_settings
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.records import Position
-from streams.mirror.protocol.queries import Json
+from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.rule import AT_EARLIEST, Rule
 from streams.mirror.rules.rules import rule_for
@@ -52,6 +53,15 @@ class ReversalPlan(NamedTuple):
     rule: Rule
     reversal: Reversal | None
     problems: list[str]
+    settings: SettingsPreview = SettingsPreview()
+
+    def after_cutover(self) -> "ReversalPlan":
+        """Let a former standby follow its source again, unless it holds or keeps more."""
+        reversal = self.reversal
+        if reversal is None or not reversal.was_standby or self.settings.may_keep_more:
+            return self
+        is_standby = not any(partition.unreplicated for partition in reversal.partitions)
+        return self._replace(reversal=reversal._replace(is_standby=is_standby))
 
 
 class Reverser(Handovers):
@@ -109,16 +119,58 @@ class Reverser(Handovers):
         rule = self._rule(source, topic, reply["options"])
         planned_ms = max(wall_ms(), reply.get("mirrored_ms", 0) + 1)
         descriptions = await self._log.inspect_topics([topic])
-        from_start = ReversalPlan(rule, Reversal(reply["topic_id"], "", [], planned_ms), [])
+        as_new = ReversalPlan(rule, Reversal(reply["topic_id"], "", [], planned_ms), [])
         if not descriptions:
-            return from_start
+            return as_new
         home = described(descriptions, topic)
+        partitions = await self._plan_partitions(rule, home, reply, positions)
+        problems = [
+            f"{topic}/{number}: {source} has records of its own from before its promotion, written "
+            "by producers there or left by an earlier forced move; those "
+            f"between offsets {partition.first_skipped} and {partition.source} stay there, and "
+            "groups that move pass over them"
+            for number, partition in enumerate(partitions)
+            if partition.first_skipped is not None
+        ]
+        # An empty topic that was created since is no original, and takes all that its rule says.
+        if not (partitions or _is_related(home, reply)):
+            return as_new
+        earlier = self._rules.reversals.get(rule.key)
+        was_standby = reply.get("is_original", False) and (earlier is None or earlier.was_standby)
+        reversal = Reversal(
+            reply["topic_id"], home.info.topic_id, partitions, planned_ms, was_standby
+        )
+        return ReversalPlan(rule, reversal, problems, await self._preview(rule))
+
+    async def preview(self, source: str, topic: str, *, keep_retention: bool) -> SettingsPreview:
+        """Say what a reversal would do to a topic's settings; it need not be promoted yet."""
+        return await self._preview(self._rule(source, topic, {"keep_retention": keep_retention}))
+
+    async def _preview(self, rule: Rule) -> SettingsPreview:
+        region = self.inspector.region
+        ours = await self.inspector.describe(region, rule.topic)
+        try:
+            theirs = await self.inspector.describe(rule.source, rule.topic)
+        except QueryError as error:  # release 0.2.0 lacks the query
+            text = f"the changes to the settings of {rule.topic} in {region} are unknown: {error}"
+            return SettingsPreview(error=text)
+        return preview_settings(region, rule, ours, theirs)
+
+    async def _plan_partitions(
+        self,
+        rule: Rule,
+        home: TopicDescription,
+        reply: Json,
+        positions: Mapping[TopicPartition, Position],
+    ) -> list[ReversedPartition]:
+        """Return none if the topic here is empty; `reply` answers the query `handover`."""
+        source = rule.source
+        topic = rule.topic
         handovers = [Handover(*row) for row in reply["partitions"]]
-        home_ids = {handover.home_id for handover in handovers} - {""}
-        is_related = {may_be_same(home_id, home.info.topic_id) for home_id in home_ids} == {True}
+        is_related = _is_related(home, reply)
         has_skipped = is_related and any(h.ends_differ and not h.home_end for h in handovers)
         if not (has_skipped or any((await self._log.end_offsets(topic)).values())):
-            return from_start
+            return []
         if not is_related:
             raise _unrelated(
                 topic, f"{source} has no position for it: one of the two was recreated"
@@ -146,17 +198,7 @@ class Reverser(Handovers):
                 tables_in_doubt=number in reply.get("tables_in_doubt", ()),
             )
 
-        partitions = await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
-        problems = [
-            f"{topic}/{number}: {source} has records of its own from before its promotion, written "
-            "by producers there or left by an earlier forced move; those "
-            f"between offsets {partition.first_skipped} and {partition.source} stay there, and "
-            "groups that move pass over them"
-            for number, partition in enumerate(partitions)
-            if partition.first_skipped is not None
-        ]
-        reversal = Reversal(*ids, partitions, planned_ms)
-        return ReversalPlan(rule, reversal, problems)
+        return await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
 
     def _rule(self, source: str, topic: str, old_options: Json) -> Rule:
         """Return our file's rule for the topic, or else one like that of the old direction."""
@@ -248,6 +290,12 @@ class Reverser(Handovers):
                 return offsets[shared.content] + 1, shared.offset + 1
         text = f"partition {number} has lost records, and its last one is not found in {source}"
         raise _unrelated(tp[0], text)
+
+
+def _is_related(home: TopicDescription, reply: Json) -> bool:
+    """Tell from the answer to `handover` whether the promoted topic is a copy of this one."""
+    home_ids = {Handover(*row).home_id for row in reply["partitions"]} - {""}
+    return {may_be_same(home_id, home.info.topic_id) for home_id in home_ids} == {True}
 
 
 def _unrelated(topic: str, cause: str) -> InvalidChangeError:

@@ -230,6 +230,7 @@ class Inspector:
             raise description or LogUnavailableError(f"{region} has no topic {topic}")
         return {
             "settings": {**description.effective_settings},
+            "setting_sources": {**description.setting_sources},
             "partition_count": description.info.partition_count,
             "replication_factor": description.replication_factor,
             "under_replicated": description.under_replicated,

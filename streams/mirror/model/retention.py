@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from connectors.log import KEPT_AS_SHIPPED
+from streams.topics import FOREIGN_TIMES
 
 POLICY: Final = "cleanup.policy"
 TIMESTAMP_TYPE: Final = "message.timestamp.type"
@@ -14,6 +15,8 @@ RETENTION_DEFAULTS: Final = {**KEPT_AS_SHIPPED, **COMPACTION_DEFAULTS}
 
 _DEFAULTS: Final = {**RETENTION_DEFAULTS, TIMESTAMP_TYPE: "CreateTime"}
 _LIMITS: Final = {"delete": ("retention.ms", "retention.bytes"), "compact": (*COMPACTION_DEFAULTS,)}
+# By words in a name, because vendors add their own, such as `retention.local.target.ms`.
+_CLEANUP_WORDS: Final = frozenset({"cleanup", "retention", "compaction", "cleanable", "segment"})
 
 Settings = Mapping[str, str]
 
@@ -51,6 +54,23 @@ def keeps_less(settings: Settings, name: str, value: str) -> bool:
     if name == POLICY:
         return bool(policies({name: value}) - policies(settings))
     return name in RETENTION_DEFAULTS and limit({name: value}, name) < limit(settings, name)
+
+
+def keeps_everything(settings: Settings) -> bool:
+    """Tell whether Kafka removes no record at all."""
+    is_unlimited = all(limit(settings, name) == math.inf for name in limits_in_force(settings))
+    return is_unlimited and "compact" not in policies(settings)
+
+
+def affects_cleanup(name: str) -> bool:
+    """Tell whether a setting decides which records Kafka removes, or how soon."""
+    return not _CLEANUP_WORDS.isdisjoint(name.split("."))
+
+
+def replay_overrides(settings: Settings) -> dict[str, str]:
+    """Return the changes without which a topic refuses or replaces old timestamps."""
+    needed = {k: FOREIGN_TIMES[k] for k in (TIMESTAMP_TYPE, "message.timestamp.before.max.ms")}
+    return {name: value for name, value in needed.items() if settings.get(name, value) != value}
 
 
 def describe_differences(corrections: Settings, target: Settings) -> str:

@@ -100,12 +100,17 @@ class Reversal(NamedTuple):
 
     Attributes:
         planned_ms: Later than the opposite direction was last mirrored, whatever the clocks say.
+        was_standby: The topic began as a mirror topic of the promoted one.
+        is_standby: A cutover has also made it an ordinary mirror topic again. Any other reversed
+            topic counts as an original, which must never come to keep less.
     """
 
     topic_id: str
     target_id: str
     partitions: list[ReversedPartition]
     planned_ms: int = 0
+    was_standby: bool = False
+    is_standby: bool = False
 
     def partition(self, ids: tuple[str, str], number: int) -> ReversedPartition | None:
         """Return what it says about a partition of the topics with these ids."""

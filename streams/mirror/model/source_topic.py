@@ -50,6 +50,11 @@ class SourceTopic(NamedTuple):
         )
 
     @property
+    def effective_settings(self) -> Settings:
+        """Its settings with its brokers' defaults, as far as those are known."""
+        return {name: value for name, (value, _) in self.defaults.items()} | {**self.info.settings}
+
+    @property
     def max_message_bytes(self) -> int:
         """The size of the largest batch that it takes; 0 if that is not known."""
         default, _ = self.defaults.get(MAX_BYTES, ("0", None))

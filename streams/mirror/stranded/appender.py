@@ -8,8 +8,8 @@ first, and reads the progress only after the first's last transaction is decided
 import asyncio
 import contextlib
 import json
-from bisect import bisect_left
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from bisect import bisect_left, bisect_right
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from typing import Final
 
 from connectors.batches.record_batch import read_header, rebuilt
@@ -100,20 +100,40 @@ class Appender:
         divergence, difference = self._divergence, self._comparison.difference
         rule, survivor, choice = self._comparison.rule, self._inspector.region, self.progress.choice
         offset = self.progress.next_offsets.get(rule.source, divergence.from_offset)
+        needed = difference.needed_offsets(choice)
         while offset < divergence.to_offset and survivor not in self.progress.next_offsets:
             rest = LogRange(*divergence.tp, offset, divergence.to_offset)
             page = await self._comparison.page(rule.source, rest)
             offset = divergence.to_offset if page.is_last else page.next_offset
+            self._require(rule.source, page, range(rest.start, offset), needed)
             if batches := _selected(page, lambda r: difference.for_stranded(choice, r, wall_ms())):
                 yield rule.source, batches, offset
         restored = difference.restored_offsets() if choice is Choice.SKIP else []
         offset = self.progress.next_offsets.get(survivor, 0)
+        needed = [range(each, each + 1) for each in restored]
         while (index := bisect_left(restored, offset)) < len(restored):
             rest = LogRange(*divergence.tp, restored[index], restored[-1] + 1)
             page = await self._inspector.page(survivor, rest)
             offset = restored[-1] + 1 if page.is_last else page.next_offset
+            self._require(survivor, page, range(rest.start, offset), needed)
             if batches := _selected(page, lambda r: r if difference.is_restored(r) else None):
                 yield survivor, batches, offset
+
+    def _require(self, region: str, page: Page, passed: range, needed: Sequence[range]) -> None:
+        """A page holds only the records that still exist: raise LogError if one is gone."""
+        present = {record.offset for records in page.records() for record in records}
+        first = bisect_right(needed, passed.start, key=lambda run: run.stop)
+        end = bisect_left(needed, passed.stop, key=lambda run: run.start)
+        for run in needed[first:end]:
+            for offset in range(max(run.start, passed.start), min(run.stop, passed.stop)):
+                if offset not in present:
+                    self._comparison.discard()
+                    topic, partition = self._divergence.tp
+                    raise LogUnavailableError(
+                        f"{topic}/{partition}: offset {offset} has been removed in {region} since "
+                        "the plan, and cannot be appended: keep the file of stranded records, and "
+                        "repeat the command for a new plan"
+                    )
 
     async def _commit(self, region: str, batches: list[bytes], next_offset: int) -> bool:
         """Return whether the transaction had time for all batches."""

@@ -18,6 +18,7 @@ from streams.mirror.positions.records import Position
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, Rule
 from streams.mirror.stranded.difference import Difference
 from streams.mirror.stranded.model import Divergence, Progress
+from streams.topics import FOREIGN_TIMES
 
 KEPT_S: Final = 600.0
 
@@ -72,8 +73,14 @@ class Comparison:
     def serves(self, divergence: Divergence, topic: TopicDescription) -> bool:
         """Tell whether what was read for an earlier request still holds."""
         asked = divergence.model_copy(update={"commits": self.divergence.commits})
-        is_unchanged = asked == self.divergence and topic.effective_settings == self._settings
+        # The appends themselves change the timestamp settings.
+        changed = {name for name, _ in topic.effective_settings.items() ^ self._settings.items()}
+        is_unchanged = asked == self.divergence and changed <= FOREIGN_TIMES.keys()
         return is_unchanged and now_s() <= self._expires_s
+
+    def discard(self) -> None:
+        """Have the next request compare anew."""
+        self._expires_s = -math.inf
 
     async def page(self, region: str, range_: LogRange) -> Page:
         """Read records of either region; raises LogError or SchemaRegistryError."""

@@ -136,6 +136,19 @@ class Difference:
         keys = (key for key in self._keys.values() if _is_undone(key) and key.has_survivor_value)
         return sorted(key.survivor_offset or 0 for key in keys)
 
+    def needed_offsets(self, choice: Choice) -> list[range]:
+        """Return the stranded offsets that a choice cannot do without, ascending.
+
+        Compaction may remove all but the last record of a key, which changes no table.
+        """
+        if choice is Choice.REPLAY:
+            keys = [key for key in self._keys.values() if key.stranded and self._is_replayed(key)]
+        else:
+            keys = [k for k in self._keys.values() if _is_undone(k) and not k.has_survivor_value]
+        runs = [range(key.stranded[-1], key.stranded[-1] + 1) for key in keys]
+        runs += self._unkeyed if choice is Choice.REPLAY else ()
+        return sorted(runs, key=lambda run: run.start)
+
     def append_count(self, choice: Choice) -> int:
         """Return how many records a choice appends."""
         if choice is Choice.REPLAY:

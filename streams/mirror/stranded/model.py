@@ -23,6 +23,7 @@ class Divergence(BaseModel):
     Attributes:
         promoted_at: The survivor's offset after the last shared record.
         from_offset: The home's. The stranded `records` follow, up to `to_offset`.
+        expired: How many of those offsets the home has lost since it found them.
         tables_in_doubt: Keys that are not stranded may differ too.
         other_partitions: Their `promoted_at`, if the topic has grown, which moves keys.
         commits: Of each group, at home.
@@ -35,6 +36,7 @@ class Divergence(BaseModel):
     from_offset: NonNegativeInt
     to_offset: NonNegativeInt
     records: NonNegativeInt
+    expired: NonNegativeInt = 0
     is_compacted: bool = False
     tables_in_doubt: bool = False
     other_partitions: dict[int, int] = {}

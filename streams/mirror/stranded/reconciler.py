@@ -33,6 +33,7 @@ from streams.mirror.stranded.model import (
 )
 from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.plan import Change
+from streams.mirror.topics.restorer import Restorer
 from streams.mirror.translation.translator import described
 
 REQUEST_S: Final = 10.0  # then it answers for the partitions that are finished
@@ -46,13 +47,20 @@ class Reconciler:
     """
 
     def __init__(
-        self, log_: Log, inspector: Inspector, rules: Rules, translate: Translate, node: str
+        self,
+        log_: Log,
+        inspector: Inspector,
+        rules: Rules,
+        translate: Translate,
+        change_log: ChangeLog,
+        restorer: Restorer,
     ) -> None:
         self._log = log_
         self._inspector = inspector
         self._rules = rules
         self._translate = translate
-        self._change_log = ChangeLog(log_, inspector.region, node)
+        self._change_log = change_log
+        self._restorer = restorer
         self._turn = asyncio.Lock()
         self._comparisons: dict[TopicPartition, Comparison] = {}  # the least recent first
         self._eviction: asyncio.TimerHandle | None = None
@@ -82,7 +90,10 @@ class Reconciler:
         return findings
 
     async def append(self, request: Reconciliation) -> list[Finding]:
-        """Carry out the request's one choice."""
+        """Carry out the request's one choice.
+
+        The topics then take any timestamp, until the command has their settings restored.
+        """
         if request.choices not in ([Choice.REPLAY], [Choice.SKIP]):
             raise InvalidChangeError("choices", request.choices, "give either replay or skip")
         (choice,), home, region = request.choices, request.home, self._inspector.region
@@ -99,6 +110,9 @@ class Reconciler:
                     break
                 if count := comparison.difference.append_count(choice):
                     progress = progress or await self._begin(home, divergence, choice, count)
+                    name = divergence.topic
+                    topic = described(await self._log.inspect_topics([name]), name)
+                    await self._restorer.override_for_replay(topic)
                     appender = Appender(self._inspector, writer, comparison, progress)
                     if not await appender.run(deadline_s):
                         break

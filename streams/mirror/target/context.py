@@ -45,3 +45,4 @@ class TaskContext:
     rule_store: RuleStore
     marks: MarkStore
     acls: AclStore
+    note_originals: Callable[[str, list[str]], Awaitable[None]]  # see `Failback`

@@ -105,6 +105,8 @@ class TrimCheck:
                 raise is_purged
             text = (
                 f"{topic.target_name}/{partition.number} lacks the records before source offset "
-                f"{offset}, which have not expired at the source; delete the topic to refill it"
+                f"{offset}, which have not expired at the source"
             )
+            if not topic.is_original:  # that may hold records which exist nowhere else
+                text += "; delete the topic to refill it"
             partition.note_check(Trimmed(Problem(Cause.TARGET_TRIMMED, text)))

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from streams.mirror.model.marks import MARKS, Marks, mark_key
 from streams.mirror.rules.rules import Rules
+from streams.mirror.topics.saved_settings import SavedSettings
 from streams.mirror.topics.topic import MirroredTopic
 from streams.settings_topic import SettingsView
 
@@ -27,6 +28,7 @@ class MarkStore:
     def __init__(self, view: SettingsView, rules: Rules) -> None:
         self.marks = Marks()
         self.rules = rules
+        self.saved_settings = SavedSettings(view)
         self._view = view
         self.refresh, self.save = view.catch_up, view.save
         view.subscribe(MARKS, self.marks.load, self.marks.clear)
@@ -52,6 +54,7 @@ class MarkStore:
                 keys.append(mark_key(target, (source, name)))
                 if target == name:
                     keys.append(f"{_SAME_NAMED}{source}/{name}")
+                    keys += self.saved_settings.keys_of(name)
                 if self.rules.renamed.get(target) == (source, name):
                     keys.append(_RENAMED + target)
         await self._view.delete(keys)

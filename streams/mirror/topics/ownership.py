@@ -18,6 +18,7 @@ from streams.mirror.model.marks import (
     mark_key,
     yields_first,
 )
+from streams.mirror.model.seams import Reversal
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
 from streams.mirror.rules.naming import target_name
@@ -45,6 +46,7 @@ class TopicOwnership:
         source_ids: Callable[[MirroredTopic], Collection[str]],
         old_positions: Callable[[], Awaitable[Mapping[TopicPartition, Position]]],
     ) -> None:
+        self.saved_settings = store.saved_settings
         self._log = log_
         self._rules = store.rules
         self._source = source
@@ -161,6 +163,12 @@ class TopicOwnership:
         mark = self._store.marks.get(topic.target_name, topic.source_ref)
         is_marked = mark is not None and may_be_same(mark.target_id, topic.target_id)
         return is_marked and not self._rival(topic)
+
+    def reversal(self, topic: MirroredTopic) -> Reversal | None:
+        """Return the one that has made the present target topic a mirror topic."""
+        reversal = self._rules.reversals.get("/".join(topic.source_ref))
+        is_present = reversal and topic.target and may_be_same(reversal.target_id, topic.target_id)
+        return reversal if is_present and topic.rule.same_name else None
 
     def had_target(self, topic: MirroredTopic) -> bool:
         """Tell whether this node, or any other, has seen a mirror topic for it."""

@@ -5,6 +5,7 @@ The target cluster belongs to others, so a plan keeps to these rules:
 - A topic that is not ours is not changed at all.
 - A topic with records never comes to keep less, unless the rule follows settings and the source
   topic itself has that value. Where the mirror needs such a change, the plan names the command.
+- An original, into which a promoted topic is mirrored back, does not have that exception.
 - `max.message.bytes` is never lowered, and `min.insync.replicas` is set only at creation.
 """
 
@@ -26,9 +27,11 @@ from streams.mirror.model.retention import (
     POLICY,
     RETENTION_DEFAULTS,
     Settings,
+    affects_cleanup,
     altering_settings,
     describe_differences,
     expiring_settings,
+    keeps_everything,
     keeps_less,
     limits_in_force,
 )
@@ -72,6 +75,7 @@ class TargetTopic(NamedTuple):
         tried: Settings with their values that Kafka has refused; `refused` if that was recently.
         acls: Its literal ACLs; None leaves them alone.
         copied_acls: Those that an earlier plan added, and a later one may revoke.
+        is_original: See `Reversal.is_standby`.
     """
 
     description: TopicDescription | None
@@ -82,6 +86,7 @@ class TargetTopic(NamedTuple):
     refused: Collection[tuple[str, str | None]] = ()
     acls: frozenset[TopicAcl] | None = None
     copied_acls: frozenset[TopicAcl] = frozenset()
+    is_original: bool = False
 
 
 class TargetCluster(NamedTuple):
@@ -250,6 +255,15 @@ def _followed_settings(
     return settings | _copied_settings(rule, source)
 
 
+def _followed_by_original(rule: Rule, source: SourceTopic, effective: Settings) -> SettingChanges:
+    """Leave out what could delete records; `_corrections` still makes it keep enough."""
+    return {
+        name: value
+        for name, value in _copied_settings(rule, source).items()
+        if not affects_cleanup(name) and effective.get(name) != value
+    }
+
+
 def _setting_changes(
     rule: Rule,
     source: SourceTopic,
@@ -260,9 +274,13 @@ def _setting_changes(
     """Return the changes to make, and the names of those that would let the topic keep less."""
     effective, own = description.effective_settings, description.own_settings
     # Kafka creates a topic for a consumer that asks for it, with no settings.
-    is_auto_created = not (own or target.has_records or rule.defaults_from)
+    is_auto_created = not (own or target.has_records or target.is_original or rule.defaults_from)
     follows = (rule.follow_settings and not target.is_shared) or is_auto_created
-    wanted = _followed_settings(rule, source, description, defaults) if follows else {}
+    wanted: SettingChanges = {}
+    if follows and target.is_original:
+        wanted = _followed_by_original(rule, source, effective)
+    elif follows:
+        wanted = _followed_settings(rule, source, description, defaults)
     wanted |= {k: v for k, v in SAFEGUARDS.items() if effective.get(k, v) != v}
 
     def after(changes: SettingChanges) -> dict[str, str]:
@@ -277,7 +295,12 @@ def _setting_changes(
         wanted |= _larger_batches(rule, source, effective, target.refused)
     withheld = set()
     if target.has_records:
-        values, asked = after(wanted), _asked_for(rule, source, effective)
+        values = after(wanted)
+        asked = (
+            _harmless(rule, source, values)
+            if target.is_original
+            else _asked_for(rule, source, effective)
+        )
         withheld = {
             name
             for name in wanted.keys() & RETENTION_DEFAULTS.keys()
@@ -308,6 +331,12 @@ def _asked_for(rule: Rule, source: SourceTopic, effective: Settings) -> Mapping[
     own = (source.own_settings or {}) if rule.follow_settings else {}
     idle = limits_in_force(effective) - limits_in_force(source.info.settings)
     return {name: own[name] for name in own.keys() - idle if _is_copied(rule, name)}
+
+
+def _harmless(rule: Rule, source: SourceTopic, wanted: Settings) -> Mapping[str, str]:
+    """Return the one policy that an original may gain: `delete` without any limit."""
+    keeps_all = keeps_everything(source.info.settings) and keeps_everything(wanted)
+    return {POLICY: wanted[POLICY]} if rule.follow_settings and keeps_all else {}
 
 
 def _larger_batches(

@@ -4,7 +4,7 @@ Each round inspects the target, decides whose each topic is (`ownership`), plans
 the changes, and only then makes them. An error costs only the topics that it concerns.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import structlog
@@ -16,6 +16,7 @@ from streams import topics as own_topics
 from streams.mirror.inspection.inspector import bounds_of
 from streams.mirror.model.problems import TOPIC_BLOCKED, Cause, Problem
 from streams.mirror.model.retention import (
+    POLICY,
     TIMESTAMP_TYPE,
     Settings,
     altering_settings,
@@ -55,6 +56,7 @@ class Provisioner:
 
     Attributes:
         may_rebuild: Tells whether a mirror topic that was found deleted at a time is still wanted.
+        before_adopting: Told the empty same-named topics that are about to become ours.
     """
 
     def __init__(
@@ -67,6 +69,7 @@ class Provisioner:
         on_checked: OnChecked,
     ) -> None:
         self.may_rebuild: Callable[[MirroredTopic, float], bool] = lambda *_: True
+        self.before_adopting: Callable[[list[str]], Awaitable[None]] | None = None
         self._log = log_
         self._ownership = ownership
         self._acls = acls
@@ -93,13 +96,27 @@ class Provisioner:
         self, topics: Sequence[MirroredTopic], *, are_new: bool = False
     ) -> list[tuple[MirroredTopic, TopicPlan]]:
         """Correct the topics that exist, and return the plans for the others."""
-        plans = await self.plan(topics, (), are_new=are_new)
+        plans = await self._save_former(await self.plan(topics, (), are_new=are_new))
         pending = {topic: plan for topic, plan in plans.items() if any(plan.changes())}
         for topic, plan in plans.items():
             if topic not in pending and plan.before is not None:
                 await self._finish(topic, plan, {})
         await self._change({topic: plan for topic, plan in pending.items() if plan.before})
         return [(topic, plan) for topic, plan in pending.items() if plan.creation]
+
+    async def _save_former(self, plans: Plans) -> Plans:
+        """Save what a promotion gives back, and return the plans that may be carried out."""
+        saved = self._ownership.saved_settings
+        entries = {topic: saved.entries_for_plan(topic, plan) for topic, plan in plans.items()}
+        try:
+            await saved.save({k: v for each in entries.values() for k, v in each.items()})
+        except LogError as error:
+            unsaved = {topic for topic in plans if entries[topic] and plans[topic].settings}
+            for topic in unsaved:
+                topic.followed_acls = None
+            self._fail(unsaved, error)
+            return {topic: plan for topic, plan in plans.items() if topic not in unsaved}
+        return plans
 
     async def _inspect(self, topics: Sequence[MirroredTopic], samples: Sequence[str]) -> Targets:
         """Return the topics that may need a change."""
@@ -154,7 +171,12 @@ class Provisioner:
         if are_new:  # their partitions may have no leaders yet
             unwritten |= errors.keys()
         strangers = {topic for topic in targets if not topic.is_ours}
+        adopted = [
+            t.name for t in unwritten if t.rule.same_name and not self._ownership.reversal(t)
+        ]
         try:
+            if adopted and self.before_adopting and not are_new:
+                await self.before_adopting(adopted)
             refusals = await self._ownership.claim([*targets], unwritten)
         except LogError as error:
             self._fail(strangers, error)
@@ -206,11 +228,15 @@ class Provisioner:
         cluster = TargetCluster(self._defaults, self._replication_factor())
 
         def plan(topic: MirroredTopic, *, has_records: bool) -> TopicPlan:
+            topic.reversal = self._ownership.reversal(topic)
             description = targets[topic].description
             effective = description.effective_settings if description else self._defaults
             refused = {} if _may_retry(topic, effective) else topic.refused_settings
             target = targets[topic]._replace(
-                has_records=has_records, refused=refused, tried=topic.refused_settings
+                has_records=has_records,
+                refused=refused,
+                tried=topic.refused_settings,
+                is_original=topic.is_original,
             )
             return plan_topic(topic.rule, topic.source, target, cluster)
 
@@ -272,7 +298,8 @@ class Provisioner:
 
     async def _alter(self, topic: MirroredTopic, plan: TopicPlan) -> dict[str, str | None]:
         """Change settings, and return the changes that Kafka accepted; raises LogError."""
-        if not plan.settings or plan.before is None:
+        # A promotion since the plan may have restored the settings already.
+        if not plan.settings or plan.before is None or topic.rule.promoted:
             return {}
         try:
             refused = await self._log.alter_topic_settings(plan.name, plan.settings)
@@ -325,12 +352,21 @@ class Provisioner:
         expiring = {} if topic.rule.keep_retention else expiring_settings(source, settings)
         if not altering and not expiring:
             return None
-        if not any(
-            is_corrected
-            if isinstance(offsets, LogError)
-            else (offsets.high_watermark if altering else offsets.start_offset)
-            for offsets in (await self._bounds([topic]))[topic]
-        ):
+        was_standby = topic.reversal is not None and topic.reversal.was_standby
+
+        def is_damaged(number: int, offsets: PartitionOffsets | LogError) -> bool:
+            if isinstance(offsets, LogError):
+                return is_corrected
+            # What an original has removed of its own records is no damage; a standby lacks them.
+            first_copied = 0 if was_standby else topic.reversed_at(number)
+            return (
+                (TIMESTAMP_TYPE in altering and offsets.high_watermark > topic.reversed_at(number))
+                or (POLICY in altering and offsets.high_watermark > first_copied)
+                or (bool(expiring) and offsets.start_offset > first_copied)
+            )
+
+        bounds = (await self._bounds([topic]))[topic]
+        if not any(is_damaged(number, offsets) for number, offsets in enumerate(bounds)):
             return None
         text = (
             f"{topic.target_name} had {describe_differences(altering | expiring, settings)}, "

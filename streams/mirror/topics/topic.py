@@ -13,6 +13,7 @@ from streams.mirror.model.retention import (
     limit,
     policies,
 )
+from streams.mirror.model.seams import Reversal
 from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import SAFEGUARDS, Rule
@@ -40,6 +41,7 @@ class MirroredTopic:
         acl_error: Why its optional ACLs could not be set.
         conflicts: How other files, or a command, disagree with this file about the topic.
         has_old_copier: A process of release 0.2.0 copies some of its partitions.
+        reversal: The one that has made the present target topic a mirror topic.
     """
 
     rule: Rule
@@ -62,6 +64,17 @@ class MirroredTopic:
     acl_error: str = ""
     conflicts: tuple[str, ...] = ()
     has_old_copier: bool = False
+    reversal: Reversal | None = None
+
+    @property
+    def is_original(self) -> bool:
+        """See `Reversal.is_standby`."""
+        return self.reversal is not None and not self.reversal.is_standby
+
+    def reversed_at(self, partition: int) -> int:
+        """Return where a target partition ended when it was reversed, or 0."""
+        planned = self.reversal and self.reversal.partition(self.reversal[:2], partition)
+        return planned.target_end if planned else 0
 
     @property
     def name(self) -> str:

@@ -11,10 +11,14 @@ GET  /mirror/settled          answers once this node can commit nothing of the r
 
 The first two take {"from": "eu-west", "topic": "orders"}, "force": true and ?dry_run=true.
 "only" narrows a pattern to a list of names.
+
+A cutover plans before the promotion, so it asks /mirror/reverse?dry_run=true&show=settings with
+"from" and "topics" only what would become of their settings.
 """
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Final
 from urllib.parse import urlencode
 
 from aiohttp import web
@@ -25,9 +29,11 @@ from streams.mirror.cutover.commands import Order, promote, reverse
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import Row
 from streams.mirror.protocol.queries import Json
-from streams.web.mirror.cutover_fields import confirm_cutover
+from streams.web.mirror.cutover_fields import confirm_cutover, read_options
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import Forwarder
+
+KEEPS_ORIGINALS: Final = "keeps_originals"  # in a node's own `GET /mirror`, from 0.5.0 on
 
 
 def add_cutover_routes(
@@ -51,6 +57,10 @@ def add_cutover_routes(
         rows = partial(status, request)
         report = await promote(mirror.rule_store, mirror.reverser, order, rows, settle)
         if report["promoted"] and not order.dry_run:
+            restoration = await mirror.restorer.restore(report["topics"])
+            report["restored"] = restoration.restored
+            report["notes"] += restoration.notes
+            report["warnings"] += restoration.warnings
             report["warnings"] += await _lift_fence(mirror, report["topics"])
         return answer(order, report)
 
@@ -62,12 +72,17 @@ def add_cutover_routes(
         return web.json_response({"from": source, "to": region})
 
     async def on_reverse(request: web.Request) -> web.Response:
+        if is_dry_run(request) and request.query.get("show") == "settings":
+            return await _preview_settings(mirror, request)
         order, peers = await _read_order(request, region), sorted(mirror.regions - {region})
         if order.source not in peers:
             remedy = f"name a linked region: {', '.join(peers) or 'there is none'}"
             raise InvalidChangeError("from", order.source, remedy)
         rows = partial(status, request)
-        return answer(order, await reverse(mirror.rule_store, mirror.reverser, order, rows))
+        order = order._replace(ends_cutover="cutover" in request.query)
+        has_old_nodes = partial(_has_old_nodes, forwarder)
+        report = await reverse(mirror.rule_store, mirror.reverser, order, rows, has_old_nodes)
+        return answer(order, report)
 
     app.router.add_post("/mirror/promote", on_promote)
     app.router.add_post("/mirror/reverse", on_reverse)
@@ -85,6 +100,23 @@ async def _read_order(request: web.Request, region: str) -> Order:
             remedy = "give from and topic as text, and optionally force as true or false"
             raise InvalidChangeError(name, fields.get(name), remedy)
     return Order(fields["from"], fields["topic"], fields["force"], is_dry_run(request), only)
+
+
+async def _preview_settings(mirror: Mirror, request: web.Request) -> web.Response:
+    fields = await read_options(request, mirror, {"from": "", "topics": [], "keep_retention": []})
+    source = fields["from"]
+    previews = [
+        await mirror.reverser.preview(source, name, keep_retention=name in fields["keep_retention"])
+        for name in fields["topics"]
+    ]
+    changes = [change.model_dump() for preview in previews for change in preview.changes]
+    warnings = [text for preview in previews for text in preview.warnings]
+    return web.json_response({"settings": changes, "warnings": warnings})
+
+
+async def _has_old_nodes(forwarder: Forwarder) -> bool:
+    answers, _ = await forwarder.ask_mirrors("/mirror?rows=2")
+    return not all(answer.get(KEEPS_ORIGINALS) for answer in answers)
 
 
 async def _lift_fence(mirror: Mirror, topics: list[str]) -> list[str]:

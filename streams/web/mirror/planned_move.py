@@ -13,6 +13,7 @@ POST /mirror/stranded         the stranded records of a "topic" and "partition" 
                               write permission
 POST /mirror/reconcile        at the survivor: appends for stranded records, or with
                               ?dry_run=true says what each choice would do
+POST /mirror/settings/undo    gives promoted "topics" their timestamp settings back
 ============================  ==========================================================
 """
 
@@ -32,6 +33,7 @@ from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import acl_rows
 from streams.mirror.rights.fence import plan_fence
 from streams.mirror.rules.naming import is_internal
+from streams.mirror.rules.rules import match_rules
 from streams.mirror.stranded.model import Reconciliation, record_json
 from streams.web.mirror.cutover_fields import confirm_cutover, parsed, read_options
 from streams.web.mirror.drill import Survey
@@ -65,6 +67,7 @@ def add_planned_move_routes(
     app.router.add_post("/mirror/fence", partial(_fence, mirror))
     app.router.add_post("/mirror/stranded", partial(_stranded, mirror, survey))
     app.router.add_post("/mirror/reconcile", partial(_reconcile, mirror))
+    app.router.add_post("/mirror/settings/undo", partial(_restore_settings, mirror))
 
 
 async def _fence(mirror: Mirror, request: web.Request) -> web.Response:
@@ -98,6 +101,14 @@ async def _stranded(
     records = [record_json(tp, record) for records in page.records() for record in records]
     next_offset = None if page.is_last else page.next_offset
     return web.json_response({"records": records, "next_offset": next_offset})
+
+
+async def _restore_settings(mirror: Mirror, request: web.Request) -> web.Response:
+    fields = await read_options(request, mirror, {"from": "", "topics": []})
+    await mirror.rule_store.catch_up()
+    rules = match_rules(mirror.rules.of(fields["from"]), fields["topics"])
+    promoted = [name for name in rules if rules[name].promoted and not mirror.rules.source_of(name)]
+    return web.json_response({"warnings": (await mirror.restorer.restore(promoted)).warnings})
 
 
 async def _reconcile(mirror: Mirror, request: web.Request) -> web.Response:

@@ -37,7 +37,7 @@ from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.rules.rule import Rule
 from streams.web.mirror.checksums import add_checksum_routes
-from streams.web.mirror.cutover import add_cutover_routes, settle_region
+from streams.web.mirror.cutover import KEEPS_ORIGINALS, add_cutover_routes, settle_region
 from streams.web.mirror.drill import Survey, add_drill_route
 from streams.web.mirror.groups import GroupRoutes
 from streams.web.mirror.planned_move import add_planned_move_routes
@@ -67,7 +67,7 @@ def add_routes(
         kept = mirror.settings.residency.to_json()
         others = await _other_nodes(request, forwarder, KNOWN_S)
         kernels = {name for other in others for name in other.get("batch_kernel", {}).values()}
-        found = {
+        found: dict[str, Any] = {
             "topics": _joined(request, mirror, others),
             "rules": _rules(mirror, region),
             "residency": {region: kept},
@@ -87,6 +87,8 @@ def add_routes(
                 [mirror.group_sync.not_synced(), *(o.get("groups_not_synced", ()) for o in others)]
             ),
         }
+        if FORWARDED in request.headers:
+            found[KEEPS_ORIGINALS] = True
         return web.json_response(found)
 
     async def show_rules(_: web.Request) -> web.Response:

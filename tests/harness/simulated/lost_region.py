@@ -3,11 +3,13 @@
 import contextlib
 import random
 from collections import Counter
+from functools import partial
 
 from structlog.testing import capture_logs
 
 from connectors.log import NewRecord, TopicSpec
-from connectors.memory import MemoryLog
+from connectors.memory import MemoryLog, MemoryWriter
+from dwcp.client.cutover import Cutover
 from schemas.errors import DwcpError, NodeError
 from streams.mirror.groups.homes import Home
 from streams.mirror.model.timing import wall_ms
@@ -140,6 +142,76 @@ class Flows:
         topics, groups = self._patterns
         file = [Rule(source, topics, **self.options)], [Home(groups, source)]
         return self.regions.start(region, *(file if self.is_direct else ()))
+
+
+class Loss(Flows):
+    """Of the topic `t`. Records are written as `key=value`, and tombstones as `key=`."""
+
+    async def begin(self, shared, settings=None, **commits):
+        self.kafka["east"].create("t", 1, {"retention.ms": "-1"} | (settings or {}))
+        self.write("east", shared, **commits)
+        await self.protect()
+        await pause_s(8)
+
+    async def lose(self, stranded, away="", *, read_in_east=(), read_in_west=(), meanwhile=None):
+        async with self.outage():
+            self.write("east", stranded)
+            await self.fail_over()
+            self.write("west", away)
+            for region, groups in (("east", read_in_east), ("west", read_in_west)):
+                end = self.regions.kafka[region].offsets("t")[0][1]
+                self.write(region, "", **dict.fromkeys(groups, end))
+            if meanwhile:
+                meanwhile()
+
+    def write(self, region, words, partition=0, **commits):
+        pairs = (word.encode().split(b"=") for word in words.split())
+        self.kafka[region].write("t", [(p[0], p[-1] or None) for p in pairs], partition)
+        for group, offset in commits.items():
+            self.kafka[region].commit(group, "t", offset)
+
+    def read(self, region, group=None):
+        records = self.kafka[region].unread(group, "t")[0].values()
+        words = (r.key if r.key == r.value else b"%b=%b" % (r.key, r.value or b"") for r in records)
+        return b" ".join(words).decode()
+
+    def table(self, region):
+        last = dict(word.split("=") for word in self.read(region).split())
+        return " ".join(f"{key}={value}" for key, value in sorted(last.items()) if value)
+
+    def clean(self, region):
+        """Compact, and let the tombstones expire."""
+        self.compact(region, "t", 0)
+        log = self.regions.kafka[region]._partition("t", 0)
+        log.records = [record for record in log.records if record.value is not None]
+
+    async def planned(self, path=None, **fields):
+        posts = partial(self.post, "east"), partial(self.post, "west")
+        await (command := Cutover(*posts, {"from": "west", "topic": "*"} | fields, path)).prepare()
+        return command
+
+    async def come_back(self, wait_s=60, **fields):
+        command = await self.planned(**fields)
+        assert command.report.problems == []
+        await command.run(wait_s)
+        return command.report
+
+    async def verdict(self):
+        await pause_s(15)
+        return (await self.readiness())["verdict"]
+
+
+def around_appends(monkeypatch, before=lambda: None, after=lambda: None):
+    append_some = MemoryWriter.append_some
+
+    async def watched(writer, *arguments):
+        is_failback = "failback" in writer._name
+        _ = is_failback and before()
+        written = await append_some(writer, *arguments)
+        _ = is_failback and after()
+        return written
+
+    monkeypatch.setattr(MemoryWriter, "append_some", watched)
 
 
 def run_round_trips(seed):

@@ -74,11 +74,13 @@ def removable(topic_settings):
     }
 
 
-def rounds(rule, source, own, defaults, known_defaults, refused_names):
+def rounds(rule, source, own, defaults, known_defaults, refused_names, **facts):
     """Yield each plan with the effective settings before and after it, while Kafka refuses some."""
     refused = set()
     for _ in range(6):
-        target = TargetTopic(describe(own, defaults), is_ours=True, refused=refused, tried=refused)
+        target = TargetTopic(
+            describe(own, defaults), is_ours=True, refused=refused, tried=refused, **facts
+        )
         plan, before = plan_topic(rule, source, target, TargetCluster(known_defaults, 3)), own
         refused = refused | {item for item in plan.settings.items() if item[0] in refused_names}
         own = own | {k: v for k, v in plan.settings.items() if k not in refused_names}
@@ -104,6 +106,19 @@ def test_no_plan_loses_records(rule, source, own, configured, knows_defaults, re
             )
         assert int(after["max.message.bytes"]) >= int(before["max.message.bytes"])
         assert "min.insync.replicas" not in plan.settings
+    assert plan.settings == {}, "plans come to an end"
+
+
+@given(rules, sources(), settings, settings, refusals)
+def test_an_original_never_comes_to_keep_less(rule, source, own, configured, refused):
+    defaults = SHIPPED | configured
+
+    for plan, before, after in rounds(
+        rule, source, own, defaults, defaults, refused, is_original=True
+    ):
+        assert removable(after) <= removable(before)
+        assert None not in plan.settings.values()
+        assert "segment.ms" not in plan.settings
     assert plan.settings == {}, "plans come to an end"
 
 
