@@ -3,11 +3,14 @@ r"""URLs whose paths hold names, which must arrive as they are.
 Routes match a name with `[\s\S]+`, because `.+` stops at a line break.
 """
 
-from urllib.parse import quote, urlsplit
+from typing import Final
+from urllib.parse import quote, unquote, urlsplit
 
 from yarl import URL
 
 from schemas.changes import check_text
+
+PATH_HEADER: Final = "Dwcp-Path"
 
 
 def named_path(route: str, name: str) -> str:
@@ -18,6 +21,12 @@ def named_path(route: str, name: str) -> str:
     """
     check_text("name", name)
     return f"{route}/{quote(name, safe='')}"
+
+
+def path_headers(target: str) -> dict[str, str]:
+    """Repeat a path that a proxy might normalise, so that the node can refuse another one."""
+    path = unquote(target.partition("?")[0])
+    return {PATH_HEADER: quote(path)} if "//" in path or "/." in path else {}
 
 
 def exact_url(text: str) -> URL:

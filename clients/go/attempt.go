@@ -51,7 +51,7 @@ func (c *Client) attempt(ctx context.Context, url string, r request, timeout tim
 		cancel(nil)
 		return nil, &failure{err: fmt.Errorf("dwcp: %w", err)}
 	}
-	response, err := cmp.Or(c.HTTP, http.DefaultClient).Do(prepared)
+	response, err := c.httpClient().Do(prepared)
 	if err == nil && response.StatusCode == http.StatusOK && r.read == nil {
 		response.Body = cancellingBody{response.Body, cancel}
 		return response, nil
@@ -97,6 +97,7 @@ func (c *Client) prepare(ctx context.Context, url string, r request) (*http.Requ
 		return nil, fmt.Errorf("URL = %q: give addresses such as http://127.0.0.1:6066", url)
 	}
 	maps.Copy(prepared.Header, r.header)
+	setCheckingHeaders(prepared.Header, r.path)
 	prepared.Header.Set("Content-Type", "application/json")
 	if token != "" {
 		prepared.Header.Set("Authorization", "Bearer "+token)
@@ -114,7 +115,7 @@ func (r request) consume(response *http.Response) error {
 	}
 	text, err := io.ReadAll(io.LimitReader(response.Body, maxErrorBytes))
 	var answer struct{ Error *Error }
-	if err != nil || json.Unmarshal(text, &answer) != nil || answer.Error == nil {
+	if err != nil || json.Unmarshal(text, &answer) != nil || answer.Error == nil || answer.Error.Reason == "" {
 		answer.Error = &Error{Reason: "BadAnswer", Message: fmt.Sprintf("%s: %.200q", response.Status, text)}
 	}
 	answer.Error.Status, answer.Error.body = response.StatusCode, text
@@ -138,6 +139,9 @@ func (e *Error) mayBeApplied() bool {
 	}
 	if json.Unmarshal(e.body, &answer) == nil && answer.MaybeStored != nil {
 		return len(answer.MaybeStored) > 0
+	}
+	if e.Status < http.StatusMultipleChoices || e.Status == http.StatusSeeOther {
+		return true // a gateway says that it has passed the write on
 	}
 	return e.Status >= http.StatusInternalServerError && !slices.Contains(beforeWriting, e.Reason)
 }

@@ -6,7 +6,6 @@ package dwcp
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -70,7 +69,7 @@ func call[T any](ctx context.Context, c *Client, path string, body any) (T, erro
 }
 
 func ask[T any](ctx context.Context, c *Client, r request) (answer T, err error) {
-	r.read = func(response *http.Response) error { return json.NewDecoder(response.Body).Decode(&answer) }
+	r.read = func(response *http.Response) error { return decodeAnswer(r.path, response.Body, &answer) }
 	_, err = c.do(ctx, r)
 	return answer, err
 }

@@ -51,7 +51,7 @@ func (f Filter) values() (url.Values, error) {
 type QueryOptions struct {
 	ReadOptions
 	After    string // begin after this id
-	PageSize int    // entities per request; default 1,000, at most 10,000
+	PageSize int    // entities per request; default 1,000
 }
 
 // Query yields the matching entities in the order of their ids, and ends after an error. It

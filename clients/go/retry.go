@@ -83,7 +83,7 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 // isVerdict reports whether a node refused a write after it had looked for earlier attempts.
 func isVerdict(err error) bool {
 	var refusal *Error
-	return errors.As(err, &refusal) && refusal.Reason != "SessionExpired" &&
+	return errors.As(err, &refusal) && refusal.Reason != "SessionExpired" && refusal.Reason != "BadAnswer" &&
 		(refusal.Status == http.StatusConflict || refusal.Status == http.StatusPreconditionFailed)
 }
 

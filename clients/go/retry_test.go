@@ -106,7 +106,7 @@ func TestAWriteThatWasNeverTakenIsKnownToBeUnapplied(t *testing.T) {
 
 func TestCallsStayWithTheNodeThatAnswers(t *testing.T) {
 	silent, unanswered := scripted(t, stall)
-	working, _ := scripted(t, "200 {}")
+	working, _ := scripted(t, `200 {"value": null, "is_ready": false, "region": "north"}`)
 	client := &Client{URL: silent.URL + ", " + working.URL}
 	check(t, NewKeys(client).Renew(t.Context(), "jobs/a", 1, time.Second))
 	count := len(unanswered())
@@ -116,7 +116,7 @@ func TestCallsStayWithTheNodeThatAnswers(t *testing.T) {
 }
 
 func TestEveryNodeIsShaped(t *testing.T) {
-	working, requests := scripted(t, "200 {}")
+	working, requests := scripted(t, `200 {"shapes": []}`)
 	gone := goneURL()
 	err := (&Client{URL: gone + "," + working.URL}).ShapeLink(t.Context(), LinkShape{MbitPerSecond: new(float64)})
 	equal(t, strings.HasPrefix(err.Error(), gone), true)
@@ -136,7 +136,7 @@ func TestAForgottenSessionIsReplacedUnlessAnAnswerWasLost(t *testing.T) {
 }
 
 func TestALockThatCannotBeRenewedIsLost(t *testing.T) {
-	client, _ := scripted(t, `200 {"session": 1}`, `200 {"version": 2}`, `200 {"version": 2}`, stall)
+	client, _ := scripted(t, `200 {"session": 1}`, `200 {"value": "", "version": 2}`, `200 {"value": null, "version": 2}`, stall)
 	lock := must(NewKeys(client).Lock(t.Context(), "scheduler", LockOptions{TTL: 2 * time.Second}))
 	<-lock.Context().Done()
 	equal(t, errors.Is(context.Cause(lock.Context()), ErrLockLost), true)

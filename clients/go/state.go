@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 )
 
@@ -75,9 +76,11 @@ type Stream struct {
 	// that Next has returned all that the region had published a moment ago.
 	OnProgress func(position Position, caughtUp bool)
 
-	body      io.Closer
-	decoder   *json.Decoder
-	resumable bool
+	body       io.Closer
+	decoder    *json.Decoder
+	resumable  bool
+	isFromNode bool // by its content type, or by a line
+	awaitsEnd  bool // the node has announced an end marker
 }
 
 // Entities lists the entities whose ids begin with prefix.
@@ -113,10 +116,17 @@ func newStream(response *http.Response, query url.Values) (*Stream, error) {
 		response.Body.Close()
 		return nil, tooOld("answer queries")
 	}
-	return &Stream{body: response.Body, decoder: json.NewDecoder(response.Body), resumable: query.Has("from")}, nil
+	return &Stream{
+		body:       response.Body,
+		decoder:    json.NewDecoder(response.Body),
+		resumable:  query.Has("from"),
+		isFromNode: isFiltered || strings.HasPrefix(response.Header.Get("Content-Type"), "application/x-ndjson"),
+		awaitsEnd:  response.Header.Get(endMarkerHeader) != "",
+	}, nil
 }
 
-// Next waits for the next entity. It returns io.EOF at the end of a list.
+// Next waits for the next entity. It returns io.EOF at the end of a list, and an error that
+// matches io.ErrUnexpectedEOF if the answer was cut off.
 func (s *Stream) Next() (Entity, error) {
 	for {
 		var line struct {
@@ -125,15 +135,25 @@ func (s *Stream) Next() (Entity, error) {
 			Position Position
 			CaughtUp *bool `json:"caught_up"`
 			Error    *Error
+			End      bool
 		}
 		switch err := s.decoder.Decode(&line); {
+		case err == io.EOF && s.awaitsEnd:
+			return Entity{}, errCutOff
+		case err == io.EOF && !s.isFromNode:
+			return Entity{}, &Error{Reason: "BadAnswer", Message: "the answer is not JSON lines"}
 		case err != nil:
 			return Entity{}, err
 		case line.Error != nil:
 			return Entity{}, line.Error
+		case line.End:
+			s.awaitsEnd = false
+		case line.ID == "" && line.CaughtUp == nil:
+			return Entity{}, &Error{Reason: "BadAnswer", Message: "a line of the answer is not a node's"}
 		case s.resumable && line.Position == "":
 			return Entity{}, tooOld("resume a watch")
 		case line.CaughtUp == nil:
+			s.isFromNode = true
 			line.Entity.Version, line.Entity.Position = line.Version, line.Position
 			return line.Entity, nil
 		case s.OnProgress != nil:

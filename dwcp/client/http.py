@@ -8,12 +8,15 @@ import socket
 import ssl
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
 import aiohttp
 
-from connectors.urls import exact_url
+from connectors.json_lines import WITH_END_MARKER, read_lines
+from connectors.urls import exact_url, path_headers
+from dwcp.client.answers import parse_answer, parse_refusal, redirect_guard
 from schemas.errors import ConfigError, NodeError
 
 
@@ -144,10 +147,9 @@ async def _ask(
 ) -> dict[str, Any]:
     text = await _ask_text(method, url, path, value, access, headers)
     try:
-        body: dict[str, Any] = json.loads(text)
+        return parse_answer(path, text)
     except ValueError as error:
         raise _silent(url, error) from error
-    return body
 
 
 async def _ask_text(
@@ -158,24 +160,30 @@ async def _ask_text(
     access: NodeAccess,
     headers: Mapping[str, str] | None = None,
 ) -> str:
-    status = None
+    headers = {**(headers or {}), **path_headers(path)}
     async with _session(access, url, method) as session:
         try:
             target = exact_url(url.rstrip("/") + path)
             async with session.request(method, target, json=value, headers=headers) as answer:
-                text = await answer.text()
-                if answer.ok:
-                    return text
-                status = answer.status
-                body = json.loads(text)
+                await _raise_for_status(url, path, answer)
+                return await answer.text()
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-            raise _silent(url, error, status) from error
-    reason = body["error"].get("reason", "")
+            raise _silent(url, error) from error
+
+
+async def _raise_for_status(url: str, path: str, answer: aiohttp.ClientResponse) -> None:
+    if answer.status < HTTPStatus.MULTIPLE_CHOICES:
+        return
+    text = await answer.text(errors="replace")
+    refusal = parse_refusal(text)
+    if refusal is None:
+        raise _silent(url, ValueError(f"HTTP {answer.status}: {text!r:.200}"), answer.status)
+    reason = refusal["error"]["reason"]
     raise NodeError(
-        f"{url.rstrip('/')}{path}: {body['error']['message']}",
+        f"{url.rstrip('/')}{path}: {refusal['error']['message']}",
         status=answer.status,
         answered_reason=reason,
-        may_be_done=reason == "OutcomeUnknown",
+        may_be_done=reason in ("OutcomeUnknown", "AnswerLost"),
     )
 
 
@@ -189,18 +197,19 @@ async def get_lines(
     """GET JSON lines as they come; with a `body`, POST it.
 
     Raises:
-        NodeError: As `get_json`, or the node ends the lines with an error.
+        NodeError: As `get_json`, or the lines are cut off or end with an error.
     """
     method = "GET" if body is None else "POST"
     async with _session(access, url, method) as session:
         try:
             async with session.request(
-                method, url.rstrip("/") + path, params=params, json=body
+                method, url.rstrip("/") + path, params=params, json=body, headers=WITH_END_MARKER
             ) as answer:
+                await _raise_for_status(url, path, answer)
                 is_filtered = any(params.get(name) for name in _FILTERS.get(path, ()))
-                if is_filtered and answer.ok and "Dwcp-Filtered" not in answer.headers:
+                if is_filtered and "Dwcp-Filtered" not in answer.headers:
                     raise NodeError(f"{url} cannot filter or page: upgrade it")
-                async for line in answer.content:
+                async for line in read_lines(answer):
                     if line.strip():
                         value = json.loads(line)
                         if "error" in value:
@@ -233,5 +242,9 @@ def _session(access: NodeAccess, url: str, method: str = "GET") -> aiohttp.Clien
     # A document has up to 16 MiB and stands on one line.
     timeout = aiohttp.ClientTimeout(total=None, connect=5, sock_read=60)
     return aiohttp.ClientSession(
-        timeout=timeout, read_bufsize=16 << 20, headers=headers, connector=connector
+        timeout=timeout,
+        read_bufsize=16 << 20,
+        headers=headers,
+        connector=connector,
+        trace_configs=[redirect_guard()],
     )

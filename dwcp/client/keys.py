@@ -9,7 +9,7 @@ Example:
 
 import asyncio
 import contextlib
-import json
+import math
 import ssl
 import time
 import urllib.parse
@@ -21,10 +21,11 @@ from typing import Any, Final, NamedTuple, Self
 
 import aiohttp
 
-from connectors.urls import exact_url, named_path
+from connectors.urls import exact_url, named_path, path_headers
+from dwcp.client.answers import parse_answer, parse_refusal, redirect_guard
 from dwcp.client.http import NodeAccess
 from schemas.consensus_errors import AnswerLostError, UnavailableError
-from schemas.errors import DwcpError, NodeError
+from schemas.errors import DwcpError, InvalidChangeError, NodeError
 
 LOCKS: Final = "locks"
 """Key-space of locks that are named without one."""
@@ -106,7 +107,7 @@ class Keys:
     async def __aenter__(self) -> Self:
         encrypted = (url for url in self._urls if url.startswith("https:"))
         self._ssl = {url: self._access.at(url).context() for url in encrypted}
-        self._http = aiohttp.ClientSession()
+        self._http = aiohttp.ClientSession(trace_configs=[redirect_guard()])
         return self
 
     async def __aexit__(
@@ -143,7 +144,7 @@ class Keys:
             AnswerLostError: Nobody answered in time; it may have been written.
         """
         return await self._write(
-            key, {"value": value, "expected": expected, "ttl_ms": round(ttl_s * 1_000)}
+            key, {"value": value, "expected": expected, "ttl_ms": _ttl_ms(ttl_s)}
         )
 
     async def add(self, key: str, amount: int) -> Found:
@@ -152,7 +153,7 @@ class Keys:
 
     async def renew(self, key: str, version: int, ttl_s: float) -> None:
         """Let a key with a lease live longer; see `put`."""
-        await self._write(key, {"renew": version, "ttl_ms": round(ttl_s * 1_000)})
+        await self._write(key, {"renew": version, "ttl_ms": _ttl_ms(ttl_s)})
 
     @contextlib.asynccontextmanager
     async def lock(
@@ -169,6 +170,10 @@ class Keys:
         Raises:
             UnavailableError: Somebody else has it for longer than `wait_s`.
         """
+        if holder is None:  # it would delete the key, and so succeed for everybody
+            raise InvalidChangeError("holder", holder, "give a string")
+        if not ttl_s > 0:
+            raise InvalidChangeError("ttl_s", ttl_s, "give the lease in seconds, above 0")
         key = name if "/" in name else f"{LOCKS}/{name}"
         # A client of its own: what ours is busy with must not delay a renewal.
         async with Keys(",".join(self._urls), self._access, timeout_s=self._timeout_s) as keys:
@@ -275,14 +280,16 @@ class Keys:
                     exact_url(url + path),
                     json=body,
                     timeout=timeout,
-                    headers=self._access.at(url).headers(method),
+                    headers=self._access.at(url).headers(method) | path_headers(path),
                     ssl=self._ssl.get(url, True),
                 ) as response:
-                    found: dict[str, Any] = json.loads(await response.text())
+                    text = await response.text()
                 if response.ok:
-                    return found
-                last = _error(response.status, found)
-                is_open |= isinstance(last, AnswerLostError)
+                    return parse_answer(path, text)
+                last = _error(response.status, text)
+                is_open |= isinstance(last, AnswerLostError) or _may_be_passed_on(
+                    response.status, text
+                )
             except (aiohttp.ClientError, TimeoutError, ValueError) as error:
                 # Not its repr, which may list the request's headers, and so the token.
                 cause = str(error) or type(error).__name__
@@ -305,9 +312,22 @@ def _found(body: dict[str, Any]) -> Found:
     return Found(body["value"], body["version"] or 0)
 
 
-def _error(status: int, body: dict[str, Any]) -> DwcpError:
-    if not isinstance(body.get("error"), dict):  # of something between us and the node
-        return UnavailableError(f"HTTP {status}: {body}")
+def _ttl_ms(ttl_s: float) -> int:
+    """Round away from 0, which means no expiry. The node refuses a negative number."""
+    if not math.isfinite(ttl_s):
+        raise InvalidChangeError("ttl_s", ttl_s, "give seconds, or 0 for no expiry")
+    return math.ceil(ttl_s * 1_000) if ttl_s > 0 else math.floor(ttl_s * 1_000)
+
+
+def _may_be_passed_on(status: int, text: str) -> bool:
+    """Tell whether a gateway has failed, perhaps after the node got the request."""
+    return status >= HTTPStatus.INTERNAL_SERVER_ERROR and parse_refusal(text) is None
+
+
+def _error(status: int, text: str) -> DwcpError:
+    body = parse_refusal(text)
+    if body is None:  # of something between us and the node
+        return UnavailableError(f"HTTP {status}: {text!r:.200}")
     reason, message = body["error"]["reason"], body["error"]["message"]
     if reason == "Conflict":
         return ConflictError(message, body["version"])

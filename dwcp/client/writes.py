@@ -55,7 +55,8 @@ async def write_changes(
         await asyncio.sleep(pause_s)
         pause_s = min(2 * pause_s, _PAUSE_S[1])
     is_too_old = failure.status == HTTPStatus.BAD_REQUEST and "/state: guarded = " in str(failure)
-    if may_be_stored and (is_temporary or is_too_old):
+    is_foreign = not failure.answered_reason  # a gateway cannot know what the node has stored
+    if may_be_stored and (is_temporary or is_too_old or is_foreign):
         text = f"{failure}. It may be stored: repeat it with the idempotency key {key}"
         raise NodeError(text, may_be_done=True) from failure
     if is_optional and (is_too_old or failure.answered_reason in _ONLY_WITH_KEY):

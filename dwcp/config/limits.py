@@ -218,7 +218,7 @@ _PLACES: Final = {
         "changes per POST; more get 400",
     ),
     "http.where": ("streams.state.queries.filters:WHERE_MAX", "`where` parameters; more get 400"),
-    "http.page": ("streams.web.state.listing:PAGE_MAX", "`limit` of a query; more gets 400"),
+    "http.page": ("streams.web.state.listing:PAGE_MAX", "largest `limit` sent to other nodes"),
     "http.ttl_s": ("schemas.lifetimes:TTL_S_MAX", "lifetime of an entity; a longer one gets 400"),
     "http.idempotency_s": (
         "streams.state.snapshots.receipts:WINDOW_S",

@@ -42,6 +42,7 @@ from streams.resources.io.lending import ACCOUNTS
 from streams.web.answers.common import Problem
 from streams.web.answers.keys import Key, KeyRefusedError, Session
 from streams.web.server.body import read_json
+from streams.web.server.demands import refuse_freshness
 from streams.web.server.forwarding import FORWARDED
 from streams.web.state.global_keys import GlobalKeys
 
@@ -53,6 +54,7 @@ WAIT_S_MAX: Final = 60.0
 VALUE_CHARS_MAX: Final = 256 << 10
 _LOOK_S: Final = 0.1
 _UNAVAILABLE: Final = '"reason": "Unavailable"'
+_ONLY_ON_STATE: Final = "/kv would ignore it: use /state for this global key"
 _FIELDS: Final = ("value", "add", "renew", "expected", "ttl_ms", "session", "sequence")
 NUMBER_MAX: Final = (1 << 53) - 1  # what JSON numbers are good for everywhere
 WAITING_MAX: Final = 128
@@ -109,11 +111,13 @@ class KeyRoutes:
             if "changed_from" in query:
                 remedy = "a global key has no version: use GET /watch, or a regional key-space"
                 raise InvalidChangeError("changed_from", query["changed_from"], remedy)
+            refuse_freshness(request, _ONLY_ON_STATE)
             return await self._converging.get(request, key)
         agent = self._agent(place)
-        if "changed_from" in query:
-            await self._wait(self._former_lessor(key, place) or agent, key, query)
         if "changed_from" in query or query.get("stale") == "true":
+            refuse_freshness(request, "this read would ignore it: check the answer's age_s")
+            if "changed_from" in query:
+                await self._wait(self._former_lessor(key, place) or agent, key, query)
             answer, age_s = agent.look(key)
             if age_s is None:
                 raise agent.unavailable()
@@ -129,6 +133,7 @@ class KeyRoutes:
         key = request.match_info["key"]
         place, body = self._spaces.place(key), await read_json(request)
         if place.scope is Scope.GLOBAL:
+            refuse_freshness(request, _ONLY_ON_STATE)
             return await self._converging.put(key, body)
         if key.startswith(ACCOUNTS) and FORWARDED not in request.headers:
             raise InvalidChangeError(

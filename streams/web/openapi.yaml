@@ -21,7 +21,8 @@ paths:
         - {name: prefix, in: query, description: Prefix of the entity id, schema: {type: string}}
         - {name: type, in: query, schema: {type: string}}
         - {$ref: "#/components/parameters/where"}
-        - {name: limit, in: query, description: "The size of a page, which is ordered by id", schema: {type: integer, minimum: 1, maximum: 10000}}
+        - {name: limit, in: query, description: "The size of a page, which is ordered by id", schema: {type: integer, minimum: 1}}
+        - {name: Dwcp-End-Marker, in: header, description: "A node that repeats this header ends a whole list with an `EndMarker`", schema: {enum: ["true"]}}
         - {name: after, in: query, description: The last id of the page before, schema: {type: string}}
         - {name: deleted, in: query, description: "Also deleted entities, with a null document, until their tombstones are dropped", schema: {type: boolean}}
         - {name: expired, in: query, description: "Also expired entities, with a null document", schema: {type: boolean}}
@@ -30,7 +31,7 @@ paths:
         - {$ref: "#/components/parameters/max_staleness_s"}
         - {$ref: "#/components/parameters/on_stale"}
       responses:
-        "200": {lines: [Entity, MergedFields, Error], description: "One object per line. A page with fewer than `limit` is the last", headers: {Dwcp-Filtered: {$ref: "#/components/headers/Dwcp-Filtered"}}}
+        "200": {lines: [Entity, MergedFields, EndMarker, Error], description: "One object per line. A page with fewer than `limit` is the last", headers: {Dwcp-Filtered: {$ref: "#/components/headers/Dwcp-Filtered"}}}
         "400": {json: [Error], description: "`InvalidChange`"}
         "503": {json: [Error], description: "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"}
     post:
@@ -39,7 +40,7 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/dry_run"}
         - {$ref: "#/components/parameters/token"}
-        - {name: Idempotency-Key, in: header, description: "A repeat in the same region within 600 s succeeds, and changes nothing", schema: {type: string, minLength: 1, maxLength: 255}}
+        - {name: Idempotency-Key, in: header, description: "A repeat in the same region within 600 s succeeds, and changes nothing. X-Idempotency-Key means the same", schema: {type: string, minLength: 1, maxLength: 255}}
         - {name: If-Match, in: header, description: "For one change: a read's ETag, or `*`. It holds among the HTTP writers of one region", schema: {type: string}}
         - {name: If-None-Match, in: header, description: "For one change: only if the entity is absent", schema: {enum: ["*"]}}
       requestBody:

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from schemas.errors import LogError
 from streams.web.keys import check_subject
-from streams.web.server.lines import begin_lines, error_line
+from streams.web.server.lines import begin_lines, end_marker, error_line
 from streams.web.server.paging import whole_number
 
 SEARCH_S: Final = 300
@@ -27,19 +27,19 @@ def add_routes(app: web.Application, find_remains: Search, others: Callable[[], 
     """Add the route; `others` returns the other regions that may hold data."""
     searching = asyncio.Lock()  # a search reads whole topics
 
-    async def search(subject: str, search_s: int) -> bytes:
+    async def search(subject: str, search_s: int, end: bytes) -> bytes:
         try:
             async with searching:
                 result = await find_remains(subject, others(), search_s)
         except LogError as error:
             return error_line(error.reason, str(error))
-        return json.dumps(result).encode() + b"\n"
+        return json.dumps(result).encode() + b"\n" + end
 
     async def show(request: web.Request) -> web.StreamResponse:
         subject = check_subject(request.query.get("subject"))
         search_s = whole_number(request, "search_s", SEARCH_S, SEARCH_S_MAX)
         response = await begin_lines(request)
-        task = asyncio.create_task(search(subject, search_s))
+        task = asyncio.create_task(search(subject, search_s, end_marker(request)))
         try:
             while not (await asyncio.wait([task], timeout=ALIVE_S))[0]:
                 await response.write(b"\n")

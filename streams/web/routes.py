@@ -14,15 +14,17 @@ Errors of all routes are {"error": {"reason", "message"}}.
 
 from collections.abc import Callable
 from typing import Any, Final
+from urllib.parse import unquote
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
 
+from connectors.urls import PATH_HEADER
 from schemas.errors import DwcpError, InvalidChangeError
 from streams.security.residency import Residency
 from streams.web.answers.node import Readiness
 from streams.web.deprecated import with_deprecated_fields
-from streams.web.server.access import json_error
+from streams.web.server.access import Handler, json_error
 from streams.web.server.demands import refuse_ignored_demands
 from streams.web.server.residency import add_residency
 from streams.web.server.statuses import status_of
@@ -51,7 +53,9 @@ def add_routes(
     async def show_metrics(_: web.Request) -> web.Response:
         return web.Response(body=generate_latest(registry), content_type="text/plain")
 
-    app.middlewares.extend((_client_may_leave, errors_as_json, refuse_ignored_demands))
+    app.middlewares.extend(
+        (_client_may_leave, errors_as_json, _refuse_changed_path, refuse_ignored_demands)
+    )
     add_residency(app, residency)
     app.router.add_get("/status", show_status)
     app.router.add_get("/ready", show_ready)
@@ -68,6 +72,16 @@ async def _client_may_leave(request: web.Request, handler: Any) -> web.StreamRes
             raise
         return web.Response(status=_CLIENT_CLOSED)
     return response
+
+
+@web.middleware
+async def _refuse_changed_path(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """A proxy that merges slashes or resolves dots would have us use another entity or key."""
+    sent = request.headers.get(PATH_HEADER)
+    if sent is not None and unquote(sent) != unquote(request.rel_url.raw_path):
+        remedy = f"it reached the node as {request.path!r}: let proxies keep paths unchanged"
+        raise InvalidChangeError("path", unquote(sent), remedy)
+    return await handler(request)
 
 
 @web.middleware

@@ -16,6 +16,12 @@ from urllib.parse import quote
 import aiohttp
 from yarl import URL
 
+from dwcp_client._answers import (
+    checking_headers,
+    parse_answer,
+    parse_lines,
+    refuse_change_of_method,
+)
 from dwcp_client._values import DwcpError
 
 Json = dict[str, Any]
@@ -96,7 +102,9 @@ class Nodes:
 
     def open(self) -> None:
         """Get ready; connections are made when they are needed."""
-        self.session = aiohttp.ClientSession(read_bufsize=LINE_BYTES_MAX)
+        hooks = aiohttp.TraceConfig()
+        hooks.on_request_redirect.append(refuse_change_of_method)
+        self.session = aiohttp.ClientSession(read_bufsize=LINE_BYTES_MAX, trace_configs=[hooks])
 
     async def close(self) -> None:
         """Close all connections."""
@@ -108,8 +116,7 @@ class Nodes:
 
         async def read(response: aiohttp.ClientResponse) -> Json:
             async with response:
-                answer: Json = json.loads(await response.read())
-                return answer
+                return parse_answer(request.path, await response.read())
 
         return await self._retry(request, read)
 
@@ -168,6 +175,7 @@ class Nodes:
         if self.session is None:
             raise RuntimeError("use the client in `async with`")
         headers = {"Content-Type": "application/json", **request.headers}
+        headers |= checking_headers(request.path)
         if token := self.read_token if content is None else self.write_token:
             headers["Authorization"] = f"Bearer {token}"
         response = await self.session.request(
@@ -183,7 +191,7 @@ class Nodes:
                 sock_read=_SILENCE_S if request.is_stream else None,
             ),
         )
-        if response.ok:
+        if response.status < HTTPStatus.MULTIPLE_CHOICES:
             return response
         async with response:
             raise _refusal(url, response.status, await response.read())
@@ -210,6 +218,8 @@ def segment(name: str) -> str:
 def _may_be_applied(error: DwcpError) -> bool:
     if not error.status:
         return not isinstance(error.__cause__, _UNSENT)
+    if error.status in (HTTPStatus.OK, HTTPStatus.SEE_OTHER):  # a gateway has passed it on
+        return True
     if "maybe_stored" in error.details:
         return bool(error.details["maybe_stored"])
     return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR and error.reason not in _BEFORE_WRITING
@@ -218,7 +228,7 @@ def _may_be_applied(error: DwcpError) -> bool:
 def _is_verdict(error: DwcpError) -> bool:
     """Tell whether a node refused a write after it had looked for earlier attempts."""
     is_refused = error.status in (HTTPStatus.CONFLICT, HTTPStatus.PRECONDITION_FAILED)
-    return is_refused and error.reason != "SessionExpired"
+    return is_refused and error.reason not in ("SessionExpired", "Unreachable")
 
 
 def _refusal(url: str, status: int, text: bytes) -> DwcpError:
@@ -248,9 +258,6 @@ async def _lines_of(
         if is_filtered and response.headers.get("Dwcp-Filtered") != "true":
             text = f"{response.url.origin()} cannot answer queries: upgrade it"
             raise DwcpError("ModuleOff", text)
-        async for raw in response.content:
-            line = json.loads(raw) if raw.strip() else {}
-            if "error" in line:
-                raise DwcpError(line["error"]["reason"], line["error"]["message"])
-            if line:
+        async with contextlib.aclosing(parse_lines(response)) as lines:
+            async for line in lines:
                 yield line

@@ -89,7 +89,7 @@ class Reads:
             type: Their type.
             where: The values that fields must equal, by JSON Pointer: `{"/host": "h3"}`.
             after: Begin after this id.
-            page_size: Entities per request, at most 10,000.
+            page_size: Entities per request.
             token: As in `get`.
             max_staleness_s: As in `get`.
             on_stale: As in `get`.

@@ -18,6 +18,12 @@ class Error(TypedDict):
     error: Problem
 
 
+class EndMarker(TypedDict):
+    """The last line of a whole list, if the request has the header `Dwcp-End-Marker`."""
+
+    end: bool
+
+
 class MayBeOff(TypedDict):
     """A node that only mirrors answers with empty lists and `module_off`."""
 

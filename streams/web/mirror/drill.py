@@ -29,7 +29,7 @@ from streams.mirror.rights.policy import Hints
 from streams.mirror.status.readiness import Verdict, topic_reason, topic_verdict
 from streams.web.mirror.cutover_fields import read_options
 from streams.web.server.body import read_fields
-from streams.web.server.lines import begin_lines, error_line
+from streams.web.server.lines import begin_lines, end_marker, error_line
 
 PROGRESS_S: Final = 1.0
 NOTES: Final = (
@@ -73,7 +73,7 @@ def add_drill_route(
         try:
             while not (await asyncio.wait([task], timeout=PROGRESS_S))[0]:
                 await response.write(_line({"done": rehearsal.done, "planned": rehearsal.planned}))
-            await response.write(_line({"report": task.result()}))
+            await response.write(_line({"report": task.result()}) + end_marker(request))
         except DwcpError as error:
             await response.write(error_line(error.reason, str(error)))
         finally:

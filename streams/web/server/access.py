@@ -29,6 +29,7 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _SCHEME: Final = "dwcp://"
 _CLIENT_PARTS: Final = 4
+_ORIGIN_SUFFIX: Final = "_origin"
 _SITE: Final = "/console/"
 
 
@@ -175,14 +176,14 @@ class Access:
             self.refused["Login"] += 1
             return json_error(403, "Forbidden", "this token is not valid here")
         response = web.json_response({"rights": sorted(right.value for right in rights)})
+        is_secure = _is_https(request)
         for right in rights:
-            response.set_cookie(
-                _cookie(request, right),
-                str(token),
-                httponly=True,
-                samesite="Strict",
-                secure=request.secure,
-            )
+            name = _cookie(request, right)
+            cookies = {name: str(token), name + _ORIGIN_SUFFIX: _signed_origin(request, str(token))}
+            for cookie, value in cookies.items():
+                response.set_cookie(
+                    cookie, value, httponly=True, samesite="Strict", secure=is_secure
+                )
         return response
 
     def _rights(self, request: web.Request) -> frozenset[Right]:
@@ -190,9 +191,11 @@ class Access:
         rights = self._certified(request)
         if scheme.lower() == "bearer":
             rights |= self._rights_by(given.strip())
-        cookies = [request.cookies.get(_cookie(request, right)) for right in Right]
-        if any(cookies) and _is_of_our_own_page(request):
-            rights |= frozenset().union(*(self._rights_by(one) for one in cookies if one))
+        for right in Right:
+            name = _cookie(request, right)
+            token = request.cookies.get(name)
+            if token and (_is_of_our_own_page(request) or _is_from_login_origin(request, name)):
+                rights |= self._rights_by(token)
         return rights
 
     def _rights_by(self, token: str) -> frozenset[Right]:
@@ -231,6 +234,32 @@ def _require_local(request: web.Request) -> None:
 def _is_of_our_own_page(request: web.Request) -> bool:
     origin = request.headers.get("Origin")
     return origin is None or _address(origin).netloc == request.host
+
+
+def _is_from_login_origin(request: web.Request, cookie: str) -> bool:
+    """Tell whether a page has the origin that got this cookie; a proxy may hide that from Host."""
+    if not _address(request.headers.get("Origin", "")).netloc:  # all sandboxed pages send "null"
+        return False
+    expected = _signed_origin(request, request.cookies[cookie])
+    given = request.cookies.get(cookie + _ORIGIN_SUFFIX, "")
+    return given.isascii() and hmac.compare_digest(given, expected)
+
+
+def _signed_origin(request: web.Request, token: str) -> str:
+    """Sign with the token, because a page of a sibling domain can set cookies for ours."""
+    origin = request.headers.get("Origin", "").encode(errors="surrogateescape")
+    return hmac.new(token.encode(errors="surrogateescape"), origin, "sha256").hexdigest()
+
+
+def _is_https(request: web.Request) -> bool:
+    """Tell whether the browser uses TLS. A false header only restricts its sender's own cookie."""
+    schemes = [
+        request.scheme,
+        _address(request.headers.get("Origin", "")).scheme,
+        request.headers.get("X-Forwarded-Proto", "").partition(",")[0],
+        *(hop.get("proto", "") for hop in request.forwarded[:1]),
+    ]
+    return any(scheme.strip().lower() == "https" for scheme in schemes)
 
 
 def _is_for_all(request: web.Request) -> bool:

@@ -42,18 +42,25 @@ _SYNONYMS: Final = {"after": "token", "stale": "", "maxstale": "max_staleness_s"
 _SIMILARITY_MIN: Final = 0.8
 _NO: Final = ("false", "0", "no")
 _CONDITION: Final = 'use If-Match or If-None-Match on POST /state, or "expected" in a POST /kv/KEY'
-_REPEAT: Final = "only POST /state takes a key, as Idempotency-Key; /kv has sessions"
-_WRITE_HEADERS: Final = {
-    **dict.fromkeys(("If-Match", "If-None-Match", "If-Range"), _CONDITION),
-    **dict.fromkeys(("If-Modified-Since", "If-Unmodified-Since"), _CONDITION),
-    **dict.fromkeys(("Idempotency-Key", "X-Idempotency-Key"), _REPEAT),
-}
+_FRESHNESS: Final = ("token", "max_staleness_s")
+# These use replicated data, but do not wait for it. /kv has `refuse_freshness`.
+_MAY_BE_STALE: Final = (
+    "GET /entities",
+    "GET /federation/accounts/{region}/{kind}",
+    "GET /federation/sync/{entity}",
+    "GET /logs",
+    "GET /logs/{log}",
+    "GET /placements",
+    "POST /federation/grant",
+    "POST /federation/release",
+)
+# RFC 9110 has a write ignore If-Modified-Since and If-Range.
+_WRITE_CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 _OWN_NAMES: Final = {
-    "POST /state": ("If-Match", "If-None-Match", "Idempotency-Key"),
+    "POST /state": ("If-Match", "If-None-Match"),
     "GET /state": ("after",),  # an id; elsewhere it is a token under the CLI's name
+    "GET /state/{entity}": ("If-Match",),
 }
-# The others only let a cache save bytes: the whole answer meets them.
-_READ_HEADERS: Final = dict.fromkeys(("If-Match", "If-Unmodified-Since"), _CONDITION)
 _FILES: Final = "/console/{name}"  # aiohttp evaluates conditions on files
 
 
@@ -65,13 +72,29 @@ async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.
         is_read = request.method in READING
         asked = f"{'GET' if is_read else request.method} {route.resource.canonical}"
         own_names = _OWN_NAMES.get(asked, ())
-        for name, remedy in (_READ_HEADERS if is_read else _WRITE_HEADERS).items():
-            if name in request.headers and name not in own_names:
-                raise InvalidChangeError(name, request.headers[name], remedy)
+        for name in _conditions(request):
+            if name not in own_names:
+                raise InvalidChangeError(name, request.headers[name], _CONDITION)
         for name, value in request.query.items():
             if name not in own_names:
                 _check_parameter(asked, name, value)
     return await handler(request)
+
+
+def _conditions(request: web.Request) -> list[str]:
+    if request.method not in READING:
+        return [name for name in _WRITE_CONDITIONS if name in request.headers]
+    # A read's whole answer meets all others.
+    return [] if request.headers.get("If-Match", "*") == "*" else ["If-Match"]
+
+
+def refuse_freshness(request: web.Request, remedy: str) -> None:
+    """Raise InvalidChangeError for a token, or for a read's bound on staleness."""
+    refused = _FRESHNESS if request.method in READING else ("token",)
+    for name, value in request.query.items():
+        demand = _demand_of(name)
+        if demand in refused and not _is_harmless(request.method, demand, value):
+            raise InvalidChangeError(name, value, remedy)
 
 
 def refuse_in_body(fields: Mapping[str, Any], remedy: str) -> None:
@@ -86,6 +109,8 @@ def _check_parameter(asked: str, name: str, value: str) -> None:
     if not demand or _is_harmless(asked, demand, value):
         return
     if asked not in (routes := _HONOURED_BY[demand]):
+        if demand in _FRESHNESS and asked not in _MAY_BE_STALE:
+            return
         takers = ", ".join(route for route in routes if "/answers" not in route)
         remedy = f"{asked} would ignore it: leave it out; it is for {takers}"
         raise InvalidChangeError(name, value, remedy if routes else _CONDITION)

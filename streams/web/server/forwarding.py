@@ -17,13 +17,14 @@ import aiohttp
 import structlog
 from aiohttp import web
 
+from connectors.json_lines import WITH_END_MARKER, read_lines
 from connectors.tracing import HEADER, traceparent
-from connectors.urls import exact_url
+from connectors.urls import exact_url, path_headers
 from schemas.errors import NodeError, NotYetError, OutcomeUnknownError, PartitionNotHeldError
 from streams.ownership.assignment import MIRROR, STATE, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.security.residency import Residency
-from streams.web.server.lines import begin_lines, error_line
+from streams.web.server.lines import begin_lines, end_marker, error_line
 
 log = structlog.get_logger(__name__)
 
@@ -162,8 +163,11 @@ class Forwarder:
                 if MET not in answer.headers:
                     raise NotYetError(f"region {region} is ahead, but too old to list: upgrade it")
                 response = await begin_lines(request, {FILTERED: "true"})
-                async for line in answer.content:
+                async for line in read_lines(answer):
                     await response.write(line)
+                    if line.startswith(b'{"error":'):
+                        return response
+                await response.write(end_marker(request))
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             failure = NotYetError(f"region {region} is ahead and cannot be asked: {error}")
             if response is None:
@@ -178,7 +182,8 @@ class Forwarder:
         if url is None:
             raise NotYetError(f"region {region} is ahead, and web.regions has no URL for it")
         asked = request.rel_url.update_query(on_stale="wait")
-        return self.request("GET", f"{url.rstrip('/')}{asked}", is_here=False)
+        headers = WITH_END_MARKER | path_headers(asked.raw_path)
+        return self.request("GET", f"{url.rstrip('/')}{asked}", is_here=False, headers=headers)
 
     def owner_of(self, partition: int) -> str:
         """Return the address of the node that holds a partition; empty when we know no other."""
@@ -254,13 +259,15 @@ class Forwarder:
         """
         params = request.rel_url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
         try:
-            async with self.request("GET", f"{url}{request.path}", params=params) as answer:
+            async with self.request(
+                "GET", f"{url}{request.path}", params=params, headers=WITH_END_MARKER
+            ) as answer:
                 if not answer.ok:
                     raise NodeError(f"{url}: {await answer.text()}")
                 if is_filtered and FILTERED not in answer.headers:
                     raise NodeError(f"{url} cannot filter or page: upgrade it")
-                async for line in answer.content:
-                    if line.startswith(b'{"error":') or not line.endswith(b"\n"):
+                async for line in read_lines(answer):
+                    if line.startswith(b'{"error":'):
                         raise NodeError(f"{url}: {line.decode(errors='replace').strip()}")
                     if line != b"\n":  # it only shows that the node is alive
                         yield line

@@ -147,6 +147,7 @@ class Freshness:
             "on_stale": demands.on_stale,
             "dry_run": "true",
             "prefix": "\0",
+            "limit": "1",  # release 0.4.0 refuses a large one
         }
         target = request.rel_url.update_query(query).raw_query_string
         try:

@@ -11,6 +11,7 @@ from streams.state.crdt.entity import Entity
 from streams.web.state.documents import etag_of
 
 KEY: Final = "Idempotency-Key"
+KEY_ALIAS: Final = "X-Idempotency-Key"
 IF_MATCH: Final = "If-Match"
 IF_NONE_MATCH: Final = "If-None-Match"
 GUARDED: Final = "guarded"
@@ -33,8 +34,12 @@ class Guards(NamedTuple):
     @classmethod
     def of(cls, headers: MultiMapping[str]) -> Self | None:
         """Read a request's; None if it has none. Raises `InvalidChangeError`."""
-        values = {name: ", ".join(headers.getall(name, ())) for name in _FORMS}
-        for name, (form, remedy) in _FORMS.items():
+        key_name = KEY if KEY in headers else KEY_ALIAS
+        values = {
+            name: ", ".join(headers.getall(name, ()))
+            for name in (key_name, IF_MATCH, IF_NONE_MATCH)
+        }
+        for name, (form, remedy) in zip(values, _FORMS.values(), strict=True):
             if name in headers and not re.fullmatch(form, values[name]):
                 raise InvalidChangeError(name, values[name], remedy)
         if values[IF_MATCH] and values[IF_NONE_MATCH]:

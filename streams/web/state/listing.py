@@ -20,7 +20,7 @@ from streams.state.partitions.view import StateView
 from streams.state.queries.filters import Filter
 from streams.state.queries.search import Search
 from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder
-from streams.web.server.lines import begin_lines, error_line
+from streams.web.server.lines import begin_lines, end_marker, error_line
 from streams.web.state.documents import (
     entity_json,
     entity_or_expired_json,
@@ -72,7 +72,9 @@ class Listing:
                 stack.callback(asyncio.ensure_future(_keep_alive(response)).cancel)
             sources = [self._own_lines(states)]
             for url, partitions in elsewhere.items():
-                theirs = forwarder.lines(url, self._request, partitions, is_filtered=self.is_query)
+                theirs = forwarder.lines(
+                    url, self._forwarded_request(), partitions, is_filtered=self.is_query
+                )
                 sources.append(theirs)
             lines = _merged(sources) if elsewhere and self._after is not None else _chained(sources)
             for generator in (*sources, lines):
@@ -80,6 +82,15 @@ class Listing:
             rest = await self._write(lines, response)
         await response.write_eof(rest)
         return response
+
+    def _forwarded_request(self) -> web.Request:
+        """Release 0.4.0 refuses a larger page, so we ask for all entities and stop reading."""
+        if self._limit is None or self._limit <= PAGE_MAX:
+            return self._request
+        query = self._request.query.copy()
+        del query["limit"]
+        query.setdefault("after", "")
+        return self._request.clone(rel_url=self._request.rel_url.with_query(query))
 
     async def _write(self, lines: _Lines, response: web.StreamResponse) -> bytes:
         """Write whole chunks, and return the rest."""
@@ -92,6 +103,7 @@ class Listing:
                 if len(chunk) >= CHUNK_BYTES:
                     await response.write(bytes(chunk))
                     chunk.clear()
+            chunk += end_marker(self._request)
         except NodeError as error:  # the answer has begun: only a line can say it
             chunk += error_line(error.reason, str(error))
         return bytes(chunk)
@@ -119,8 +131,8 @@ class Listing:
 
 
 def _limit(text: str) -> int:
-    if not re.fullmatch(r"[0-9]{1,9}", text) or not 0 < int(text) <= PAGE_MAX:
-        raise InvalidChangeError("limit", text, f"give a whole number from 1 to {PAGE_MAX}")
+    if not re.fullmatch(r"[0-9]{1,20}", text) or not int(text):
+        raise InvalidChangeError("limit", text, "give a whole number above 0, or leave it out")
     return int(text)
 
 

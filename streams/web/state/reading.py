@@ -9,6 +9,7 @@ from typing import Any
 
 from aiohttp import web
 
+from schemas.errors import PreconditionFailedError
 from schemas.tokens import join_all, write_token
 from streams.state.crdt.packing import PLACES_MAX
 from streams.state.partitions.view import StateView
@@ -30,7 +31,16 @@ class EntityReader:
 
         Raises:
             NotYetError: The answer would be older than its reader allows.
+            PreconditionFailedError: It has another ETag than `If-Match` names.
         """
+        response = await self._read(request)
+        wanted = request.headers.get("If-Match", "*")
+        etag = response.headers.get("ETag")
+        if wanted != "*" and etag is not None and etag not in wanted:
+            raise PreconditionFailedError(f"If-Match = {wanted!r:.200}: the ETag is now {etag}")
+        return response
+
+    async def _read(self, request: web.Request) -> web.Response:
         demands = Demands.of(request.query, self._view.store.partition_count)
         versions = int(min(least_number(request.query, "versions", 0), PLACES_MAX))
         entity_id = request.match_info["entity"]

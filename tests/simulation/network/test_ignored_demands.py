@@ -24,18 +24,55 @@ async def assert_refused(node, name, path, body=None, headers=None):
 
 
 @pytest.mark.parametrize(("path", "body"), WRITES)
-async def test_a_condition_or_key_in_a_header_refuses_a_write(nodes, path, body):
+async def test_a_condition_in_a_header_refuses_a_write(nodes, path, body):
     for name, value in {
         "If-None-Match": "*",
         "If-Match": '"1"',
         "If-Unmodified-Since": "Thu, 01 Jan 2026 00:00:00 GMT",
-        "If-Modified-Since": "Thu, 01 Jan 2026 00:00:00 GMT",
-        "Idempotency-Key": "a1",
-        "X-Idempotency-Key": "a1",
     }.items():
-        if path == "/state" and name in ("If-None-Match", "If-Match", "Idempotency-Key"):
+        if path == "/state" and name in ("If-None-Match", "If-Match"):
             continue
         await assert_refused(nodes[0], name, path, body, {name: value})
+
+
+@pytest.mark.parametrize(("path", "body"), WRITES)
+async def test_headers_that_set_no_condition_do_not_refuse_a_write(nodes, path, body):
+    for name in ("Idempotency-Key", "X-Idempotency-Key", "If-Modified-Since", "If-Range"):
+        assert (await ask(nodes[0], path, body, {name: "0"}))[0] == 200
+
+
+async def test_both_names_of_an_idempotency_key_are_honoured_at_any_node(two_nodes):
+    change = {"entity": "e", "add": {"/n": 1}}
+    for node in two_nodes:
+        for name in ("X-Idempotency-Key", "Idempotency-Key"):
+            status, answer = await node.post("/state", change, {name: "a1"})
+            assert status == 200
+
+    assert (await node.read(f"/state/e?token={answer['token']}"))["document"] == {"n": 1}
+
+
+async def test_a_large_limit_lists_the_entities_of_all_nodes_in_order(two_nodes):
+    ids = [f"e{number}" for number in range(9)]
+    _, written = await two_nodes[0].post("/state", {"changes": [put(name, {}) for name in ids]})
+
+    lines = await two_nodes[0].lines(f"/state?limit=100000&token={written['token']}")
+
+    assert [line["entity"] for line in lines] == ids
+
+
+async def test_a_read_whose_condition_holds_succeeds(node):
+    await node.write(put("e", {}))
+    etag = (await node.read("/state/e"))["etag"]
+
+    for path, headers, status in [
+        ("/state/e", {"If-Match": etag}, 200),
+        ("/state/e", {"If-Match": '"other"'}, 412),
+        ("/state/absent", {"If-Match": etag}, 404),
+        ("/state/e", {"If-Match": "*"}, 200),
+        ("/status", {"If-Match": "*"}, 200),
+        ("/state/e", {"If-Unmodified-Since": "Thu, 01 Jan 2026 00:00:00 GMT"}, 200),
+    ]:
+        assert (await ask(node, path, headers=headers))[0] == status
 
 
 async def test_a_read_refuses_only_the_conditions_that_a_whole_answer_does_not_meet(nodes):
@@ -51,7 +88,7 @@ async def test_a_read_refuses_only_the_conditions_that_a_whole_answer_does_not_m
         (f"/kv/shared/e?token={AHEAD}", None),
         ("/kv/shared/e?changed_from=1", None),
         ("/kv/jobs/e?max_staleness_s=1&stale=true", None),
-        (f"/status?token={AHEAD}", None),
+        (f"/kv/shared/e?token={AHEAD}", {"value": 2}),
         ("/state/e?changed_from=1", None),
         ("/state/e?max_staleness=1", None),
         ("/state/e?maxStalenessMs=1", None),
@@ -61,7 +98,6 @@ async def test_a_read_refuses_only_the_conditions_that_a_whole_answer_does_not_m
         ("/watch?on-stale=fail", None),
         ("/kv/jobs/e?dry_run=true", {"value": 2}),
         ("/kv/jobs/e?expected=0", {"value": 2}),
-        ("/state?max_staleness_s=1", put("e", {})),
         ("/state?dry_run=1", put("e", {})),
         ("/state?dry_run", put("e", {})),
         ("/state?dryRun=true", put("e", {})),
@@ -76,6 +112,12 @@ async def test_a_misspelt_or_inapplicable_parameter_is_refused(nodes, target, bo
     [
         ("/state?_=1700000000&utm_source=x&access_token=a.b.1&stale=true", None),
         ("/status?token=secret&on_stale=wait&dry_run=true", None),
+        (f"/status?token={AHEAD}&max_staleness_s=1", None),
+        (f"/kv/jobs/e?token={AHEAD}&max_staleness_s=1", None),
+        (f"/kv/jobs/e?token={AHEAD}&max_staleness_s=1", {"value": 2}),
+        ("/state?max_staleness_s=1", put("e", {})),
+        ("/state?limit=100000", None),
+        ("/state?limit=2147483647", None),
         ("/kv/jobs/e?token=&max_staleness_s=", None),
         ("/kv/jobs/e?dry_run=false&trace=1", {"value": 2}),
     ],

@@ -212,7 +212,7 @@ async def test_an_index_spares_the_scan_and_a_scan_pauses(monkeypatch):
         "wher=/n=1",  # codespell:ignore - a misspelt filter must not return everything
         "where=/n=1&" * 17,
         "limit=0",
-        "limit=10001",
+        "limit=1e4",
     ],
 )
 async def test_a_bad_query_is_refused(node, query):

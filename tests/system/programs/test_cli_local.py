@@ -31,7 +31,7 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
     for module in (http, local):
         monkeypatch.setattr(module, "STATUS_S", 3)
     nodes = {
-        "eu-west": CannedNode(200, json.dumps(STATUS).encode()),
+        "eu-west": CannedNode(200, json.dumps(STATUS | {"document": {}}).encode()),
         "us-east": CannedNode(200, b""),
     }
     folder = tmp_path / "dwcp" / "local"

@@ -55,7 +55,14 @@ async def serving(**settings):
             node.held_count -= 1
             conflict = {"error": {"reason": "Conflict", "message": "held"}, "version": 1}
             return web.json_response(conflict, status=409)
-        fields = {"held": [], "region": "east", "token": "", "document": {}, "type": ""}
+        fields = {
+            "held": [],
+            "moves": [],
+            "region": "east",
+            "token": "",
+            "document": {},
+            "type": "",
+        }
         fields |= {"staleness_s": 0, "session": 1, "value": "", "version": 2, "kafka": KAFKA}
         return web.json_response(fields)
 

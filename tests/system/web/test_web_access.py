@@ -326,3 +326,49 @@ async def test_a_browser_logs_in_once_for_each_right() -> None:
             assert await ask("POST", "/state", headers=foreign) == 401, "a form of another page"
         cookies = list(jar)
         assert all(one["httponly"] and one["samesite"] == "Strict" for one in cookies)
+
+
+async def log_in(server: Server, token: str, headers: dict[str, str]) -> Any:
+    login = aiohttp.request("POST", f"{server.url}/login", json={"token": token}, headers=headers)
+    async with login as answer:
+        return answer.cookies
+
+
+@pytest.mark.parametrize(
+    ("headers", "is_secure"),
+    [
+        ({"X-Forwarded-Proto": "HTTPS, http"}, True),
+        ({"Forwarded": "for=unknown;proto=https"}, True),
+        ({"Origin": "https://compute.example.com"}, True),
+        ({"Origin": "http://compute.example.com", "X-Forwarded-Proto": "http"}, False),
+    ],
+)
+async def test_cookies_are_secure_behind_a_tls_proxy(headers, is_secure) -> None:
+    async with serving(GUARDED) as server:
+        cookies = await log_in(server, WRITE, headers)
+
+    assert {bool(cookie["secure"]) for cookie in cookies.values()} == {is_secure}
+
+
+async def test_behind_a_proxy_only_the_page_that_logged_in_may_write() -> None:
+    ours = "https://compute.example.com"
+    async with serving(GUARDED) as server:
+
+        async def write(origin: str, cookies: Any) -> int:
+            cookies = {name: cookie.value for name, cookie in cookies.items()}  # without Secure
+            return (
+                await server.ask("POST", "/state", headers={"Origin": origin}, cookies=cookies)
+            )[0]
+
+        cookies = await log_in(server, WRITE, {"Origin": ours})
+        assert await write(ours, cookies) == 200
+        for other in (
+            f"{ours}:8443",
+            "http://compute.example.com",
+            "https://login.example.com",
+            "null",
+        ):
+            assert await write(other, cookies) == 401
+            as_reader = await log_in(server, READ, {"Origin": other})
+            assert await write(other, {**cookies, **as_reader}) in (401, 403)
+        assert await write("null", await log_in(server, WRITE, {"Origin": "null"})) == 401

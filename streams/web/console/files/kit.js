@@ -9,11 +9,14 @@ export { Chart } from "./chart.js";
 
 export const access = { onDenied: () => {} }; // the frame shows the login
 
+const END_MARKER = "Dwcp-End-Marker"; // behind a proxy, only that line shows that a list is whole
+
 /** An answer of JSON lines as a list; its last line may be an error. */
 async function linesOf(response) {
   try {
     const lines = (await response.text()).split("\n").filter(Boolean).map((line) => JSON.parse(line));
     const error = lines.at(-1)?.error?.message ?? "";
+    if (!error && response.headers.has(END_MARKER) && !lines.pop()?.end) throw new Error("cut off");
     return { status: response.status, data: error ? null : lines, error };
   } catch (error) {
     return { status: 0, data: null, error: "The node has stopped answering." };
@@ -21,7 +24,7 @@ async function linesOf(response) {
 }
 
 async function ask(method, path, body, signal) {
-  const options = { method, signal };
+  const options = { method, signal, headers: { [END_MARKER]: "true" } };
   if (body !== undefined) options.body = JSON.stringify(body);
   let response;
   try {

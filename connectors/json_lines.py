@@ -1,0 +1,34 @@
+"""Tells a whole answer of JSON lines from one that was cut off.
+
+A proxy that speaks HTTP/1.0 to a node ends the body normally when the node dies. So a reader asks
+for an end marker with a header, and a node that will send one repeats that header.
+"""
+
+from collections.abc import AsyncGenerator
+from typing import Final
+
+import aiohttp
+
+CONTENT_TYPE: Final = "application/x-ndjson"
+END_HEADER: Final = "Dwcp-End-Marker"
+WITH_END_MARKER: Final = {END_HEADER: "true"}
+END_MARKER: Final = b'{"end": true}\n'
+
+
+async def read_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
+    """Yield the lines before the end marker. An error's line is the last, too.
+
+    Raises:
+        aiohttp.ClientError: The answer is not a node's, or was cut off.
+    """
+    if response.content_type != CONTENT_TYPE:
+        raise aiohttp.ClientPayloadError(f"the answer is {response.content_type}, not JSON lines")
+    is_whole = END_HEADER not in response.headers
+    async for line in response.content:
+        if not line.endswith(b"\n"):
+            raise aiohttp.ClientPayloadError("the answer was cut off within a line")
+        is_whole |= line.startswith((END_MARKER, b'{"error":'))
+        if line != END_MARKER:
+            yield line
+    if not is_whole:
+        raise aiohttp.ClientPayloadError("the answer was cut off")
