@@ -18,11 +18,13 @@ COMPACT_FRAMES: Final = "compact-frames"  # short headers, differences, reports 
 DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
 RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
 WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
+MOVE_CHECKS: Final = "move-checks"  # a guest's target describes its disks, and keeps the run state
 BEHAVIOURS: Final[tuple[str, ...]] = (
     COMPACT_FRAMES,
     DEFLATED_HEARTBEATS,
     GOSSIP,
     MIRROR_WINDOW_RESTART,
+    MOVE_CHECKS,
     RULES_SWITCH,
     WIDE_WINDOWS,
 )

@@ -74,3 +74,5 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str
         f"{found['duration_s']:.1f} s, {found['sent_bytes']:,} of them over the link\n"
         f"sha256 {found['sha256']}",
     )
+    for warning in found.get("warnings", ()):
+        progress_console.print(f"Warning: {warning}", style="yellow")

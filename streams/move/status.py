@@ -1,6 +1,6 @@
 """What is known of a move."""
 
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final, NamedTuple
 
 QUEUED: Final = "queued"
@@ -28,6 +28,11 @@ class MoveOrder(NamedTuple):
     node: str = ""
     target_path: str = ""
 
+    @property
+    def destination(self) -> str:
+        """Its path below the target's folder."""
+        return self.target_path or self.path
+
 
 @dataclass
 class MoveStatus:
@@ -45,6 +50,7 @@ class MoveStatus:
         sha256: Of the image, once it is done.
         duration_s: From its start, queue excluded.
         remaining_s: Forecast time until an image has arrived; None if not known.
+        warnings: What the user should check, although the move may succeed.
     """
 
     id: str
@@ -59,6 +65,7 @@ class MoveStatus:
     sha256: str = ""
     duration_s: float = 0.0
     remaining_s: float | None = None
+    warnings: list[str] = field(default_factory=list)
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""

@@ -8,6 +8,7 @@ from streams.move.io.mover import Mover
 from streams.move.io.sending import MoveLink
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
+from transport.messages import MOVE_CHECKS
 from transport.session.control import MOVE_FLOW
 
 
@@ -26,6 +27,7 @@ class ImageSender(Channel):
         submit = partial(self._port.submit, MOVE_FLOW, Traffic.BULK)
         self._link = self._mover.open_link(self._port.peer, self._port.peer_node, submit)
         self._link.transfer_s = self._port.status.control.transfer_s
+        self._link.has_checks = MOVE_CHECKS in self._port.session.capabilities
 
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""

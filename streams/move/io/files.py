@@ -1,5 +1,6 @@
 """Images on disk: what may be read and written, and a half one that becomes whole."""
 
+import contextlib
 import hashlib
 import os
 import shutil
@@ -8,6 +9,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from schemas.errors import InvalidChangeError, MoveError
+from streams.move.io import locks, qcow2
 from streams.move.pages import (
     EXTENT_BYTES,
     PAGE_BYTES,
@@ -83,6 +85,14 @@ class SourceImage:
             raise MoveError(f"{self._path} changed while it was read: stop what writes to it")
         return found
 
+    def has_writer(self) -> bool:
+        """Tell whether a QEMU has it open for writing."""
+        return locks.has_writer(self._file.fileno())
+
+    def backing_file(self) -> str | None:
+        """Return the backing file that it names."""
+        return qcow2.backing_file(self._file.fileno())
+
     def close(self) -> None:
         """Close the file."""
         self._file.close()
@@ -99,7 +109,7 @@ class HalfImage:
         path: Its final name; an older copy there is what the source compares with.
         size_bytes: Its size.
         disk_bytes: Room that it takes.
-        in_place: Write into the file that is there: a QEMU that waits for its guest has it open.
+        disk: Descriptor of a waiting QEMU's disk, to write in place. It is duplicated.
 
     Attributes:
         next_index: The extent that comes next.
@@ -107,8 +117,9 @@ class HalfImage:
     """
 
     def __init__(
-        self, path: Path, size_bytes: int, disk_bytes: int, *, in_place: bool = False
+        self, path: Path, size_bytes: int, disk_bytes: int, *, disk: int | None = None
     ) -> None:
+        in_place = disk is not None
         self._path, self._size = path, size_bytes
         self._half_path = path if in_place else path.with_name(f".{path.name}{_HALF}")
         if in_place and (not path.is_file() or path.stat().st_size != size_bytes):
@@ -117,11 +128,17 @@ class HalfImage:
         self.count = extent_count(size_bytes)
         if path.is_dir():
             raise MoveError(f"{path} is a folder")
+        if path.exists() and not path.is_file():
+            raise MoveError(f"{path} is not a file")
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             self._check_room(disk_bytes)
-            self._half = os.open(self._half_path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
             has_old = path.exists() and not in_place
+            if has_old:
+                with path.open("rb") as old:
+                    locks.require_unused(old.fileno(), path)
+            flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
+            self._half = os.open(self._half_path, flags, 0o600) if disk is None else os.dup(disk)
             self._old = os.open(path, os.O_RDONLY) if has_old else None
         except OSError as error:
             raise MoveError(f"{error.filename}: {error.strerror}") from error
@@ -167,8 +184,8 @@ class HalfImage:
             if self._old is not None:
                 os.fchmod(self._half, stat.S_IMODE(os.fstat(self._old).st_mode))
             os.fsync(self._half)
-            self._half_path.replace(self._path)
-            sync_folder(self._path.parent)
+            if self._half_path != self._path:
+                self._replace_old()
         except OSError as error:
             raise MoveError(f"{self._path}: {error.strerror}") from error
 
@@ -177,6 +194,15 @@ class HalfImage:
         os.close(self._half)
         if self._old is not None:
             os.close(self._old)
+
+    def _replace_old(self) -> None:
+        """Take the image's name, unless a guest has opened the older copy meanwhile."""
+        with contextlib.ExitStack() as locked:
+            if self._path.exists():
+                old = locked.enter_context(self._path.open("rb"))
+                locks.claim(old.fileno(), self._path)
+            self._half_path.replace(self._path)
+        sync_folder(self._path.parent)
 
     def _check_room(self, disk_bytes: int) -> None:
         free = shutil.disk_usage(self._path.parent).free

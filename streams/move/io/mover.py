@@ -16,8 +16,10 @@ from typing import Any, Final
 from schemas.errors import DwcpError, InvalidChangeError, MoveError
 from schemas.registry import Record
 from streams.move import status
+from streams.move.io import qmp
 from streams.move.io.files import SourceImage, path_below
-from streams.move.io.guests import SendingGuest, interrupted
+from streams.move.io.guest_notes import Note, read_notes
+from streams.move.io.guests import SendingGuest
 from streams.move.io.receiving import Halves, MoveReceiver
 from streams.move.io.sending import MoveLink, SendingMove
 from streams.move.status import MoveOrder, MoveStatus
@@ -42,6 +44,7 @@ class Mover:
         self._moves: dict[str, MoveStatus] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sending: dict[str, SendingMove] = {}
+        self._undoing: dict[Path, asyncio.Task[str]] = {}  # by monitor
         self._turn = asyncio.Lock()
 
     def start(self, order: MoveOrder) -> MoveStatus:
@@ -72,8 +75,9 @@ class Mover:
 
     def resume(self) -> None:
         """Go on with guests that were on their way when the node ended; once, at its start."""
-        for move in interrupted(self._folder) if self._folder is not None else ():
-            self._begin(move, self._move_guest(move, is_new=False))
+        for move_id, note in read_notes(self._folder) if self._folder is not None else ():
+            move = MoveStatus(move_id, note.order, is_given=note.is_given)
+            self._begin(move, self._move_guest(move, note))
 
     def _begin(self, move: MoveStatus, work: Coroutine[Any, Any, None]) -> None:
         self._moves[move.id] = move
@@ -121,10 +125,11 @@ class Mover:
 
     async def close(self) -> None:
         """End all moves; after the links."""
-        tasks = [*self._tasks.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        for running in (self._tasks, self._undoing):  # the next start finishes an undo
+            tasks = [*running.values()]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
         await self._halves.close()
 
     async def _run(self, move: MoveStatus, work: Coroutine[Any, Any, None]) -> None:
@@ -152,14 +157,31 @@ class Mover:
             while not await sending.ship(await self._link(move)):
                 move.breaks += 1
 
-    async def _move_guest(self, move: MoveStatus, *, is_new: bool = True) -> None:
+    async def _move_guest(self, move: MoveStatus, note: Note | None = None) -> None:
         assert self._folder is not None, "a guest of that folder"
-        sending = SendingGuest(move, self._folder)
-        if not is_new and not move.is_given:
-            await sending.go_on()
-            raise MoveError("this node was restarted; the guest keeps running here")
-        while not await sending.ship(await self._link(move)):
-            move.breaks += 1
+        guest = SendingGuest(move, self._folder, note)
+        if guest.path in self._undoing:
+            raise MoveError("the guest's last move is still being undone: free its monitor")
+        if note is not None and not note.is_given:
+            raise MoveError(f"this node was restarted; {await self._undo(guest)}")
+        try:
+            while not await guest.ship(await self._link(move)):
+                move.breaks += 1
+        except BaseException as error:
+            if not move.is_given:
+                outcome = await self._undo(guest)
+                if isinstance(error, Exception):
+                    raise MoveError(f"{error}; {outcome}") from error
+            raise
+
+    async def _undo(self, guest: SendingGuest) -> str:
+        """Say what became of a guest that stays. A busy monitor must not hold up other moves."""
+        undoing = self._undoing[guest.path] = asyncio.ensure_future(guest.undo())
+        undoing.add_done_callback(lambda _: self._undoing.pop(guest.path))
+        await asyncio.wait((undoing,), timeout=qmp.ANSWER_S)
+        if not undoing.done():
+            return "the guest gets its run state back once its monitor answers"
+        return undoing.result()
 
     async def _link(self, move: MoveStatus) -> MoveLink:
         """Wait for a session with the node that the image goes to."""

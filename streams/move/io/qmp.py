@@ -3,9 +3,11 @@
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
+import socket
+import struct
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import structlog
 
@@ -16,7 +18,12 @@ log = structlog.get_logger(__name__)
 T = TypeVar("T")
 
 ANSWER_S: Final = 30.0
+STREAM_SILENT_S: Final = 60.0  # QEMU flushes the guest's disks before the last block
 RETRY_S: Final = 0.5
+POLL_S: Final = 0.01
+_ENDED: Final = (None, "none", "completed", "failed", "cancelled")
+_CREDENTIALS: Final = struct.Struct("iII")  # pid, uid, gid
+_NBD_NAME_BYTES_MAX: Final = 4_096
 _LINE_BYTES_MAX: Final = 1 << 20
 
 
@@ -24,11 +31,56 @@ class GuestGoneError(MoveError):
     """No QEMU listens at the socket: it has ended."""
 
 
+class CommandError(MoveError):
+    """QEMU refused a command."""
+
+
+class Migration(NamedTuple):
+    """The answer to `query-migrate`. `has_sent` is true of a completed outgoing migration."""
+
+    status: str | None
+    error: str | None
+    has_sent: bool
+    sent_bytes: int
+    is_listening: bool
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether none is under way."""
+        return self.status in _ENDED
+
+    def failure(self) -> MoveError:
+        """Return QEMU's reason why it did not complete."""
+        return MoveError(f"QEMU's migration ended: {self.error or self.status}")
+
+
+@contextlib.asynccontextmanager
+async def deadline(failure: str, timeout_s: float | None = None) -> AsyncIterator[None]:
+    """Bound a wait for QEMU, by default to `ANSWER_S`; raises `MoveError` with this text."""
+    timeout_s = timeout_s or ANSWER_S
+    try:
+        async with asyncio.timeout(timeout_s):
+            yield
+    except TimeoutError as error:
+        raise MoveError(f"{failure} within {timeout_s:g} s") from error
+
+
 class Monitor:
     """A connection to a QEMU's monitor, which serves one at a time."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
+
+    @property
+    def pid(self) -> int:
+        """QEMU's process id; 0, as the kernel says it, if that is hidden from this node."""
+        if not hasattr(socket, "SO_PEERCRED"):
+            return 0
+        if self._writer.is_closing():
+            raise GuestGoneError("QEMU ended")
+        connection = self._writer.get_extra_info("socket")
+        found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        return int(_CREDENTIALS.unpack(found)[0])
 
     async def ask(self, command: str, **arguments: Any) -> Any:
         """Run a command and return its answer.
@@ -38,17 +90,23 @@ class Monitor:
             MoveError: It refused, was silent for 30 s, or has not accepted the connection.
         """
         words = {"execute": command, "arguments": arguments}
+        if self._writer.is_closing():  # uvloop would raise RuntimeError
+            raise GuestGoneError(f"QEMU ended before {command}")
         try:
             self._writer.write(json.dumps(words).encode() + b"\n")
             async with asyncio.timeout(ANSWER_S):
                 while line := await self._reader.readline():
                     found = json.loads(line)
                     if "error" in found:
-                        raise MoveError(f"QEMU, {command}: {found['error']['desc']}")
+                        raise CommandError(f"QEMU, {command}: {found['error']['desc']}")
                     if "return" in found:  # else an event, or the greeting
                         return found["return"]
         except TimeoutError as error:
-            raise MoveError(f"QEMU did not answer {command}") from error
+            raise MoveError(
+                f"QEMU did not answer {command}: it hangs, or another program holds its monitor"
+            ) from error
+        except ValueError as error:
+            raise MoveError("the socket does not speak QMP: name that of -qmp") from error
         except ConnectionError as error:
             raise GuestGoneError(f"QEMU ended at {command}: {error}") from error
         except OSError as error:  # asyncio reports a full backlog only here
@@ -59,6 +117,47 @@ class Monitor:
         """Return what the guest does: `running`, `paused`, `inmigrate`, `postmigrate` ..."""
         status: str = (await self.ask("query-status"))["status"]
         return status
+
+    async def migration(self) -> Migration:
+        """Return the state of the latest migration, in either direction."""
+        found = await self.ask("query-migrate")
+        return Migration(
+            status=found.get("status"),
+            error=found.get("error-desc"),
+            has_sent=found.get("status") == "completed" and "ram" in found,
+            sent_bytes=found.get("ram", {}).get("transferred", 0),
+            is_listening="socket-address" in found,
+        )
+
+    async def ended_migration(self, statuses: Collection[str | None] = _ENDED) -> Migration:
+        """Wait until the migration has one of these statuses, and the run state has followed."""
+        async with deadline("QEMU's migration did not end"):
+            while True:
+                migration = await self.migration()
+                if migration.status in statuses and await self.run_state() != "finish-migrate":
+                    return migration
+                await asyncio.sleep(POLL_S)
+
+    async def has_capability(self, name: str) -> bool:
+        """Tell whether a migration capability is on."""
+        return {"capability": name, "state": True} in await self.ask("query-migrate-capabilities")
+
+    async def set_capability(self, name: str, *, is_on: bool) -> None:
+        """Switch a migration capability."""
+        wanted = {"capability": name, "state": is_on}
+        await self.ask("migrate-set-capabilities", capabilities=[wanted])
+
+    async def activate_disks(self) -> None:
+        """Make a paused guest take its disks after a migration, as `cont` would.
+
+        Until then QEMU holds no image lock, and another migration aborts it. QEMU 7.2 has no
+        command for this, but activates a node that it is asked to export. It then refuses the
+        export, whose name is too long.
+        """
+        export = {"type": "nbd", "id": "dwcp", "name": "-" * (_NBD_NAME_BYTES_MAX + 1)}
+        for node in await self.ask("query-named-block-nodes"):
+            with contextlib.suppress(CommandError):
+                await self.ask("block-export-add", **export, **{"node-name": node["node-name"]})
 
 
 @contextlib.asynccontextmanager

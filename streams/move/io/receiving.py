@@ -1,6 +1,7 @@
 """The target's end of moves."""
 
 import asyncio
+import os
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -19,9 +20,11 @@ from schemas.errors import (
     UnexpectedMessageError,
 )
 from schemas.registry import Record, decode_bare
+from streams.move.io.arrival import ReceivingGuest, WaitingDisks, take_over
 from streams.move.io.files import HalfImage, path_below
-from streams.move.io.guests import ReceivingGuest
+from streams.move.io.qcow2 import missing_backing_file
 from streams.move.io.sending import in_thread
+from streams.move.messages import Handover, Receipt, from_body, to_body
 
 log = structlog.get_logger(__name__)
 
@@ -41,7 +44,7 @@ class _Incoming:
     """
 
     move: str
-    kind: str
+    guest: ReceivingGuest | None = None
     units: "asyncio.Queue[Record | None]" = field(default_factory=asyncio.Queue)
     asked: int = 0
     is_left: bool = False
@@ -58,16 +61,24 @@ class Halves:
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
         self.guests = deque[str](maxlen=GUESTS_MAX)  # moves of those that have run here
+        self.paused_guests = deque[str](maxlen=GUESTS_MAX)  # for a `go` without `Handover`
         self._busy: dict[Path, _Incoming] = {}
         self._left: dict[Path, tuple[str, HalfImage]] = {}
 
-    def path_of(self, name: str) -> Path:
-        """Return the path of an image or a monitor; see `path_below`."""
+    @property
+    def folder(self) -> Path:
+        """`move.folder`; raises `MoveError` if it is not set."""
         if self._folder is None:
             raise MoveError("move.folder is not set at the target")
-        return path_below(self._folder, name)
+        return self._folder
 
-    async def open(self, begin: Record, incoming: _Incoming) -> tuple[Path, HalfImage]:
+    def path_of(self, name: str) -> Path:
+        """Return the path of an image or a monitor; see `path_below`."""
+        return path_below(self.folder, name)
+
+    async def open(
+        self, begin: Record, incoming: _Incoming, disk: int | None = None
+    ) -> tuple[Path, HalfImage]:
         """Return an image, as far as it is here; `leave` gives it back.
 
         Raises:
@@ -88,7 +99,7 @@ class Halves:
                 half = None
             if half is None:
                 sizes = begin["size_bytes"], begin["disk_bytes"]
-                make = partial(HalfImage, path, *sizes, in_place=begin["kind"] == "disk")
+                make = partial(HalfImage, path, *sizes, disk=disk)
                 half = await in_thread(make)
         except BaseException:
             del self._busy[path]
@@ -139,7 +150,7 @@ class MoveReceiver:
             raise MalformedMessageError(f"MoveUnit: {error}") from error
         incoming = self._moves.get(unit["move"])
         if unit["kind"] in ("begin", "disk", "guest", "go") and incoming is None:
-            incoming = self._moves[unit["move"]] = _Incoming(unit["move"], unit["kind"])
+            incoming = self._moves[unit["move"]] = _Incoming(unit["move"])
             task = asyncio.ensure_future(self._take(unit, incoming))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -178,21 +189,48 @@ class MoveReceiver:
     async def _take_guest(
         self, begin: Record, incoming: _Incoming, answer: Callable[..., None]
     ) -> None:
-        ran = self._halves.guests
-        guest = ReceivingGuest(self._halves.path_of(begin["path"]), answer)
-        if begin["move"] in ran:  # the answer was lost
-            answer(is_done=True)
-        elif begin["kind"] == "go" or await guest.take(incoming.units):
-            await guest.go()
-            ran.append(begin["move"])
+        move = begin["move"]
+        halves = self._halves
+        go: Record | None = begin
+        if begin["kind"] == "guest":
+            incoming.guest = ReceivingGuest(halves.folder, incoming.units, answer)
+            go = await incoming.guest.take(begin)
+            if not incoming.guest.saved.was_running:
+                halves.paused_guests.append(move)
+        if go is None:  # it may come in the next session
+            return
+        if move not in halves.guests:  # else the answer was lost
+            was_running = move not in halves.paused_guests
+            if go["body"]:
+                was_running = from_body(Handover, go["body"]).was_running
+            await take_over(halves.path_of(begin["path"]), was_running=was_running)
+            halves.guests.append(move)
+        answer(is_done=True)
+
+    def _waiting_disks(self, begin: Record) -> WaitingDisks:
+        """Return the disks of the guest that a `disk` names. Older nodes send one, unnamed."""
+        for other in self._moves.values():
+            is_meant = begin["text"] in ("", other.move) and not other.is_left
+            if is_meant and other.guest is not None and other.guest.disks is not None:
+                return other.guest.disks
+        raise MoveError(f"no QEMU waits for a guest with the disk {begin['path']}")
+
+    async def _open(self, begin: Record, incoming: _Incoming) -> tuple[Path, HalfImage]:
+        if begin["kind"] != "disk":
+            return await self._halves.open(begin, incoming)
+        # Not in a thread: the guest's move may end meanwhile, and close its descriptors.
+        disk = self._waiting_disks(begin).open(self._halves.path_of(begin["path"]))
+        try:
+            return await self._halves.open(begin, incoming, disk)
+        finally:
+            os.close(disk)
 
     async def _write(self, begin: Record, incoming: _Incoming, answer: Callable[..., None]) -> None:
         """Write an image, until it is whole or nothing more comes."""
         if begin["size_bytes"] < 0:
             raise InvalidChangeError("size_bytes", begin["size_bytes"], "send 0 or more")
-        if begin["kind"] == "disk" and all(one.kind != "guest" for one in self._moves.values()):
-            raise MoveError(f"no QEMU waits for a guest with the disk {begin['path']}")
-        path, half = await self._halves.open(begin, incoming)
+        is_disk = begin["kind"] == "disk"
+        path, half = await self._open(begin, incoming)
         is_over = True
         try:
             asked = half.next_index
@@ -201,15 +239,24 @@ class MoveReceiver:
                     answer(index=index, held=await in_thread(half.hashes, index))
                     asked = index + 1
                 unit = await incoming.units.get()
+                if is_disk and incoming.is_left:  # a guest's move does not resume
+                    return
                 if unit is None or unit["kind"] == "abort":
                     is_over = unit is not None
                     return
                 if unit["kind"] == "end":
                     await in_thread(half.finish, unit["body"])
-                    answer(is_done=True)
+                    answer(is_done=True, held=b"" if is_disk else await in_thread(_receipt, path))
                     return
                 if unit["index"] != half.next_index:
                     raise MoveError(f"extent {unit['index']} came, not {half.next_index}")
                 await in_thread(half.write, unit["body"])
         finally:
             self._halves.leave(path, half, is_over=is_over)
+
+
+def _receipt(path: Path) -> bytes:
+    missing = missing_backing_file(path)
+    if missing is not None:  # a source before 0.5.0 does not show it
+        log.warning("move.backing_file_missing", path=str(path), backing_file=missing)
+    return to_body(Receipt(missing_backing_file=missing))

@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from statistics import fmean
 from typing import Any, Final, TypeVar
 
@@ -12,11 +12,14 @@ from schemas.errors import MoveError
 from schemas.registry import Record, encode_bare
 from streams.move import status
 from streams.move.io.files import SourceImage
+from streams.move.messages import Receipt, from_body
 from streams.move.pages import EXTENT_BYTES, SeenPages, encode_extent, extent_count
 from streams.move.status import MoveStatus
 
 T = TypeVar("T")
 
+SILENT_S: Final = 60.0  # for an answer to a block of a guest's memory
+DISK_SILENT_S: Final = 600.0  # for one that waits behind extents, or for a whole disk
 _SUMS_MAX: Final = 32  # states of the hash; more than the target is ever behind
 _RECENT_EXTENTS: Final = 256
 _PACE_KNOWN_S: Final = 4.0  # before that, extents only fill the queue
@@ -40,6 +43,14 @@ async def in_thread(call: Callable[..., T], *args: Any) -> T:
         raise
 
 
+class LinkBrokeError(MoveError):
+    """The session has ended."""
+
+
+class RefusedError(MoveError):
+    """The target answered with an error."""
+
+
 class MoveLink:
     """One session with a node of another region, for the moves that go there.
 
@@ -49,11 +60,13 @@ class MoveLink:
 
     Attributes:
         transfer_s: Forecasts how long so many more bytes take, while the link is the limit.
+        has_checks: The session has the capability `move-checks`.
     """
 
     def __init__(self, node: str, submit: Callable[[bytes], None]) -> None:
         self.node = node
         self.transfer_s: Callable[[float], float | None] = lambda _: None
+        self.has_checks = True
         self._submit = submit
         self._answers: dict[str, asyncio.Queue[Record | None]] = {}
         self._is_open = True
@@ -88,17 +101,62 @@ class MoveLink:
             answers.put_nowait(None)
 
 
+class Conversation:
+    """One move's units and answers within one session."""
+
+    def __init__(self, link: MoveLink, move_id: str) -> None:
+        self.link = link
+        self._move_id = move_id
+        self._answers = link.begin(move_id)
+
+    def send(self, kind: str, **fields: Any) -> int:
+        """Send a unit and return its size."""
+        return self.link.send(self._move_id, kind, **fields)
+
+    async def answer(self, timeout_s: float | None = SILENT_S) -> Record:
+        """Return the next answer.
+
+        Raises:
+            LinkBrokeError: None will come.
+            RefusedError: It is an error.
+            MoveError: It did not come in time.
+        """
+        try:
+            async with asyncio.timeout(timeout_s):
+                answer = await self._answers.get()
+        except TimeoutError as error:
+            raise MoveError(
+                f"{self.link.node} did not answer for {timeout_s:g} s: see its log and its QEMU's"
+            ) from error
+        if answer is None:
+            raise LinkBrokeError("the link broke")
+        if answer["error"]:
+            raise RefusedError(f"{self.link.node}: {answer['error']}")
+        return answer
+
+    async def ask(self, kind: str, **fields: Any) -> bytes:
+        """Send a unit, and return the `held` of its answer."""
+        self.send(kind, **fields)
+        return bytes((await self.answer(DISK_SILENT_S))["held"])
+
+    def close(self) -> None:
+        """Drop further answers."""
+        self.link.forget(self._move_id)
+
+
 class SendingMove:
     """One image on its way out, over as many sessions as it takes.
 
     Args:
         move: Told of the progress.
         image: What is sent.
-        kind: `begin`; or `disk`, which the target writes in place.
+        guest: For a guest's disk, which the target writes in place, the id of the guest's move.
     """
 
-    def __init__(self, move: MoveStatus, image: SourceImage, kind: str = "begin") -> None:
-        self._move, self._image, self._kind = move, image, kind
+    def __init__(self, move: MoveStatus, image: SourceImage, guest: str | None = None) -> None:
+        self._move = move
+        self._image = image
+        self._guest = guest
         self._seen = SeenPages()
         self._count = extent_count(image.size_bytes)
         self._sums = {0: hashlib.sha256()}  # of all before an extent
@@ -124,29 +182,42 @@ class SendingMove:
             MoveError: One of the two sides cannot go on.
         """
         move, image = self._move, self._image
-        answers = link.begin(move.id)
+        target = Conversation(link, move.id)
         self._link = link
-        move.state, is_done = status.MOVING, False
+        move.state = status.MOVING
         sizes = {"size_bytes": image.size_bytes, "disk_bytes": image.disk_bytes}
-        link.send(move.id, self._kind, path=move.order.target_path or move.order.path, **sizes)
+        kind = "disk" if self._guest else "begin"
+        timeout_s = DISK_SILENT_S if self._guest else None
+        target.send(kind, path=move.order.destination, text=self._guest or "", **sizes)
         try:
-            while not is_done and (answer := await answers.get()) is not None:
-                is_done = answer["is_done"]
-                if not is_done:
-                    await self._send_extent(link, answer)
+            while not (answer := await target.answer(timeout_s))["is_done"]:
+                await self._send_extent(link, answer)
+        except LinkBrokeError:
+            return False
         except (MoveError, OSError, asyncio.CancelledError) as error:
-            link.send(move.id, "abort", text=str(error))
+            target.send("abort", text=str(error))
             raise
         finally:
-            link.forget(move.id)
+            target.close()
             self._link = None
             self._extents.clear()
-        return is_done
+        if self._guest is None:
+            move.warnings += self._warnings(answer["held"])
+        return True
+
+    def _warnings(self, receipt: bytes) -> Iterator[str]:
+        order = self._move.order
+        needs = f"{order.destination} needs the backing file"
+        if receipt:
+            if missing := from_body(Receipt, receipt).missing_backing_file:
+                yield f"{needs} {missing}, which is missing in {order.to}: move that too"
+        elif backing_file := self._image.backing_file():
+            yield f"{needs} {backing_file}: check that {order.to} has it"
+        if self._image.has_writer():
+            yield f"a QEMU has {order.path} open for writing: the copy lacks what it has cached"
 
     async def _send_extent(self, link: MoveLink, answer: Record) -> None:
         index = answer["index"]
-        if answer["error"]:
-            raise MoveError(f"{link.node}: {answer['error']}")
         if index not in self._sums or index >= self._count:
             raise MoveError(f"{link.node} asks for extent {index} of {self._count}")
         move = self._move

@@ -1,64 +1,452 @@
-"""What ends the move of a guest before it was given away: the guest goes on at the source."""
+"""A move writes only the waiting guest's disks, keeps the run state, and ends. With real QEMU."""
 
 import asyncio
 import json
+import os
+import shutil
+import signal
 import tempfile
-from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from unittest import mock
 
 import pytest
+import uvloop
 
 from streams.move import status
-from tests.harness.movers import Movers
+from streams.move.disks import plan_steps
+from streams.move.io import qmp
+from streams.move.io.mover import Mover
+from streams.move.io.sending import MoveLink, SendingMove
+from tests.harness.bare_guests import DISK_BYTES, Hosts, blank, drive, filled, qcow2, released_mover
+from tests.harness.guest import QEMU
+from tests.harness.links import WAIT_S
+from tests.harness.releases import FOURTH, unpack_release
+from tests.harness.waiting import until
 
-SOCKET_BYTES = 104  # of the 107 that a socket's path may have
+pytestmark = pytest.mark.skipif(
+    not (shutil.which(QEMU) and shutil.which("qemu-img")),
+    reason="a guest needs Debian's packages qemu-system-x86 and qemu-utils",
+)
+
+ANY_PEER = pytest.mark.parametrize("hosts", ["new", "old source", "old target"], indirect=True)
+READ_ONLY = "readonly=on"
+EXTRA_DEVICE = ["-device", "virtio-rng"]
 
 
-class Monitor:
-    """The monitor of a QEMU, and what it was told."""
-
-    def __init__(self) -> None:
-        self.answers: dict[str, Any] = {
-            "query-block": [],
-            "query-migrate": {"status": "cancelled"},
-            "query-status": {"status": "paused"},
-        }
-        self.told: list[str] = []
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while line := await reader.readline():
-            command = json.loads(line)["execute"]
-            self.told.append(command)
-            writer.write(json.dumps({"return": self.answers.get(command, {})}).encode() + b"\n")
-        writer.close()
+@pytest.fixture(scope="module")
+def old_mover(tmp_path_factory):
+    return released_mover(unpack_release(FOURTH, tmp_path_factory.mktemp("release")))  # as 0.4.0
 
 
 @pytest.fixture
-async def ends() -> AsyncIterator[Movers]:
+async def hosts(request, old_mover):
     with tempfile.TemporaryDirectory(prefix="guest-") as name:  # sockets have short paths
-        made = Movers(Path(name))
-        made.here.mkdir()
+        made = Hosts(Path(name))
+        made.peers = getattr(request, "param", "new")
+        if made.peers == "old source":
+            made.source = old_mover(made.here, ["iad"])
+        if made.peers == "old target":
+            made.target = old_mover(made.there, ["ams"])
+            made.iad.identity = replace(made.iad.identity, capabilities=frozenset())
         yield made
         await made.close()
 
 
-async def test_only_raw_disks_travel_along(ends: Movers) -> None:
-    socket, qemu = ends.here / "web.qmp", Monitor()
-    disk = {"file": str(ends.here / "web.img"), "drv": "qcow2", "ro": False}
-    qemu.answers["query-block"] = [{"device": "virtio0", "inserted": disk}]
-    async with await asyncio.start_unix_server(qemu.serve, socket), ends.linked():
-        move = await ends.move(socket.name)
+@pytest.fixture
+def midway(monkeypatch):
+    """Map the number of an extent of the move to what happens before it is sent.
 
-    assert (move.state, "is qcow2: make it raw" in move.reason) == (status.FAILED, True)
-    assert qemu.told[-1] == "cont"
+    A disk has two extents: 0 and 1 go while the guest runs, 2 and 3 during the pause.
+    """
+    actions = {}
+    numbers = iter(range(1000))
+    send = SendingMove._send_extent
+
+    async def act_and_send(*arguments):
+        if action := actions.pop(next(numbers), None):
+            await action()
+        await send(*arguments)
+
+    monkeypatch.setattr(SendingMove, "_send_extent", act_and_send)
+    return actions
 
 
-async def test_an_error_of_the_system_ends_the_move(ends: Movers) -> None:
-    socket = ends.here / "q".ljust(SOCKET_BYTES - len(f"{ends.here}/"), "q")
-    qemu = Monitor()
-    async with await asyncio.start_unix_server(qemu.serve, socket), ends.linked():
-        move = await ends.move(socket.name)  # the socket for its memory has a longer path
+async def arrives(hosts, state="running"):
+    move = await hosts.move_guest()
+    assert (move.state, move.reason) == (status.DONE, "")
+    assert await hosts.waiting.state() == state
+    await hosts.guest.reaches("ended")
+    return move
 
-    assert (move.state, move.reason) == (status.FAILED, "AF_UNIX path too long")
-    assert qemu.told[-1] == "cont"
+
+async def fails(hosts, reason, state="running"):
+    move = await hosts.move_guest()
+    assert move.state == status.FAILED
+    assert reason in move.reason
+    await hosts.guest.reaches(state)
+    assert await hosts.waiting.state() != "running"
+
+
+async def is_refused(hosts, reason):
+    images = {path: path.read_bytes() for path in hosts.outside.rglob("*.img")}
+    await fails(hosts, reason, await hosts.guest.state())
+    assert [path for path in images if path.read_bytes() != images[path]] == []
+    if hosts.peers == "new":
+        assert await hosts.waiting.state() == "inmigrate"
+        assert await hosts.waiting.ask("query-migrate") == {}
+
+
+def are_equal(one, other):
+    return one.read_bytes() == other.read_bytes()
+
+
+@ANY_PEER
+async def test_a_guest_arrives_with_its_last_write(hosts, midway):
+    await hosts.pair(theirs=drive(blank(hosts.there / "web.img").name), name="web2.qmp")
+    midway[1] = lambda: hosts.guest.write(0, 7)
+    await arrives(hosts)
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+
+
+@ANY_PEER
+async def test_another_guest_s_disk_of_the_same_name_is_left_alone(hosts):
+    resident = filled(hosts.there / "web.img")
+    written_ns = resident.stat().st_mtime_ns
+    await hosts.qemu(hosts.there / "web.qmp", *drive(resident))
+    await hosts.pair(theirs=drive(blank(hosts.there / "web2.img")), name="web2.qmp")
+    if hosts.peers == "new":
+        await arrives(hosts)
+        assert are_equal(hosts.here / "web.img", hosts.there / "web2.img")
+    else:
+        await is_refused(hosts, "upgrade")
+    assert resident.stat().st_mtime_ns == written_ns
+
+
+async def test_disks_are_paired_by_device(hosts):
+    ours = [filled(hosts.here / name) for name in ("a.img", "b.img")]
+    theirs = [blank(hosts.there / name) for name in ("b.img", "a.img")]
+    await hosts.pair(drive(ours[0]) + drive(ours[1]), drive(theirs[0]) + drive(theirs[1]))
+    await arrives(hosts)
+    assert all(map(are_equal, ours, theirs))
+
+
+@pytest.mark.parametrize("use", ["hard link", "symlink", "backing file", "no locks", "unseen"])
+async def test_a_file_that_another_guest_uses_is_not_written(hosts, use, monkeypatch):
+    await hosts.pair()
+    disk = hosts.there / "web.img"
+    alias = hosts.outside / "alias.img"
+    (os.symlink if use == "symlink" else os.link)(disk, alias)
+    if use == "backing file":
+        alias = qcow2(hosts.outside / "overlay.qcow2", disk)
+    if use == "unseen":  # as on another host
+        monkeypatch.setattr("streams.move.io.locks.qemus_using", lambda _: set())
+    locking = "file.locking=off" if use == "no locks" else "file.locking=on"
+    await hosts.qemu(hosts.there / "other.qmp", *drive(alias, locking))
+    await is_refused(hosts, "is in use")
+
+
+async def test_no_guest_can_open_a_disk_while_it_arrives(hosts, midway):
+    async def start_another():
+        other = await hosts.qemu(hosts.there / "other.qmp", *drive(hosts.there / "web.img"))
+        states.append(await other.state())
+
+    states = []
+    await hosts.pair()
+    midway[1] = start_another
+    await arrives(hosts)
+    assert states == ["ended"]
+
+
+async def test_a_disk_that_was_replaced_under_the_waiting_qemu_is_refused(hosts):
+    await hosts.pair()
+    blank(hosts.there / "new.img").replace(hosts.there / "web.img")
+    await is_refused(hosts, "replaced")
+
+
+@ANY_PEER
+async def test_a_file_in_both_folders_is_not_written(hosts, midway):
+    disk = filled(hosts.here / "web.img")
+    os.link(disk, hosts.there / "web.img")
+    await hosts.pair(drive(disk), drive(hosts.there / "web.img"))
+    if hosts.peers == "old source":
+        await is_refused(hosts, "is in use")
+        return
+
+    async def note_state():
+        states.append(await hosts.guest.state())
+
+    states = []
+    midway[0] = note_state
+    await arrives(hosts)
+    assert "running" not in states
+
+
+@ANY_PEER
+@pytest.mark.parametrize(("make", "suffix"), [(blank, "img"), (qcow2, "qcow2")])
+async def test_a_disk_that_is_neither_copied_nor_shared_is_refused(hosts, make, suffix):
+    await hosts.pair(*(drive(make(hosts.outside / f"{name}.{suffix}")) for name in "ab"))
+    await hosts.guest.write(0, 7)
+    await is_refused(hosts, "shared")
+
+
+@ANY_PEER
+async def test_shared_storage_outside_the_folder_works(hosts):
+    disk = qcow2(hosts.outside / "web.qcow2", filled(hosts.outside / "base.img"))
+    await hosts.pair(drive(disk), drive(disk))
+    await arrives(hosts)
+
+
+@pytest.mark.parametrize("passes_locks", [True, False])
+async def test_two_hosts_write_no_file_that_they_share(hosts, midway, monkeypatch, passes_locks):
+    def as_other_host(ours, theirs):
+        facts = theirs.disks[0].images[0].facts
+        facts.identity = "another host"
+        facts.is_local = False
+        return plan_steps(ours, theirs)
+
+    async def note_state():
+        states.append(await hosts.guest.state())
+
+    monkeypatch.setattr("streams.move.io.guest_disks.plan_steps", as_other_host)
+    monkeypatch.setattr("streams.move.io.locks.qemus_using", lambda _: set())
+    if not passes_locks:
+        monkeypatch.setattr("streams.move.io.locks.find_lock", lambda *_: None)
+    os.link(filled(hosts.here / "web.img"), hosts.there / "web.img")
+    await hosts.pair(drive(hosts.here / "web.img"), drive(hosts.there / "web.img"))
+    states = []
+    midway[0] = note_state
+    await arrives(hosts)
+    assert states == ([] if passes_locks else ["postmigrate"])
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+async def test_a_copy_outside_the_folder_serves_only_while_it_is_equal(hosts, midway, is_written):
+    ours = filled(hosts.outside / "a.img")
+    theirs = shutil.copy2(ours, hosts.outside / "b.img")
+    await hosts.pair(
+        drive(ours) + drive(filled(hosts.here / "web.img")),
+        drive(theirs) + drive(blank(hosts.there / "web.img")),
+    )
+    if is_written:
+        midway[0] = lambda: hosts.guest.write(DISK_BYTES - 8192, 7)
+    await (fails(hosts, "shared") if is_written else arrives(hosts))
+
+
+@pytest.mark.parametrize("export", ["virtio0", "virtio1"])
+async def test_an_nbd_disk_must_be_the_same_export(hosts, export):
+    disks = [*drive(filled(hosts.outside / "a.img"), "if=none,id=virtio0")]
+    disks += drive(blank(hosts.outside / "b.img"), "if=none,id=virtio1")
+    server = await hosts.qemu(hosts.outside / "nbd.qmp", *disks)
+    socket = hosts.outside / "nbd"
+    await server.ask("nbd-server-start", addr={"type": "unix", "data": {"path": str(socket)}})
+    for device in ("virtio0", "virtio1"):
+        await server.ask("nbd-server-add", device=device, writable=True)
+    await hosts.pair(
+        *(drive(f"nbd+unix:///{name}?socket={socket}") for name in ("virtio0", export))
+    )
+    await (arrives(hosts) if export == "virtio0" else is_refused(hosts, "same address"))
+
+
+@ANY_PEER
+async def test_a_read_only_disk_does_not_arrive_empty(hosts):
+    ours = filled(hosts.here / "cd.img")
+    theirs = blank(hosts.there / "cd.img")
+    await hosts.pair(drive(ours, READ_ONLY), drive(theirs, READ_ONLY))
+    if hosts.peers == "old source":
+        await is_refused(hosts, "empty")
+    else:
+        await arrives(hosts)
+        assert are_equal(ours, theirs)
+
+
+@ANY_PEER
+async def test_an_equal_read_only_disk_may_serve_other_guests(hosts):
+    ours = filled(hosts.here / "cd.img")
+    theirs = shutil.copy(ours, hosts.there)
+    await hosts.qemu(hosts.there / "other.qmp", *drive(theirs, READ_ONLY))
+    await hosts.pair(drive(ours, READ_ONLY), drive(theirs, READ_ONLY))
+    await arrives(hosts)
+
+
+async def test_only_raw_disks_are_copied(hosts):
+    await hosts.pair(drive(qcow2(hosts.here / "a.qcow2")), drive(qcow2(hosts.there / "a.qcow2")))
+    await is_refused(hosts, "is qcow2: make it raw")
+
+
+async def test_another_memory_size_is_refused(hosts):
+    await hosts.pair(theirs=[*drive(blank(hosts.there / "web.img")), "-m", "32"])
+    await hosts.guest.ask("stop")
+    await is_refused(hosts, "-m")
+
+
+@ANY_PEER
+async def test_a_paused_guest_is_not_started(hosts):
+    await hosts.pair()
+    await hosts.guest.ask("stop")
+    if hosts.peers == "old target":
+        await is_refused(hosts, "would start")
+        assert await hosts.waiting.state() == "inmigrate"
+    else:
+        await arrives(hosts, "paused")
+
+
+async def test_a_guest_paused_midway_stays_paused_holds_its_disk_and_moves_back(hosts, midway):
+    await hosts.pair()
+    midway[1] = lambda: hosts.guest.ask("stop")
+    await arrives(hosts, "paused")
+    other = await hosts.qemu(hosts.there / "other.qmp", *drive(hosts.there / "web.img"))
+    assert await other.state() == "ended"
+
+    hosts.source = Mover(hosts.there, ["iad"])
+    hosts.target = Mover(hosts.here, ["ams"])
+    hosts.guest.process.wait()
+    hosts.guest = hosts.waiting
+    options = [*drive(hosts.here / "web.img"), "-incoming", "defer"]
+    hosts.waiting = await hosts.qemu(hosts.here / "web.qmp", *options)
+    await arrives(hosts, "paused")
+    await hosts.waiting.ask("cont")
+
+
+async def test_a_paused_guest_stays_paused_if_no_qemu_waits(hosts):
+    await hosts.pair()
+    await hosts.guest.ask("stop")
+    hosts.order = hosts.order._replace(target_path="absent.qmp")
+    await is_refused(hosts, "no QEMU listens")
+
+
+async def test_a_guest_that_qemu_has_migrated_is_not_started_again(hosts):
+    await hosts.pair()
+    await hosts.guest.ask("migrate", uri="exec:cat > /dev/null")
+    await hosts.guest.reaches("postmigrate")
+    await is_refused(hosts, "postmigrate")
+
+
+async def test_a_paused_guest_stays_paused_if_both_nodes_restart_at_the_handover(hosts):
+    def send_but_go(link, move_id, kind, **fields):
+        return 0 if kind == "go" else send(link, move_id, kind, **fields)
+
+    send = MoveLink.send
+    await hosts.pair()
+    await hosts.guest.ask("stop")
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(MoveLink, "send", send_but_go)
+        async with hosts.linked():
+            move = hosts.source.start(hosts.order)
+            await until(lambda: move.is_given, WAIT_S, "the handover")
+            await hosts.source.close()
+    hosts.target = Mover(hosts.there, ["ams"])
+    hosts.source = Mover(hosts.here, ["iad"])
+    hosts.source.resume()
+    async with hosts.linked():
+        await hosts.guest.reaches("ended")
+    assert await hosts.waiting.state() == "paused"
+
+
+@pytest.mark.parametrize(("before", "after"), [("paused", "paused"), ("postmigrate", "running")])
+async def test_a_restart_undoes_the_move_in_a_released_note(hosts, before, after):
+    guest = await hosts.qemu(hosts.here / "web.qmp")
+    await (guest.ask("stop") if before == "paused" else guest.ask("migrate", uri="exec:wc -c"))
+    await guest.reaches(before)
+    note = hosts.here / ".dwcp-guests" / "1f0c"
+    note.parent.mkdir()
+    note.write_text(json.dumps({"order": ["web.qmp", "iad", "", ""], "is_given": False}))
+    hosts.source.resume()
+    await until(lambda: not note.exists(), WAIT_S, "the move's end")
+    assert await guest.state() == after
+
+
+@pytest.mark.parametrize("state", ["running", "paused", "migrated by hand"])
+async def test_a_restart_during_the_pause_starts_only_a_guest_that_it_stopped(hosts, midway, state):
+    async def crash():
+        raise OSError("killed")
+
+    await hosts.pair()
+    if state == "paused":
+        await hosts.guest.ask("stop")
+    midway[2] = crash
+    with mock.patch.object(Mover, "_undo"):
+        await hosts.move_guest()
+    (note,) = (hosts.here / ".dwcp-guests").iterdir()
+    if state == "migrated by hand":  # as if ours had broken off early
+        note.write_text(json.dumps(json.loads(note.read_text()) | {"stream_bytes_max": 1000}))
+    hosts.source = Mover(hosts.here, ["iad"])
+    hosts.source.resume()
+    await until(lambda: not note.exists(), WAIT_S, "the move's end")
+    assert await hosts.guest.state() == ("running" if state == "running" else "postmigrate")
+
+
+def test_a_guest_that_the_target_cannot_load_continues():
+    async def move(folder):
+        hosts = Hosts(folder)
+        try:
+            await hosts.pair([*drive(filled(hosts.here / "web.img")), *EXTRA_DEVICE])
+            capabilities = await hosts.guest.ask("query-migrate-capabilities")
+            await fails(hosts, "same options")
+            assert await hosts.guest.ask("query-migrate-capabilities") == capabilities
+        finally:
+            await hosts.close()
+
+    with tempfile.TemporaryDirectory(prefix="guest-") as name:
+        uvloop.run(move(Path(name)))  # as in a node: it has other errors for a closed socket
+
+
+async def test_a_paused_guest_that_the_target_cannot_load_is_not_started(hosts):
+    await hosts.pair([*drive(filled(hosts.here / "web.img")), *EXTRA_DEVICE])
+    await hosts.guest.ask("stop")
+    assert (await hosts.move_guest()).state == status.FAILED
+    assert await hosts.guest.state() in ("paused", "postmigrate")
+
+
+async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, midway):
+    await hosts.pair()
+    midway[0] = lambda: asyncio.to_thread((hosts.here / ".web.qmp.out").unlink)
+    await fails(hosts, "Failed to connect")
+
+
+async def test_a_busy_monitor_ends_the_move(hosts, monkeypatch):
+    await hosts.pair()
+    async with qmp.monitor(hosts.here / "web.qmp"):
+        monkeypatch.setattr(qmp, "ANSWER_S", 0.1)
+        move = await hosts.move_guest()
+    assert "another program" in move.reason
+
+
+async def test_a_guest_is_resumed_once_its_monitor_answers_again(hosts, midway, monkeypatch):
+    async def freeze_and_fail():
+        monkeypatch.setattr(qmp, "ANSWER_S", 0.1)
+        hosts.guest.process.send_signal(signal.SIGSTOP)
+        raise OSError("a bad sector")
+
+    await hosts.pair()
+    midway[2] = freeze_and_fail
+    assert "once its monitor answers" in (await hosts.move_guest()).reason
+    assert "still being undone" in (await hosts.move_guest()).reason
+    monkeypatch.undo()
+    hosts.guest.process.send_signal(signal.SIGCONT)
+    await hosts.guest.reaches("running")
+
+
+@pytest.mark.parametrize("when", ["before", "midway", "waiting"])
+async def test_an_image_does_not_replace_a_guest_s_disk(hosts, midway, when):
+    filled(hosts.here / "web.img")
+    disk = blank(hosts.there / "web.img")
+    options = ["-incoming", "defer"] if when == "waiting" else []
+    midway[1] = lambda: hosts.qemu(hosts.there / "web.qmp", *drive(disk), *options)
+    if when != "midway":
+        await midway.pop(1)()
+    async with hosts.linked():
+        move = await hosts.move("web.img")
+    assert "is in use" in move.reason
+    assert disk.stat().st_blocks == 0
+
+
+async def test_an_image_s_missing_backing_file_and_its_writer_are_named(hosts):
+    filled(hosts.here / "base.img")
+    overlay = qcow2(hosts.here / "web.qcow2", "base.img")
+    async with hosts.linked():
+        assert "base.img" in (await hosts.move("web.qcow2")).warnings[0]
+        await hosts.move("base.img")
+        assert (await hosts.move("web.qcow2")).warnings == []
+        await hosts.qemu(hosts.here / "web.qmp", *drive(overlay))
+        assert "open for writing" in (await hosts.move("web.qcow2")).warnings[0]

@@ -1,0 +1,257 @@
+"""A guest's disks as QEMU and their host describe them, and what a move does with each. Pure."""
+
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum, auto
+from typing import Any, Final, NamedTuple
+
+from pydantic import BaseModel
+
+from schemas.errors import MoveError
+
+SHARE_OR_COPY: Final = "put it on shared storage, or as a raw file in move.folder at both ends"
+_RAW: Final = ("raw", "file")  # the second where QEMU was given no format
+_FILE_DRIVERS: Final = ("file", "host_device", "host_cdrom")
+_PROTOCOL: Final = re.compile(r"[^/:]+:")
+_HOST_BOUND: Final = re.compile(r"\b(unix|localhost|127(\.\d+){3})\b|[\[\"]::1[\]\"]")
+_FLASH: Final = re.compile(r"/machine/\w+\.flash\d")
+_NAMED_DEVICE: Final = re.compile(r"[^/]|/machine/peripheral/")
+_ATTRIBUTE_CACHE_NS: Final = 120 * 10**9  # twice as long as NFS may show an old mtime
+_ALLOCATED_SHARE_MIN: Final = 0.9  # of a shared file's blocks, the newest may not show yet
+
+
+class FileFacts(BaseModel):
+    """What a node sees of a file.
+
+    Attributes:
+        identity: Kernel boot, device and inode.
+        is_local: Its file system serves no other host.
+        mark: Offset of the lock that the move's source holds on it. Hosts that share the file see
+            the same one.
+        sample: Hashes of some pages, 0 for a page of zeros. None if the node may not read it.
+    """
+
+    identity: str
+    size_bytes: int
+    modified_ns: int
+    is_device: bool
+    is_local: bool
+    mark: int | None = None
+    sample: list[int] | None = None
+
+
+class Image(BaseModel):
+    """A disk's top image, or one that it depends on.
+
+    Attributes:
+        name: A path, or the address of a network disk.
+        in_folder: Its path below `move.folder`, if it lies there.
+        facts: None for a network disk, and for a file that the node cannot see.
+    """
+
+    name: str
+    format: str
+    is_network: bool
+    is_writable: bool
+    allocated_bytes: int
+    in_folder: str | None = None
+    facts: FileFacts | None = None
+
+    @property
+    def is_copyable(self) -> bool:
+        """Only raw files are: of another format, the waiting QEMU has read the tables already."""
+        return self.in_folder is not None and self.format in _RAW
+
+
+class Disk(BaseModel):
+    """An entry of `query-block`, with its top image first."""
+
+    drive: str
+    qdev: str
+    size_bytes: int
+    images: list[Image]
+
+    @property
+    def is_flash(self) -> bool:
+        """Whether it is firmware, whose content QEMU sends with the memory."""
+        return _FLASH.fullmatch(self.qdev) is not None
+
+
+class Survey(BaseModel):
+    """One end's QEMU. `host` changes with each boot of the kernel."""
+
+    host: str
+    memory_bytes: int | None
+    disks: list[Disk]
+
+
+class Action(Enum):
+    """What makes the target's image equal to the source's."""
+
+    NONE = auto()  # shared
+    COPY = auto()
+    COMPARE = auto()  # must be equal already
+    TRUST = auto()  # a node cannot read it
+
+
+class Step(NamedTuple):
+    """The plan for one image."""
+
+    action: Action
+    ours: Image
+    theirs: Image
+
+
+def parse_disks(devices: Sequence[Mapping[str, Any]]) -> list[Disk]:
+    """Read the answer to `query-block`. Drives without a medium are left out."""
+    return [
+        Disk(
+            drive=device.get("device", ""),
+            qdev=device.get("qdev", ""),
+            size_bytes=medium["image"]["virtual-size"],
+            images=[*_parse_images(medium["image"], is_writable=not medium["ro"])],
+        )
+        for device in devices
+        if (medium := device.get("inserted"))
+    ]
+
+
+def plan_steps(ours: Survey, theirs: Survey) -> list[Step]:
+    """Pair the disks by device, and decide on each image. Raises `MoveError` for a mismatch."""
+    if ours.memory_bytes != theirs.memory_bytes:
+        raise MoveError(
+            f"the guest has {ours.memory_bytes} bytes of memory and the waiting QEMU "
+            f"{theirs.memory_bytes}: start both with the same options (-m)"
+        )
+    steps = []
+    for disk in ours.disks:
+        if (other := _partner(disk, theirs.disks)) is not None:
+            steps += _disk_steps(disk, other, is_same_host=ours.host == theirs.host)
+    return steps
+
+
+def not_shared(ours: Image, theirs: Image | None = None) -> MoveError:
+    """Return the refusal of an image that is neither shared nor copied."""
+    if ours.in_folder is not None and not ours.is_copyable:
+        return MoveError(
+            f"{ours.name} is {ours.format}: make it raw, `qemu-img convert -O raw`, "
+            "or put it on shared storage"
+        )
+    instead = f", and the waiting QEMU has another file at {theirs.name}" if theirs else ""
+    return MoveError(f"{ours.name} is neither copied nor shared{instead}: {SHARE_OR_COPY}")
+
+
+def differing_share(before: Sequence[int], theirs: Sequence[int], after: Sequence[int]) -> float:
+    """Return the share of pages with data that surely differ at the target.
+
+    Our pages were hashed before and after the target's, because the guest writes meanwhile.
+    """
+    differ = [
+        other not in (first, last) and (first == last or other == 0)
+        for first, other, last in zip(before, theirs, after, strict=False)
+        if first or other or last
+    ]
+    return sum(differ) / max(1, len(differ))
+
+
+def may_be_one_file(ours: FileFacts, theirs: FileFacts) -> bool:
+    """Tell whether storage that passes no locks between hosts may show one file to both."""
+    is_as_recent = abs(ours.modified_ns - theirs.modified_ns) < _ATTRIBUTE_CACHE_NS
+    return is_as_recent and not (ours.is_local and theirs.is_local)
+
+
+def _parse_images(image: Mapping[str, Any], *, is_writable: bool) -> Iterator[Image]:
+    name = image["filename"]
+    image_format = image["format"]
+    if name.startswith("json:"):  # opened with options that a file name cannot express
+        options = json.loads(name.removeprefix("json:"))
+        while isinstance(options.get("file"), dict):
+            options = options["file"]
+        if options.get("driver") in _FILE_DRIVERS:
+            name = options["filename"]
+            image_format += " with options"
+    parsed = Image(
+        name=name,
+        format=image_format,
+        is_network=_PROTOCOL.match(name) is not None,
+        is_writable=is_writable,
+        allocated_bytes=image.get("actual-size", 0),
+    )
+    yield parsed
+    details = image.get("format-specific", {}).get("data", {})
+    extents = [extent["filename"] for extent in details.get("extents", [])]
+    for data_file in (details.get("data-file"), *extents):
+        if data_file not in (None, name):
+            yield parsed.model_copy(update={"name": data_file})
+    if "backing-image" in image:
+        yield from _parse_images(image["backing-image"], is_writable=False)
+
+
+def _partner(disk: Disk, others: Sequence[Disk]) -> Disk | None:
+    """Return the target's disk on the same device; None for a drive that no device uses."""
+    by_device = next((other for other in others if disk.qdev and other.qdev == disk.qdev), None)
+    by_drive = next((other for other in others if disk.drive and other.drive == disk.drive), None)
+    if by_device is not None and _NAMED_DEVICE.match(disk.qdev):
+        return by_device
+    # A device without an id is numbered by its place on the command line.
+    if by_device is not None and by_drive is not None and by_device is not by_drive:
+        raise MoveError(
+            f"the waiting QEMU has the drive {disk.drive} on another device: "
+            "start both with the same options, in the same order"
+        )
+    partner = by_device or by_drive
+    if partner is None and disk.qdev:
+        raise MoveError(
+            f"the waiting QEMU has no disk in {disk.drive or disk.qdev}: "
+            "start both with the same options"
+        )
+    return partner
+
+
+def _disk_steps(disk: Disk, other: Disk, *, is_same_host: bool) -> Iterator[Step]:
+    top = disk.images[0]
+    if disk.size_bytes != other.size_bytes:
+        raise MoveError(f"the target's {other.images[0].name} must have {disk.size_bytes:,} bytes")
+    if len(disk.images) != len(other.images):
+        raise not_shared(top, other.images[0])
+    for ours, theirs in zip(disk.images, other.images, strict=True):
+        # Other overlays may depend on a backing file, so it is never written.
+        can_copy = ours is top and ours.is_copyable and theirs.is_copyable
+        if disk.is_flash and not (can_copy and ours.is_writable):
+            continue
+        if ours.is_network or theirs.is_network:
+            yield Step(_network_action(ours, theirs, is_same_host=is_same_host), ours, theirs)
+        else:
+            yield Step(_file_action(ours, theirs, can_copy=can_copy), ours, theirs)
+
+
+def _network_action(ours: Image, theirs: Image, *, is_same_host: bool) -> Action:
+    if ours.name == theirs.name and (is_same_host or not _HOST_BOUND.search(ours.name)):
+        return Action.NONE
+    if not ours.is_writable and theirs.is_network:
+        return Action.TRUST
+    raise MoveError(
+        f"{ours.name} may not be the target's {theirs.name}: "
+        "give both QEMUs the same address, one that leads to the same server from both hosts"
+    )
+
+
+def _file_action(ours: Image, theirs: Image, *, can_copy: bool) -> Action:
+    here = ours.facts
+    there = theirs.facts
+    if here is not None and there is not None:
+        if here.identity == there.identity or (here.mark is not None and here.mark == there.mark):
+            return Action.NONE
+        if can_copy:
+            return Action.COPY
+        is_readable = here.sample is not None and there.sample is not None
+        will_diverge = ours.is_writable and here.is_local and there.is_local
+        if will_diverge and (ours.in_folder is not None or not is_readable):
+            raise not_shared(ours, theirs)
+        if is_readable:
+            return Action.COMPARE
+    is_emptier = theirs.allocated_bytes < ours.allocated_bytes * _ALLOCATED_SHARE_MIN
+    if is_emptier or (ours.is_writable and ours.in_folder is not None):
+        raise not_shared(ours, theirs)
+    return Action.TRUST

@@ -1,0 +1,160 @@
+"""Looks at a QEMU's disks on this host, without changing them."""
+
+import contextlib
+import errno
+import hashlib
+import os
+import socket
+import stat
+from collections.abc import Callable, Iterator
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+import psutil
+import xxhash
+
+from schemas.errors import MoveError
+from streams.move.disks import FileFacts, Image, Survey, parse_disks
+from streams.move.io import locks, qcow2
+from streams.move.io.qmp import Monitor
+from streams.move.io.sending import in_thread
+from streams.move.pages import EXTENT_BYTES, PAGE_BYTES
+
+_MARKS_MAX: Final = 4_096
+_BLANK_EXTENTS: Final = 64  # a disk that begins with so many extents of zeros counts as empty
+_LOCAL_FILE_SYSTEMS: Final = frozenset(
+    {"apfs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs", "zfs"}
+)
+# Headers and partition tables, then ever wider steps. They do not depend on the file's size.
+_SAMPLED_PAGES: Final = (*range(64), *(step << power for power in range(5, 28) for step in (2, 3)))
+
+
+async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None) -> Survey:
+    """Describe a QEMU. Raises `MoveError` if a disk's name no longer leads to its file."""
+    disks = parse_disks(await qemu.ask("query-block"))
+    memory = await qemu.ask("query-memory-size-summary")
+    for disk in disks:
+        for image in disk.images:
+            if not image.is_network:
+                await in_thread(_locate, image, qemu.pid, folder, first_mark)
+    return Survey(host=_host(), memory_bytes=memory.get("base-memory"), disks=disks)
+
+
+def examine(name: str, first_mark: int | None = None) -> FileFacts:
+    """Return what a file is like now."""
+    path = Path(name)
+    sample = None
+    mark = None
+    with contextlib.suppress(PermissionError), path.open("rb") as file:
+        sample = [_page_hash(file.fileno(), page) for page in _SAMPLED_PAGES]
+        if first_mark is not None:
+            start = locks.find_lock(file.fileno(), first_mark, _MARKS_MAX)
+            mark = start if start is not None and start >= first_mark else None
+    found = path.stat()
+    is_device = not stat.S_ISREG(found.st_mode)
+    return FileFacts(
+        identity=identity(found),
+        size_bytes=found.st_size,
+        modified_ns=found.st_mtime_ns,
+        is_device=is_device,
+        is_local=not is_device and _is_local(path),
+        mark=mark,
+        sample=sample,
+    )
+
+
+def identity(file: os.stat_result) -> str:
+    """Return what all names of a file on this host have in common."""
+    return f"{_host()}/{file.st_dev}/{file.st_ino}"
+
+
+async def digest(name: str, is_wanted: Callable[[], bool] = lambda: True) -> bytes:
+    """Hash a file's content, whichever of its zeros are holes. Stops once it is not wanted."""
+    total = hashlib.sha256()
+    with await in_thread(Path(name).open, "rb") as file:
+        parts = (
+            hashlib.sha256(b"%d:%b" % (offset, content)).digest() if content else b""
+            for offset, content in _allocated_extents(file.fileno())
+        )
+        while is_wanted() and (part := await in_thread(lambda: next(parts, None))) is not None:
+            total.update(part)
+    return total.digest()
+
+
+def is_blank(descriptor: int) -> bool:
+    """Tell whether an image is as `truncate` or `qemu-img create` left it."""
+    extents = islice(_allocated_extents(descriptor), _BLANK_EXTENTS)
+    return qcow2.is_unwritten(descriptor) or not any(content for _, content in extents)
+
+
+def _locate(image: Image, pid: int, folder: Path, first_mark: int | None) -> None:
+    """Add to an image what the host knows of its file."""
+    opened = locks.open_files(pid)
+    path = Path(image.name)
+    if not path.is_absolute():
+        # QEMU may have changed its directory since, as with -daemonize.
+        parts = tuple(part for part in path.parts if part != "..")
+        matches = [file for file in opened if file.parts[-len(parts) :] == parts]
+        if opened and (direct := Path(f"/proc/{pid}/cwd", path).resolve()) in opened:
+            matches = [direct]
+        if len(matches) != 1:
+            if image.is_writable:
+                raise MoveError(f"{path}: start QEMU with its disks' absolute paths")
+            return
+        path = matches[0]
+    path = path.resolve()
+    image.name = str(path)
+    with contextlib.suppress(FileNotFoundError, PermissionError):
+        image.facts = examine(image.name, first_mark)
+    if image.facts is None:
+        is_replaced = Path(f"{path} (deleted)") in opened
+    else:
+        is_replaced = bool(opened) and image.facts.identity not in map(identity, opened.values())
+    if is_replaced and image.is_writable:
+        raise MoveError(f"{path} was deleted or replaced after QEMU opened it: restart that QEMU")
+    if is_replaced:  # such as firmware after a package upgrade
+        image.facts = None
+    elif path.is_relative_to(folder.resolve()):
+        image.in_folder = str(path.relative_to(folder.resolve()))
+
+
+def _allocated_extents(descriptor: int) -> Iterator[tuple[int, bytes]]:
+    """Yield offset and content of the extents that are no holes, without trailing zeros."""
+    offset = 0
+    while True:
+        try:
+            offset = os.lseek(descriptor, offset, os.SEEK_DATA) // EXTENT_BYTES * EXTENT_BYTES
+        except OSError as error:
+            if error.errno == errno.ENXIO:  # else holes are unknown here, and are read
+                return
+        content = os.pread(descriptor, EXTENT_BYTES, offset)
+        if not content:
+            return
+        yield offset, content.rstrip(b"\0")
+        offset += EXTENT_BYTES
+
+
+def _page_hash(descriptor: int, page: int) -> int:
+    offset = page * PAGE_BYTES
+    if hasattr(os, "posix_fadvise"):
+        # Another host may write this disk. Read no cached page, and leave none for the guest.
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_RANDOM)
+        os.posix_fadvise(descriptor, offset, PAGE_BYTES, os.POSIX_FADV_DONTNEED)
+    content = os.pread(descriptor, PAGE_BYTES, offset).rstrip(b"\0")
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, offset, PAGE_BYTES, os.POSIX_FADV_DONTNEED)
+    return xxhash.xxh32_intdigest(content) if content else 0
+
+
+def _is_local(path: Path) -> bool:
+    types = {Path(mount.mountpoint): mount.fstype for mount in psutil.disk_partitions(all=True)}
+    own_type = next((types[place] for place in (path, *path.parents) if place in types), None)
+    return own_type in _LOCAL_FILE_SYSTEMS and "nfsd" not in types.values()
+
+
+def _host() -> str:
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return socket.gethostname()

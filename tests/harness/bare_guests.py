@@ -1,0 +1,124 @@
+"""QEMUs without a system, which start at once, and the movers of two regions around them."""
+
+import importlib
+import os
+import subprocess
+import sys
+from unittest import mock
+
+import streams
+from streams.move.io.qmp import GuestGoneError, monitor
+from streams.move.status import MoveOrder
+from tests.harness.guest import QEMU
+from tests.harness.links import WAIT_S
+from tests.harness.movers import Movers
+from tests.harness.waiting import until
+
+DISK_BYTES = 8 << 20
+
+
+def released_mover(release):
+    """Import a release's `Mover`. It runs on today's links."""
+    with (
+        mock.patch.dict(sys.modules),
+        mock.patch.object(streams, "move"),
+        mock.patch.object(streams, "__path__", [str(release.root / "streams")]),
+    ):
+        for name in [name for name in sys.modules if name.startswith("streams.move")]:
+            del sys.modules[name]
+        return importlib.import_module("streams.move.io.mover").Mover
+
+
+def blank(path, start=b""):
+    path.write_bytes(start)
+    os.truncate(path, DISK_BYTES)
+    return path
+
+
+def filled(path):
+    return blank(path, os.urandom(1 << 16))
+
+
+def qcow2(path, backing=None):
+    options = ["-F", "raw", "-b", backing] if backing else []
+    command = ["qemu-img", "create", "-q", "-f", "qcow2", *options, path, str(DISK_BYTES)]
+    subprocess.run(command, check=True)
+    return path
+
+
+def drive(file, *options):
+    image_format = "qcow2" if str(file).endswith(".qcow2") else "raw"
+    return ["-drive", ",".join([f"file={file},if=virtio,format={image_format}", *options])]
+
+
+class BareGuest:
+    """A QEMU with a second monitor, so that a test can ask it while a move does."""
+
+    def __init__(self, socket, options):
+        self._own_socket = socket.with_suffix(".test")
+        command = [QEMU, "-m", "16", "-nodefaults", "-display", "none"]
+        for path in (socket, self._own_socket):
+            command += ["-qmp", f"unix:{path},server=on,wait=off"]
+        self.process = subprocess.Popen([*command, *options], cwd=socket.parent)
+
+    async def ask(self, command, **arguments):
+        async with monitor(self._own_socket) as qemu:
+            return await qemu.ask(command, **arguments)
+
+    async def state(self):
+        try:
+            return (await self.ask("query-status"))["status"]
+        except GuestGoneError:
+            return "ended"
+
+    async def has_started(self):
+        return self.process.poll() is not None or await self.state() != "ended"
+
+    async def reaches(self, state):
+        async def is_reached():
+            return await self.state() == state
+
+        await until(is_reached, WAIT_S, f"the state {state}")
+
+    async def write(self, offset, byte):
+        """Fill a sector of its first disk."""
+        for command in (f"write -q -P {byte} {offset} 512", "flush"):
+            line = {"command-line": f'qemu-io virtio0 "{command}"'}
+            await self.ask("human-monitor-command", **line)
+
+
+class Hosts(Movers):
+    """Two regions, and a folder outside both `move.folder`."""
+
+    def __init__(self, folder):
+        super().__init__(folder)
+        self.outside = folder
+        self.here.mkdir()
+        self.there.mkdir()
+        self._guests = []
+
+    async def qemu(self, socket, *options):
+        guest = BareGuest(socket, options)
+        self._guests.append(guest)
+        await until(guest.has_started, WAIT_S, "QEMU's monitor")
+        return guest
+
+    async def pair(self, ours=None, theirs=None, name="web.qmp"):
+        """Start a guest and the QEMU that waits for it, by default each on its `web.img`."""
+        ours = ours or drive(filled(self.here / "web.img"))
+        theirs = theirs or drive(blank(self.there / "web.img"))
+        self.order = MoveOrder("web.qmp", "iad", target_path=name)
+        self.guest = await self.qemu(self.here / "web.qmp", *ours)
+        self.waiting = await self.qemu(self.there / name, *theirs, "-incoming", "defer")
+
+    async def move_guest(self):
+        async with self.linked():
+            move = self.source.start(self.order)
+            await self.ended(move)
+        return move
+
+    async def close(self):
+        for guest in self._guests:
+            guest.process.kill()
+            guest.process.wait()
+        await super().close()
