@@ -107,7 +107,7 @@ def _locate(image: Image, pid: int, folder: Path, first_mark: int | None) -> Non
     image.name = str(path)
     with contextlib.suppress(FileNotFoundError, PermissionError):
         image.facts = examine(image.name, first_mark)
-    if image.facts is None:
+    if image.facts is None or image.facts.is_device:  # QEMU may have a /dev of its own
         is_replaced = Path(f"{path} (deleted)") in opened
     else:
         is_replaced = bool(opened) and image.facts.identity not in map(identity, opened.values())
