@@ -124,7 +124,7 @@ def plan_steps(ours: Survey, theirs: Survey) -> list[Step]:
             f"the guest has {ours.memory_bytes} bytes of memory and the waiting QEMU "
             f"{theirs.memory_bytes}: start both with the same options (-m)"
         )
-    steps = []
+    steps: list[Step] = []
     for disk in ours.disks:
         if (other := _partner(disk, theirs.disks)) is not None:
             steps += _disk_steps(disk, other, is_same_host=ours.host == theirs.host)

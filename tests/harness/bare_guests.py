@@ -15,6 +15,7 @@ from tests.harness.movers import Movers
 from tests.harness.waiting import until
 
 DISK_BYTES = 8 << 20
+HALT = b"\xf4"  # the whole firmware, so that a running guest takes no CPU time
 
 
 def released_mover(release):
@@ -56,7 +57,9 @@ class BareGuest:
 
     def __init__(self, socket, options):
         self._own_socket = socket.with_suffix(".test")
-        command = [QEMU, "-m", "16", "-nodefaults", "-display", "none"]
+        firmware = socket.with_suffix(".rom")
+        firmware.write_bytes(HALT * (1 << 16))
+        command = [QEMU, "-m", "16", "-bios", firmware, "-nodefaults", "-display", "none"]
         for path in (socket, self._own_socket):
             command += ["-qmp", f"unix:{path},server=on,wait=off"]
         self.process = subprocess.Popen([*command, *options], cwd=socket.parent)

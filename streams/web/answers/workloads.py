@@ -53,6 +53,7 @@ class Move(TypedDict):
     sha256: str
     duration_s: float
     remaining_s: float | None
+    warnings: NotRequired[list[str]]
 
 
 class Moves(MayBeOff):
