@@ -10,6 +10,7 @@ from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.cutover.plan import (
     AFTER_PROMOTION,
+    STRANDED_EXPIRED,
     UNDOING,
     Plan,
     Record,
@@ -154,7 +155,7 @@ class Coordinator:
                 accepted_key(name, cause) for name in record.failback for cause in _FORESEEN
             }
             for name, _ in await self._node.failback.expired(reversals):
-                warnings.add(accepted_key(name, Cause.STRANDED_EXPIRED))
+                warnings.add(accepted_key(name, STRANDED_EXPIRED))
             record.accepted = sorted({*record.accepted, *warnings, *stranded, *foreseen})
         has_stranded = any(p.unreplicated for n in differing for p in reversals[n].partitions)
         # `reverse`, and then `resume` or --accept-warnings, leave the records where they are.

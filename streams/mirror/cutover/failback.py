@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from connectors.log import Log, TopicPartition
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.commands import QUIET_S, Status, stored_reversals
-from streams.mirror.cutover.plan import Plan
+from streams.mirror.cutover.plan import STRANDED_EXPIRED, Plan
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.groups.commits import committed_offsets
 from streams.mirror.inspection.inspector import LogRange, Page, bounds_of, or_raise
@@ -311,7 +311,7 @@ def _add_unreplayable(plan: Plan, expired: Mapping[TopicPartition, int]) -> None
                 f"{first + divergence.expired - 1} have expired in {plan.target}, and can no "
                 "longer be replayed: keep any file that they were saved in"
             )
-            plan.add_risk(divergence.topic, Cause.STRANDED_EXPIRED, text)
+            plan.add_risk(divergence.topic, STRANDED_EXPIRED, text)
 
 
 def _add_expired(plan: Plan, reversal: Reversal, home: Json, survivor: Json) -> None:

@@ -18,6 +18,7 @@ from streams.mirror.stranded.model import Choice, Divergence
 PROMOTING_MS: Final = 60_000  # for which the promotion of a killed command may still succeed
 ANYWAY: Final = "to cut over anyway, add --accept-warnings"
 CHOOSE: Final = "records are stranded: add --stranded replay, or --stranded skip"
+STRANDED_EXPIRED: Final = "StrandedExpired"  # a risk that only plans know, and status does not
 
 AclRow = dict[str, Any]
 """See `acl_rows`."""

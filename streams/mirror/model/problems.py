@@ -43,7 +43,6 @@ class Cause(StrEnum):
     SETTING_REFUSED = "SettingRefused"
     ACLS_NOT_COPIED = "AclsNotCopied"
     SHORTER_RETENTION = "ShorterRetention"
-    STRANDED_EXPIRED = "StrandedExpired"
     TARGET_TRIMMED = "TargetTrimmed"
     TIERED_SOURCE = "TieredSource"
     UNREPLICATED_RECORDS = "UnreplicatedRecords"

@@ -144,6 +144,18 @@ def test_a_topic_that_is_not_ours_has_an_empty_plan(rule, source, own, has_recor
     assert [*plan_topic(rule, source, target, TargetCluster(SHIPPED, 3)).changes()] == []
 
 
+@given(sources())
+def test_only_copied_acls_are_revoked(source):
+    copied = TopicAcl("east.t", is_prefix=False, **ACL)._replace(principal="User:copied")
+    acls = frozenset({copied, copied._replace(principal="User:local")})
+    target = TargetTopic(
+        describe({}, SHIPPED), is_ours=True, acls=acls, copied_acls=frozenset({copied})
+    )
+    rule = Rule("east", "t", follow_acls=True)
+
+    assert plan_topic(rule, source, target, TargetCluster(SHIPPED, 3)).removed_acls == {copied}
+
+
 @given(rules, sources(), settings)
 def test_a_new_topic_needs_no_correction(rule, source, configured):
     defaults = SHIPPED | configured
