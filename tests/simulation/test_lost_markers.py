@@ -7,11 +7,12 @@ import pytest
 
 from connectors.log import Append, NewRecord, TopicSpec
 from connectors.memory import MemoryLog
-from schemas.errors import WriterFencedError
+from schemas.errors import NodeError, WriterFencedError
 from streams import topics
 from streams.mirror.rules.rule import Rule
 from streams.security import audit
 from tests.harness.simulated.broker import FakeBroker
+from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_commands import promote
 from tests.harness.simulated.mirror_regions import Cluster, Regions
 from tests.harness.waiting import pause_s, until
@@ -274,3 +275,22 @@ async def test_a_promotion_leaves_no_transaction_open(outcome, expected):
         await promote(regions, force=True)
 
         assert (regions.west.values("t"), regions.west.open_transactions) == (expected, {})
+
+
+@pytest.mark.parametrize("settings", [{}, {"cleanup.policy": "compact"}], ids=["log", "table"])
+@pytest.mark.parametrize("outcome", ["abort", "commit"])
+async def test_a_failback_appends_each_record_once(mirrors, outcome, settings):
+    loss = Loss(mirrors, is_direct=False)
+    await loss.begin("x=old", settings)
+    await loss.lose("x=1 y=1")
+    broker = FakeBroker(mirrors.west)
+    broker.attach(mirrors.target.log)
+    outage = Outage(broker, COPY, [COPY, SLOT], outcome)
+
+    with pytest.raises(NodeError):
+        await loss.come_back(stranded="replay")
+    await pause_s(OUTAGE_S)
+
+    assert outage.has_begun
+    assert (await loss.come_back()).ok
+    assert (loss.read("west"), mirrors.west.open_transactions) == ("x=old x=1 y=1", {})

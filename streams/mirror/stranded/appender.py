@@ -22,12 +22,13 @@ from connectors.log import (
     NewRecord,
     TopicPartition,
     Written,
+    is_held_back,
 )
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
-from streams.mirror.inspection.inspector import Inspector, LogRange, Page
+from streams.mirror.inspection.inspector import Inspector, LogRange, Page, or_raise
 from streams.mirror.model.timing import now_s, wall_ms
-from streams.mirror.positions.reader import SlotReader
+from streams.mirror.positions.reader import SlotReader, past_hanging
 from streams.mirror.stranded.comparison import Comparison
 from streams.mirror.stranded.model import Choice, Progress
 from streams.security.kafka_access import group_of
@@ -54,15 +55,29 @@ async def check_transactions(log_: Log, region: str) -> None:
     await (await log_.open_writer(f"{group_of(region)}-failback")).close()
 
 
+async def end_hanging(
+    log_: Log, region: str, home: str, partitions: Sequence[TopicPartition]
+) -> None:
+    """Restore the lost markers of earlier appends, as their progress says; raises LogError."""
+    bounds = await log_.partition_offsets([_SLOT, *partitions])
+    if not any(map(is_held_back, bounds.values())):
+        return
+    read = read_progress(log_, home, or_raise(bounds[_SLOT]).high_watermark)
+    stored = await past_hanging(log_, region, _SLOT[1], read)
+    ends = {tp: stored[tp].records_end if tp in stored else 0 for tp in partitions}
+    await log_.end_hanging_transactions(ends, _transactional_id(region, home))
+
+
 @contextlib.asynccontextmanager
 async def failback_writer(
     log_: Log, region: str, home: str
 ) -> AsyncIterator[tuple[AtomicWriter, dict[TopicPartition, Progress]]]:
     """Yield the only writer, and the progress of its predecessors; raises LogError."""
-    name = f"{group_of(region)}-failback-{home}"
+    name = _transactional_id(region, home)
     writer = await log_.open_writer(name)
     try:
-        yield writer, await read_progress(log_, home, await writer.claim(*_SLOT, _key(home)))
+        read = read_progress(log_, home, await writer.claim(*_SLOT, _key(home)))
+        yield writer, await past_hanging(log_, region, _SLOT[1], read)
     except LogError:
         with contextlib.suppress(LogError):  # aborts now what would block readers until it expires
             await (await log_.open_writer(name)).close()
@@ -185,6 +200,10 @@ def _selected(page: Page, select: Callable[[LogRecord], LogRecord | None]) -> li
 def _still_written(tp: TopicPartition) -> LogError:
     text = "a producer has passed the fence of {}/{}: stop it, and repeat the command"
     return LogUnavailableError(text.format(*tp))
+
+
+def _transactional_id(region: str, home: str) -> str:
+    return f"{group_of(region)}-failback-{home}"
 
 
 def _key(home: str, *partition: str | int) -> bytes:

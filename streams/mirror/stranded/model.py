@@ -137,6 +137,11 @@ class Progress(BaseModel):
         progress.transactions += 1
         return progress
 
+    @property
+    def records_end(self) -> int:
+        """The offset after our last record, which its commit marker takes."""
+        return max((end - 1 for _, end in self.spans), default=0)
+
     def has_appended(self, offset: int) -> bool:
         """Tell our records in the survivor from those of its producers."""
         return any(start <= offset < end for start, end in self.spans)

@@ -18,6 +18,7 @@ from streams.mirror.rules.rules import Rules
 from streams.mirror.stranded.appender import (
     Appender,
     check_transactions,
+    end_hanging,
     failback_writer,
     read_progress,
 )
@@ -66,8 +67,10 @@ class Reconciler:
         self._eviction: asyncio.TimerHandle | None = None
 
     async def compare(self, request: Reconciliation) -> list[Finding]:
-        """Say what each choice would do; changes nothing."""
+        """Say what each choice would do. It writes only the lost markers of an earlier command."""
         async with self._turn:
+            tps = [divergence.tp for divergence in request.partitions]
+            await end_hanging(self._log, self._inspector.region, request.home, tps)
             stored = await read_progress(self._log, request.home)
             positions = await self._positions(request.home)
             commits = await committed_offsets(self._log)
