@@ -87,9 +87,9 @@ class Listing:
         """Release 0.4.0 refuses a larger page, so we ask for all entities and stop reading."""
         if self._limit is None or self._limit <= PAGE_MAX:
             return self._request
-        query = self._request.query.copy()
-        del query["limit"]
-        query.setdefault("after", "")
+        query = [(name, value) for name, value in self._request.query.items() if name != "limit"]
+        if not self._after:
+            query.append(("after", ""))  # keeps them in order
         return self._request.clone(rel_url=self._request.rel_url.with_query(query))
 
     async def _write(self, lines: _Lines, response: web.StreamResponse) -> bytes:
