@@ -9,8 +9,8 @@ from schemas.changes import AMOUNT_MAX, DEPTH_MAX, dump_text, is_too_deep, remov
 from schemas.errors import InvalidChangeError
 from schemas.patching import pointer, segments, value_at
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import CausalField
-from streams.state.crdt.fields import parents_of
+from streams.state.crdt.field_types import CausalField, FieldKey
+from streams.state.crdt.paths import parents_of
 from streams.state.crdt.reading import contributions, layers, shown_type
 
 PATCH_BYTES: Final = 128 << 10
@@ -37,7 +37,7 @@ def typed_fields(entity: Entity) -> list[TypedField]:
     roots = set()
     fields = []
     # Under rules 1 a put shows again what a tombstone hides, so a restore has to allow for it.
-    items = entity.shown() if entity.is_visible else list(entity.fields.items())
+    items = entity.shown(_dumped_keys(entity)) if entity.is_visible else list(entity.fields.items())
     for path, field, value in layers(item for item in items if item[0][0]):
         root = segments(path)[0]
         if isinstance(field, CausalField):
@@ -51,6 +51,19 @@ def typed_fields(entity: Entity) -> list[TypedField]:
             if kind := shown_type(value := value_at(document, path), by_type):
                 fields.append(TypedField(path, kind, value))
     return fields
+
+
+def _dumped_keys(entity: Entity) -> set[FieldKey] | None:
+    """Return the keys that `typed_fields` needs, if that leaves out many removals."""
+    fields = entity.fields
+    if (written := fields.written()) is None:
+        return None
+    roots = {
+        pointer(segments(key[0])[:1])
+        for key in written
+        if isinstance(fields[key], CausalField) and fields[key].merge_rules == 1
+    }
+    return fields.overlapping(roots).union(written)
 
 
 def shown_fields(fields: Sequence[TypedField]) -> list[TypedField]:

@@ -57,7 +57,7 @@ def _collect_fields(
             else:
                 removals.append(key)
     for key in garbage + _hiding_nothing(entity, removals):
-        del fields[key]
+        fields.remove(key)
     fields.may_have_garbage = is_waiting
 
 

@@ -1,12 +1,14 @@
 """Parses and writes documents as `json` does, several times faster. Pure."""
 
 import json
+from collections.abc import Collection
 from typing import Any, Final
 
 import orjson
 
 _ZEROED_DIGITS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _LONG_NUMBER: Final = b"0" * 19  # orjson rounds integers beyond 64 bits
+_SEARCHED_NAMES_MAX: Final = 16  # for more, parsing is quicker
 
 
 def parse_value(text: str) -> Any:
@@ -22,9 +24,13 @@ def parse_document(text: str | None) -> dict[str, Any]:
     return document
 
 
-def lacks_name(text: str, name: str) -> bool:
-    """Tell without parsing that no object in a JSON text has a member; False if it may."""
-    return "\\" not in text and f'"{name}"' not in text  # an escape could spell it
+def lacks_names(text: str, names: Collection[str]) -> bool:
+    """Tell quickly that a document has none of some members; False if it may have one."""
+    if len(names) > _SEARCHED_NAMES_MAX:
+        return parse_document(text).keys().isdisjoint(names)
+    if "\\" in text:  # an escape could spell one
+        return not names
+    return all(f'"{name}"' not in text for name in names)
 
 
 def compact_text(value: Any) -> str:

@@ -23,13 +23,12 @@ from streams.state.crdt import rules1, rules2
 from streams.state.crdt.bases import Bases
 from streams.state.crdt.documents import parse_document
 from streams.state.crdt.field_types import Field, FieldKey, Merge, Opened, Register, Write
-from streams.state.crdt.fields import LIFETIME, NO_FIELDS, RETIRED
+from streams.state.crdt.fields import LIFETIME, NO_FIELDS, RETIRED, Fields
 from streams.state.crdt.packing import HEAD, PackedEntity
 from streams.state.crdt.reading import Item, lay_fields, reachable_paths
-from streams.state.crdt.rules2_types import Base, Contributions, Lifetime, Sum, Value
+from streams.state.crdt.rules2_types import Contributions, Lifetime, Sum, Value
 
 FINGERPRINT_MASK: Final = (1 << 64) - 1
-_FEW_FIELDS: Final = 64
 _WEEK: Final = pack_stamp(AGE_MS_MAX)
 _NOTHING: Final[Mapping[str, int]] = {}
 
@@ -43,11 +42,7 @@ class Entity(PackedEntity):
     def fingerprint(self) -> int:
         """What it adds to the fingerprint of its partition."""
         fields = self.fields
-        return (
-            (self.hash + sum(map(fields.hash_of, fields))) & FINGERPRINT_MASK
-            if fields
-            else self.hash
-        )
+        return (self.hash + fields.total_hash()) & FINGERPRINT_MASK if fields else self.hash
 
     @property
     def is_empty(self) -> bool:
@@ -71,8 +66,7 @@ class Entity(PackedEntity):
         """Tell whether it has a document or a field that shows, even if it has expired."""
         if self.document is not None or not self.fields:
             return self.document is not None
-        root = ("", Base.name)  # spares the search behind many removals
-        return self._adds_content(root) or any(map(self._adds_content, self.fields))
+        return self.fields.has_any(self._adds_content)
 
     @property
     def lifetime(self) -> Lifetime | None:
@@ -120,11 +114,12 @@ class Entity(PackedEntity):
             and (field.merge_rules == 1 or choose(_stamps(field)) <= limit)
         ]
 
-    def fork(self, paths: Iterable[str]) -> "Entity":
-        """Return a short-lived copy without bases, which may be written at these paths only."""
+    def with_fields(self, fields: Fields) -> "Entity":
+        """Return a short-lived copy with other fields, and without bases."""
         twin = Entity(self.entity_id, self.bucket)
         twin.take(self)
-        twin.fields, twin.bases = self.fields.fork(paths), None
+        twin.fields = fields
+        twin.bases = None
         return twin
 
     def apply(
@@ -215,12 +210,12 @@ class Entity(PackedEntity):
 
     def normalise(self, vector: Mapping[str, int] = _NOTHING) -> None:
         """After a join, drop what the fields of one side make obsolete on the other."""
+        self.fields.invalidate()
         self._drop_hidden()
         rules2.remove_replaced(self.fields)
         for field in self.fields.values():
             if isinstance(field, Sum):
                 field.remove_obsolete(vector)
-        self.fields.invalidate()
 
     def rehashed(self) -> int:
         """Return what it should add to the fingerprint, computed from scratch."""
@@ -245,14 +240,11 @@ class Entity(PackedEntity):
         document = parse_document(self.document)
         if decrypt is not None:
             document = decrypt(document)
-        keys: Iterable[FieldKey] | None = None
-        if len(self.fields) > _FEW_FIELDS:  # most may be removals of members that are long gone
-            # A path with "~" may have several spellings.
-            written = {k for k, field in self.fields.items() if not field.is_removed or "~" in k[0]}
-            if 2 * len(written) < len(self.fields):
-                paths = reachable_paths(document, self.shown(written), merge, decrypt)
-                keys = written.union(self.fields.at(paths))
         if self.fields:
+            keys = self.fields.written()
+            if keys is not None:
+                paths = reachable_paths(document, self.shown(keys), merge, decrypt)
+                keys = {*keys, *self.fields.at(paths)}
             lay_fields(document, self.shown(keys), merge, decrypt)
         return document
 
@@ -270,7 +262,7 @@ class Entity(PackedEntity):
     def _adds_content(self, key: FieldKey) -> bool:
         if key == LIFETIME:
             return False
-        return key in self.fields and _has_content(self.fields[key]) and self._is_shown(key)
+        return _has_content(self.fields[key]) and self._is_shown(key)
 
     def _drop_hidden(self) -> int:
         """Drop values that the document hides; return what they added to the fingerprint."""
@@ -278,7 +270,7 @@ class Entity(PackedEntity):
         for key, field in [*self.fields.items()]:
             if type(field) in (Register, Value) and version and field.version < version:
                 added += self.fields.hash_of(key)
-                del self.fields[key]
+                self.fields.remove(key)
         if not self.fields:
             self.fields = NO_FIELDS
         return added

@@ -22,6 +22,8 @@ from schemas.patching import plain_value
 
 _NEVER: Final = Version(-1, "", -1, -1)
 _NO_REMOVALS: Final[dict["SlotKey", int]] = {}  # shared, and never changed
+_REMOVALS_PER_WRITE: Final = 16  # pending removals that a write looks at, on average
+_MEMBER_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_keys=True)
 
 
 Merge = Callable[[str, list[Any]], Any]
@@ -126,7 +128,7 @@ SlotKey = tuple[str, str]  # member or value as JSON text, empty for counters; r
 class CausalField:
     """Base of counters, sets and concurrent fields, which track each region's contributions."""
 
-    __slots__ = ("hash", "pending_removals", "slots", "version")
+    __slots__ = ("_unpruned_writes", "hash", "pending_removals", "regions", "slots", "version")
     name: ClassVar[str]
     merge_rules: ClassVar[int] = 1
     is_removed: Final = False
@@ -135,13 +137,17 @@ class CausalField:
         self.hash = 0
         self.version = _NEVER
         self.slots: dict[SlotKey, Slot] = {}
+        self.regions: tuple[str, ...] = ()  # of all slots, and of some that are gone
         self.pending_removals = _NO_REMOVALS
+        self._unpruned_writes = 0
 
     def apply(self, delta: FieldDelta, write: Write) -> int:
         """Apply a write and return what it adds to the fingerprint."""
         self.version = max(self.version, write.version)
         if self.pending_removals:
-            self.set_removals(self.removals_beyond(write.vector))
+            self._unpruned_writes += 1
+            if self._unpruned_writes * _REMOVALS_PER_WRITE >= len(self.pending_removals):
+                self.set_removals(self.removals_beyond(write.vector))
         before = self.hash
         self._apply(delta, write)
         return self.hash - before
@@ -172,6 +178,7 @@ class CausalField:
     def set_removals(self, removals: Iterable[tuple[SlotKey, int]]) -> None:
         """Replace the pending removals."""
         self.pending_removals = dict(removals) or _NO_REMOVALS
+        self._unpruned_writes = 0
 
     def removals_beyond(self, vector: Mapping[str, int]) -> Iterator[tuple[SlotKey, int]]:
         """Yield the pending removals of writes that may still arrive, or are being applied."""
@@ -184,8 +191,11 @@ class CausalField:
         _, _, offset, change_index = write.version
         slot_hash = self._hash(write.entity_id, path, key, (value, offset, change_index))
         old = self.slots.get(key)
-        if old is None and not key[0]:
-            key = shared(key)
+        if old is None:
+            if not key[0]:
+                key = shared(key)
+            if key[1] not in self.regions:
+                self.note_regions([key[1]])
         self.slots[key] = tuple.__new__(Slot, (value, offset, change_index, slot_hash))
         others = self.hash if old is None else self.hash - old.hash
         self.hash = others + slot_hash if others else slot_hash  # one object, if it can be
@@ -200,10 +210,28 @@ class CausalField:
         twin.slots, twin.pending_removals = dict(self.slots), dict(self.pending_removals)
         return twin
 
+    def note_regions(self, regions: Iterable[str]) -> None:
+        """Note that slots of these regions are added."""
+        self.regions = shared(tuple(sorted({*self.regions, *regions})))
+
+    def slots_of(self, members: Iterable[str]) -> dict[SlotKey, Slot]:
+        """Return every region's slots of some members."""
+        keys = ((member, region) for member in members for region in self.regions)
+        return {key: self.slots[key] for key in keys if key in self.slots}
+
+    def with_slots(self, slots: dict[SlotKey, Slot]) -> Self:
+        """Return a short-lived copy with other slots, and without hash or pending removals."""
+        twin = type(self)()
+        twin.version = self.version
+        twin.regions = self.regions
+        twin.slots = slots
+        return twin
+
     def reconcile(self, other: Self) -> Self:
         """Add the slots of another region's copy, keeping the newer of two with one key."""
         for key, slot in other.slots.items():
             self.slots[key] = max(slot, self.slots.get(key, slot), key=lambda one: one[1:])
+        self.note_regions(other.regions)
         for key, offset in other.pending_removals.items():
             self.remove_later(key, offset)
         self.version = max(self.version, other.version)
@@ -253,4 +281,10 @@ FieldKey = tuple[str, str]  # path, name of the type
 
 def member_text(value: Any) -> str:
     """Return a set's member as JSON text: one text for equal values, whoever wrote them."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), sort_keys=True)
+    return _MEMBER_ENCODER.encode(value)
+
+
+def sorted_members(texts: Iterable[str]) -> list[Any]:
+    """Return a set as readers see it, given each `member_text`."""
+    members: list[Any] = json.loads(f"[{','.join(sorted(texts))}]")
+    return members

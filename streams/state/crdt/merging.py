@@ -127,6 +127,7 @@ def _join_slots(ours: CausalField, seen: Vector, theirs: CausalField, theirs_see
             slot = max(mine, other, key=lambda one: (one.offset, one.change_index))
         slots[key] = slot
     ours.slots = slots
+    ours.note_regions(theirs.regions)
     ours.hash = sum(slot.hash for slot in slots.values())
     ours.version = max(ours.version, theirs.version)
     for key, offset in theirs.pending_removals.items():

@@ -4,13 +4,19 @@ First come the values of merge rules 2 and all fields of rules 1, in the order o
 Then counters and sets of rules 2 build on the result, outer paths first.
 """
 
-import json
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from schemas.patching import Missing, lay_value, pointer, value_at
-from streams.state.crdt.field_types import Field, FieldKey, Merge, Register, member_text
-from streams.state.crdt.fields import parents_of
+from streams.state.crdt.field_types import (
+    Field,
+    FieldKey,
+    Merge,
+    Register,
+    member_text,
+    sorted_members,
+)
+from streams.state.crdt.paths import parents_of
 from streams.state.crdt.rules1 import Concurrent
 from streams.state.crdt.rules2_types import (
     Base,
@@ -116,7 +122,7 @@ def build_on(value: Any, by_type: ByType) -> Any:
         if Excluded.name in by_type:
             texts -= by_type[Excluded.name].texts()
         members: Members = by_type[Members.name]
-        return [json.loads(text) for text in sorted(texts | members.texts())]
+        return sorted_members(texts | members.texts())
     if Sum.name in by_type and (is_empty or type(value) in (int, float)):
         return json_number(exact_sum(0 if is_empty else value, by_type[Sum.name].read()))
     return value

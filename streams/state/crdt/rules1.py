@@ -14,14 +14,20 @@ way. A put or delete removes only older registers, so the other types last as lo
 id. A tombstone hides all fields until the next put.
 """
 
-import json
 from collections.abc import Mapping
 from typing import Any, Final
 
 from schemas.changes import FieldDelta
 from schemas.ids import Version
 from schemas.patching import plain_value
-from streams.state.crdt.field_types import CausalField, Field, Register, Write, member_text
+from streams.state.crdt.field_types import (
+    CausalField,
+    Field,
+    Register,
+    Write,
+    member_text,
+    sorted_members,
+)
 from streams.state.crdt.fields import Fields
 
 
@@ -57,7 +63,7 @@ class AddWinsSet(CausalField):
 
     def read(self) -> Any:
         """Return the members in the order of their JSON text."""
-        return [json.loads(member) for member in sorted({member for member, _ in self.slots})]
+        return sorted_members({member for member, _ in self.slots})
 
 
 class Concurrent(AddWinsSet):

@@ -14,9 +14,10 @@ from schemas.amendments import Step
 from schemas.changes import FieldDelta
 from schemas.ids import Version
 from schemas.patching import Missing, has_index, pointer, segments, value_at
-from streams.state.crdt.documents import lacks_name, parse_document
+from streams.state.crdt.documents import lacks_names, parse_document
 from streams.state.crdt.field_types import CausalField, FieldKey, Write
-from streams.state.crdt.fields import Fields, parents_of
+from streams.state.crdt.fields import Fields
+from streams.state.crdt.paths import parents_of
 from streams.state.crdt.rules1 import AddWinsSet, Concurrent
 from streams.state.crdt.rules2_types import (
     Base,
@@ -81,8 +82,12 @@ def apply_patch(
 ) -> int:
     """Apply a patch, and return what it adds to the fingerprint."""
     added = 0
+    last_operations: dict[str, str] = {}
     for number, delta in enumerate(in_order(deltas)):
         path, operation = delta["path"], delta["operation"]
+        if operation == "remove" and last_operations.get(path) == operation:
+            continue  # it would visit all fields below the path again
+        last_operations[path] = operation
         if operation == "add":
             counter = fields.ensure(path, Sum)
             before = counter.hash
@@ -108,8 +113,10 @@ def reset_for_put(fields: Fields, text: str | None, region: str) -> int:
     """Reset a region's contributions that its put mentions, or all of them for a delete."""
     keys = [key for key in fields if key[1] in _WRITTEN_BY_CHANGES]
     if text is not None:
-        keys = [key for key in keys if key[0] and not lacks_name(text, segments(key[0])[0])]
-        document = parse_document(text) if keys else {}
+        keys = [key for key in keys if key[0]]
+        if lacks_names(text, [segments(path)[0] for path, _ in keys]):
+            return 0
+        document = parse_document(text)
         keys = [key for key in keys if is_mentioned(document, key[0])]
     return _reset_own(fields, keys, region)
 
@@ -143,7 +150,7 @@ def remove_replaced(fields: Fields) -> None:
     """After a join, remove the values that a newer one above them has replaced."""
     for key in [key for key in fields if key[1] == Value.name]:
         if _is_replaced(fields, key[0], fields[key].version):
-            del fields[key]
+            fields.remove(key)
 
 
 def _write(
@@ -166,7 +173,7 @@ def _write(
         fields.may_have_garbage = True
     for key in covered:
         if key[1] == Value.name and fields[key].version < version:
-            added -= fields.pop(key).hash
+            added -= fields.remove(key).hash
     return added
 
 

@@ -23,7 +23,14 @@ from typing import Any, Final, NamedTuple
 
 from schemas.changes import FieldDelta
 from schemas.patching import plain_value
-from streams.state.crdt.field_types import CausalField, Register, SlotKey, Write, member_text
+from streams.state.crdt.field_types import (
+    CausalField,
+    Register,
+    SlotKey,
+    Write,
+    member_text,
+    sorted_members,
+)
 from streams.state.crdt.fields import LIFETIME, RETIRED
 
 _EXACT: Final = Context(prec=1_000)  # holds any sum of doubles
@@ -244,7 +251,7 @@ class Members(Contributions):
 
     def read(self) -> list[Any]:
         """Return the members in the order of their JSON text."""
-        return [json.loads(member) for member in sorted(self.texts())]
+        return sorted_members(self.texts())
 
 
 class Siblings(Members):

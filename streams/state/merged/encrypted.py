@@ -13,13 +13,14 @@ from streams.state.crdt.reading import build_on, contributions, layers, shown_ty
 
 def in_parts(entity: Entity, merge: Merge | None) -> dict[str, Any] | None:
     """Return what `Entity.materialise` lays over each other; None if nothing is encrypted."""
-    text, items = entity.document or "{}", entity.shown()
+    text = entity.document or "{}"
     if not (START in text and token_of(json.loads(text))):
-        for _, field in items:
+        for _, field in entity.shown(entity.fields.written()):
             if isinstance(field, Register) and token_of(field.read()):
                 break
         else:
             return None
+    items = entity.shown()
     parts: list[Part] = [{"path": "", "value": json.loads(text)}]
     for path, field, value in layers(items, merge):
         parts.append({"path": path} if field.is_removed else {"path": path, "value": value})

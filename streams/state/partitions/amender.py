@@ -26,8 +26,9 @@ from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
-from streams.state.rules.amending import Amending, Amendment, Refusal
+from streams.state.rules.amending import Amending, Refusal
 from streams.state.rules.steps import Draft
+from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.format import ReviewNote
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import REPLICA, STATE

@@ -6,7 +6,7 @@ of the logs. Changes that stand before it are reviewed as if it had been applied
 
 import contextlib
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from schemas.amendments import Step, as_change, check_amendment, step
@@ -18,21 +18,15 @@ from schemas.registry import decode_event
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.partition import PartitionState
+from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum
 from streams.state.rules.excerpts import Cipher
 from streams.state.rules.patch_review import PatchReview
 from streams.state.rules.review import DocumentReview
+from streams.state.rules.scopes import WHOLE, Scope, part_of
 from streams.state.rules.screening import is_self_sufficient
-from streams.state.rules.steps import UNWRITTEN, Draft, amended, clearing_leftovers, reset
-
-
-@dataclass(slots=True)
-class Amendment:
-    """A decision about an entity, and its offset in our log once that is known."""
-
-    entity_id: str
-    draft: Draft
-    offset: int = UNWRITTEN
+from streams.state.rules.steps import Draft, clearing_leftovers, reset
+from streams.state.rules.unapplied import Amendment, UnappliedSteps
 
 
 class Refusal(NamedTuple):
@@ -59,8 +53,7 @@ class Amending:
         self._cipher = cipher
         self._unwritten: list[Amendment] = []
         self._refusals: list[Refusal] = []
-        # By entity, the last step that writes each target.
-        self._unapplied: dict[str, dict[tuple[object, ...], tuple[Amendment, Step]]] = {}
+        self._unapplied: dict[str, UnappliedSteps] = {}  # by entity
 
     @property
     def has_unapplied(self) -> bool:
@@ -71,24 +64,27 @@ class Amending:
         self, entity: Entity, change: StateChange, version: Version, apply: Callable[[], int | None]
     ) -> int | None:
         """See `Reviewer`."""
-        before = self.view(entity)
+        before = entity
+        if entity.entity_id in self._unapplied:
+            deltas = in_order(change["deltas"])
+            before = self._part(entity, Scope.of(deltas) if deltas else WHOLE)
         if is_self_sufficient(before, change, version):
             return apply()
         is_late = self._is_late(before, change, version)
+        view = partial(self._part, entity)
         review: DocumentReview | PatchReview
         if change["operation"] == "patch":
             if before.hidden_until >= 0 and version.stamp > before.hidden_until:
-                self._queue_all(entity.entity_id, clearing_leftovers(before))
-                before = self.view(entity)
+                self._queue_all(entity.entity_id, clearing_leftovers(self.view(entity)))
             seen = {position["region"] for position in change.get("seen") or ()}
             is_blind = not (seen if self.converted_ms is None else seen - {self._region})
             review = PatchReview(
-                before, change, version, self._cipher, is_late=is_late, is_blind=is_blind
+                view, change, version, self._cipher, is_late=is_late, is_blind=is_blind
             )
         else:
             review = DocumentReview(before, change, version, is_late=is_late)
         added = apply()
-        if draft := review.amendment(self.view(entity)):
+        if draft := review.amendment(view(review.scope)):
             self._queue_all(entity.entity_id, [draft])
         if review.refusal is not None:
             self._refusals.append(Refusal(change, version, review.refusal))
@@ -96,12 +92,7 @@ class Amending:
 
     def view(self, entity: Entity) -> Entity:
         """Return an entity as it will be once our amendments are applied; do not change it."""
-        steps = self._unapplied.get(entity.entity_id)
-        if not steps:
-            return entity
-        applied = self._state.vector.get(self._region, 0)
-        drafts = [Draft(a.draft.stamp, [one]) for a, one in steps.values() if a.offset >= applied]
-        return amended(entity, self._region, drafts)
+        return self._part(entity, WHOLE)
 
     def sweep(self, bucket: int, regions: Collection[str]) -> None:
         """Amend what collection cannot drop by itself, because it counts in the fingerprint."""
@@ -135,11 +126,18 @@ class Amending:
     def forget_applied(self) -> None:
         """Free the amendments that the log is applied past."""
         applied = self._state.vector.get(self._region, 0)
-        for entity_id, steps in [*self._unapplied.items()]:
-            for key in [key for key, (amendment, _) in steps.items() if amendment.offset < applied]:
-                del steps[key]
-            if not steps:
-                del self._unapplied[entity_id]
+        self._unapplied = {
+            entity_id: rest
+            for entity_id, steps in self._unapplied.items()
+            if (rest := steps.from_offset(applied))
+        }
+
+    def _part(self, entity: Entity, scope: Scope) -> Entity:
+        """As `view`, with only the fields of a scope."""
+        steps = self._unapplied.get(entity.entity_id)
+        if steps is None:
+            return entity if scope is WHOLE else part_of(entity, scope)
+        return steps.applied_to(entity, scope, self._state.vector.get(self._region, 0))
 
     def _queue_all(self, entity_id: str, drafts: list[Draft]) -> None:
         for draft in drafts:
@@ -149,11 +147,7 @@ class Amending:
                 self.unwritten_bytes += size_bytes
 
     def _expect(self, amendment: Amendment) -> None:
-        steps = self._unapplied.setdefault(amendment.entity_id, {})
-        for one in amendment.draft.steps:
-            key = _target(one)
-            steps.pop(key, None)
-            steps[key] = (amendment, one)
+        self._unapplied.setdefault(amendment.entity_id, UnappliedSteps(self._region)).add(amendment)
 
     def _is_late(self, entity: Entity, change: StateChange, version: Version) -> bool:
         """Tell whether the change was written before some that stand ahead of it in the log."""
@@ -176,12 +170,3 @@ def _deleting_expired(entity: Entity, horizon: int) -> list[Draft]:
     if is_deleted or entity.deadline_ms >= stamp_wall_ms(horizon):
         return []
     return [Draft(pack_stamp(int(entity.deadline_ms)), [step("delete", "")])]
-
-
-def _target(one: Step) -> tuple[object, ...]:
-    """Return what is equal for two steps if the later one leaves nothing of the earlier."""
-    operation, path = one["operation"], one["path"]
-    if operation in ("put", "delete", "set", "remove", "void"):
-        return ("write", path)
-    member = None if operation == "keep" or one["field_type"] == Sum.name else repr(one["value"])
-    return (operation, path, one["field_type"], one["region"], member)

@@ -1,18 +1,18 @@
 """Reads the part of an entity that a change touches, at a cost that the rest hardly adds to."""
 
-import copy
-import functools
-from collections.abc import Collection
-from typing import Any, Final, Protocol
+from collections.abc import Callable, Collection
+from typing import Any, Protocol
 
 from connectors.ciphertext.encrypted_parts import token_of
+from connectors.ciphertext.jwe import START
 from schemas.errors import ConflictError
 from schemas.patching import Missing, has_index, pointer, segments, value_at
-from streams.state.crdt.documents import parse_document
-from streams.state.crdt.entity import Entity
+from streams.state.crdt.documents import compact_text
+from streams.state.crdt.field_types import Field, Register
 from streams.state.crdt.reading import lay_fields
-
-_parse: Final = functools.lru_cache(maxsize=8)(parse_document)  # its results are never changed
+from streams.state.crdt.rules2_types import Base
+from streams.state.rules.narrowing import LARGE_CHARS, Selection, SharedValue, shared_value
+from streams.state.rules.scopes import Scope, View
 
 
 class Cipher(Protocol):
@@ -39,9 +39,10 @@ class Excerpts:
     def __init__(self, entity_id: str, cipher: Cipher | None) -> None:
         self.has_decrypted = False
         self.is_opaque = False
-        self.widened: list[str] = []
+        self.widened: set[str] = set()
         self._entity_id = entity_id
         self._cipher = cipher
+        self._opened: dict[str, SharedValue] = {}  # by JSON text or ciphertext
 
     def decrypt(self, value: Any) -> Any:
         """Return a value in clear text, if possible."""
@@ -61,26 +62,58 @@ class Excerpts:
                 "key; write the whole array or object"
             )
 
-    def read(self, entity: Entity, paths: Collection[str]) -> dict[str, Any]:
-        """Return a document that is exact at these paths, and in any array that they lead into."""
-        document = self.read_narrowly(entity, paths)
-        blocked = [path for path in paths if value_at(document, path) is Missing.BLOCKED]
+    def read(self, view: View, scope: Scope) -> dict[str, Any]:
+        """Return a document that is exact in a scope, and in any array that its paths lead into."""
+        document = self.read_narrowly(view, scope)
+        blocked = [path for path in scope.paths if value_at(document, path) is Missing.BLOCKED]
         if not blocked:
             return document
-        self.widened += (extent(document, path) for path in blocked)
-        return self.read_narrowly(entity, [*paths, *self.widened])
+        extents = {extent(document, path) for path in blocked}
+        self.widened |= extents
+        return self.read_narrowly(view, scope.widened(extents))
 
-    def read_narrowly(self, entity: Entity, paths: Collection[str]) -> dict[str, Any]:
-        """Return a document as if the entity had no fields beside these paths."""
+    def read_narrowly(self, view: View, scope: Scope) -> dict[str, Any]:
+        """Return a document as if the entity had no fields beside those of a scope."""
+        part = view(scope)
+        selection = Selection.of(scope)
         document: dict[str, Any] = {}
-        if entity.document is not None:
-            whole = self.decrypt(_parse(entity.document))
-            for path in paths if isinstance(whole, dict) else ():
-                _copy_path(whole, document, segments(path))
-        if entity.fields:
-            items = entity.shown(entity.fields.overlapping(paths))
-            lay_fields(document, items, decrypt=self.decrypt)
+        if part.document is not None:
+            whole = self._open(part.document, shared_value)
+            if isinstance(whole.value, dict):
+                document = whole.narrowed(selection)
+        items = [(key, self._narrowed(one, selection.at(key[0]))) for key, one in part.shown()]
+        lay_fields(document, items, decrypt=self.decrypt)
         return document
+
+    def _open(self, text: str, parse: Callable[[str], SharedValue]) -> SharedValue:
+        """Parse and decrypt once for each change. Clear text is kept no longer than that."""
+        if text not in self._opened:
+            parsed = parse(text)
+            opened = self.decrypt(parsed.value)
+            self._opened[text] = parsed if opened is parsed.value else SharedValue(opened)
+        return self._opened[text]
+
+    def _narrowed(self, field: Field, selection: Selection | None) -> Field:
+        """Return a field without what is not selected of its value, if that may be much."""
+        if selection is None:
+            return field
+        if isinstance(field, Base) and field.slots:
+            key, slot = max(field.slots.items(), key=lambda item: item[1].value)
+            stamp, text = slot.value
+            text = compact_text(shared_value(text).narrowed(selection))
+            return field.with_slots({key: slot._replace(value=(stamp, text))})
+        if isinstance(field, Register) and (large := self._large_value(field)):
+            field = field.copy()
+            field.value = {"json": compact_text(large.narrowed(selection))}
+        return field
+
+    def _large_value(self, field: Register) -> SharedValue | None:
+        match field.value:
+            case {"json": str(text)} if len(text) > LARGE_CHARS:
+                return self._open(text, shared_value)
+            case str(text) if len(text) > LARGE_CHARS and text.startswith(START):
+                return self._open(text, SharedValue)
+        return None
 
 
 def extent(document: dict[str, Any], path: str) -> str:
@@ -90,13 +123,3 @@ def extent(document: dict[str, Any], path: str) -> str:
         if not isinstance(value := value.get(name), dict):  # type: ignore[assignment] # checked
             return pointer(names[:depth])
     return path
-
-
-def _copy_path(source: dict[str, Any], target: dict[str, Any], names: tuple[str, ...]) -> None:
-    for depth, name in enumerate(names, start=1):
-        if name not in source:
-            return
-        if depth == len(names) or not isinstance(source[name], dict):
-            target[name] = copy.deepcopy(source[name])
-            return
-        source, target = source[name], target.setdefault(name, {})

@@ -2,7 +2,8 @@
 
 import contextlib
 import json
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -14,13 +15,16 @@ from schemas.ids import Version
 from schemas.patching import Missing, plain_value, pointer, segments, value_at
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import FieldKey, SlotKey, member_text
-from streams.state.crdt.fields import RETIRED, is_within
+from streams.state.crdt.fields import RETIRED
+from streams.state.crdt.paths import is_within_any
 from streams.state.crdt.rules2 import REPLACING, in_order, needs_keys
 from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum
 from streams.state.rules.excerpts import Cipher, Excerpts, extent
 from streams.state.rules.plain_json import Editor
 from streams.state.rules.review import Review
-from streams.state.rules.steps import Draft, amended, keep, reset, resets
+from streams.state.rules.scopes import WHOLE, Scope, View, part_of
+from streams.state.rules.steps import Draft, keep, reset, resets
+from streams.state.rules.unapplied import Amendment, UnappliedSteps
 
 RETRACTED_MAX: Final = 64  # slots of a counter; then its value is written back instead
 VALUE_BYTES_MAX: Final = 900_000  # an amendment has to fit into a record
@@ -31,7 +35,7 @@ class PatchReview(Review):
 
     def __init__(
         self,
-        entity: Entity,
+        view: View,
         change: StateChange,
         version: Version,
         cipher: Cipher | None,
@@ -39,31 +43,40 @@ class PatchReview(Review):
         is_late: bool,
         is_blind: bool,
     ) -> None:
+        self._deltas = in_order(change["deltas"])
+        scope = Scope.of(self._deltas)
+        entity = view(scope if self._deltas else WHOLE)
         super().__init__(entity, change, version, is_late=is_late)
+        self.scope = scope
         self._cipher = cipher
         self._is_blind = is_blind  # its discards and concurrent writes name no other region
-        self._deltas = in_order(change["deltas"])
-        self._paths = [delta["path"] for delta in self._deltas]
+        self._paths = list(dict.fromkeys(delta["path"] for delta in self._deltas))
         self._excerpts = Excerpts(entity.entity_id, cipher)
         self._editor = Editor({})
         self._arrays: list[Step] = []
         self._previous: dict[str, Any] | None = None  # for undoing a refused change
         self._had_own: dict[FieldKey, set[SlotKey]] = {}
         try:
-            self._edit(entity)
+            self._check_entity(entity)
+            self._edit(view)
         except ConflictError as error:
             self.refusal = error
-            self._remember(entity)
+            self._remember(view)
+        self.scope = (
+            self.scope.widened(self._excerpts.widened | self._editor.arrays)
+            if self._deltas
+            else WHOLE
+        )
 
     def amendment(self, entity: Entity) -> Draft | None:
         """Return what has to follow the change, given the entity after it."""
         if self.refusal is not None:
             return self._undo(entity)
-        arrays = [one["path"] for one in self._arrays]
-        deltas = [d for d in self._deltas if not any(is_within(d["path"], a) for a in arrays)]
+        arrays = self._editor.arrays
+        deltas = [d for d in self._deltas if not is_within_any(d["path"], arrays)]
         writes = [d for d in deltas if d["operation"] in ("set", "remove")]
         steps = self._replaced_contributions(entity, deltas) + self._replaced_lifetimes(entity)
-        for array in arrays:
+        for array in sorted(arrays):
             steps += self._resets(entity, entity.fields.within(array), own_too=True)
         if arrays or any(map(needs_keys, writes)) or self._has_lost(entity, writes):
             steps += [step(d["operation"], d["path"], d["value"]) for d in writes]  # type: ignore[arg-type] # set or remove
@@ -71,13 +84,16 @@ class PatchReview(Review):
         discards = [delta for delta in deltas if delta["operation"] == "discard"]
         if not steps and not discards and not self._editor.removed:
             return None
-        scope = self._paths + arrays + self._excerpts.widened
-        stamp = self._stamp_above(entity, entity.fields.overlapping(scope))
-        result = amended(entity, self._version.region, [Draft(stamp, steps)])
-        steps += self._exclusions(result, discards) + self._parents(result, arrays)
+        overlapping = entity.fields.overlapping(self.scope.paths if self._deltas else ())
+        stamp = self._stamp_above(entity, overlapping)
+        if discards or self._editor.removed:
+            unapplied = UnappliedSteps(self._version.region)
+            unapplied.add(Amendment(entity.entity_id, Draft(stamp, steps)))
+            result = unapplied.applied_to(entity, WHOLE)
+            steps += self._exclusions(result, discards) + self._parents(result)
         return Draft(stamp, steps) if steps else None
 
-    def _edit(self, entity: Entity) -> None:
+    def _check_entity(self, entity: Entity) -> None:
         if self._version.stamp <= entity.hidden_until:
             raise EntityDeletedError(
                 f"entity = {entity.entity_id!r:.200}: it was deleted less than a week ago; put it "
@@ -87,8 +103,10 @@ class PatchReview(Review):
             raise ConflictError(
                 f"entity = {entity.entity_id!r:.200}: there is none to renew; put it"
             )
+
+    def _edit(self, view: View) -> None:
         excerpts = self._excerpts
-        document = excerpts.read(entity, self._paths)
+        document = excerpts.read(view, self.scope)
         values = [excerpts.decrypt(plain_value(delta["value"])) for delta in self._deltas]
         if excerpts.is_opaque:
             excerpts.refuse_indexes(self._paths)
@@ -96,6 +114,7 @@ class PatchReview(Review):
         editor = Editor(document)
         for delta, value in zip(self._deltas, values, strict=True):
             editor.apply(delta["operation"], delta["path"], value)
+        editor.finish()
         self._arrays = [
             self._write(path, value_at(document, path)) for path in sorted(editor.arrays)
         ]
@@ -121,20 +140,20 @@ class PatchReview(Review):
         return step("set", path, delta["value"])
 
     def _replaced_contributions(self, entity: Entity, deltas: Iterable[Any]) -> list[Step]:
-        keys: set[FieldKey] = set()
+        replaced: set[tuple[str, str]] = set()  # path, and the type that is spared there
         steps = []
         for delta in deltas:
             operation, path = delta["operation"], delta["path"]
             if operation in REPLACING:
                 is_spared = operation == "concurrent" and not self._is_blind
-                spared = (path, Siblings.name) if is_spared else None
-                keys.update(key for key in entity.fields.within(path) if key != spared)
+                replaced.add((path, Siblings.name if is_spared else ""))
             elif operation == "discard" and self._is_blind:
                 key, member = (path, Members.name), member_text(plain_value(delta["value"]))
                 field: Any = entity.fields.get(key)
-                for (text, region), slot in field.slots.items() if field else ():
-                    if text == member and region != self._version.region:
+                for (_, region), slot in field.slots_of([member]).items() if field else ():
+                    if region != self._version.region:
                         steps.append(reset(key, field, region, slot[1:3], member))
+        keys = {key for path, spared in replaced for key in entity.fields.within(path, but=spared)}
         return steps + self._resets(entity, keys, own_too=False)
 
     def _has_lost(self, entity: Entity, writes: list[Any]) -> bool:
@@ -146,10 +165,11 @@ class PatchReview(Review):
         versions = [field.version for field in fields if not isinstance(field, Contributions)]
         return max([entity.version or self._version, *versions]) > self._version
 
-    def _exclusions(self, entity: Entity, discards: Iterable[Any]) -> list[Step]:
+    def _exclusions(self, entity: Entity, discards: Sequence[Any]) -> list[Step]:
         """Return the steps that take discarded members out of the arrays beneath their sets."""
         paths = {delta["path"] for delta in discards}
-        document = self._excerpts.read(entity, paths) if paths else {}
+        scope = Scope(paths, {p: self.scope.members[p] for p in paths & self.scope.members.keys()})
+        document = self._excerpts.read(partial(part_of, entity), scope) if paths else {}
         beneath: dict[str, set[str]] = {}
         for path in paths:
             shown, field = value_at(document, path), entity.fields.get((path, Members.name))
@@ -161,16 +181,16 @@ class PatchReview(Review):
             if member_text(plain_value(delta["value"])) in beneath.get(delta["path"], ())
         ]
 
-    def _parents(self, entity: Entity, arrays: list[str]) -> list[Step]:
+    def _parents(self, entity: Entity) -> list[Step]:
         """Return the steps that keep an object which only its removed members had implied."""
-        parents = set()
+        parents: set[str] = set()
         for path in self._editor.removed:
             parent = path.rpartition("/")[0]
             is_expected = isinstance(value_at(self._editor.document, parent), dict)
-            if not is_expected or any(is_within(parent, array) for array in arrays):
+            if not is_expected or parent in parents or is_within_any(parent, self._editor.arrays):
                 continue
             if parent:
-                narrow = self._excerpts.read_narrowly(entity, [path])
+                narrow = self._excerpts.read_narrowly(partial(part_of, entity), Scope([path]))
                 is_backed = isinstance(value_at(narrow, parent), dict)
             else:
                 base: Any = entity.fields.get(("", Base.name))
@@ -179,10 +199,12 @@ class PatchReview(Review):
                 parents.add(parent)
         return [keep(parent, {}) for parent in sorted(parents)]
 
-    def _remember(self, entity: Entity) -> None:
+    def _remember(self, view: View) -> None:
+        self.scope = Scope(self._paths)
+        entity = view(self.scope)
         if not isinstance(self.refusal, EntityDeletedError) and not self._excerpts.is_opaque:
-            roots = {pointer(segments(path)[:1]) for path in self._paths}
-            self._previous = self._excerpts.read(entity, roots)
+            self.scope = Scope(pointer(segments(path)[:1]) for path in self._paths)
+            self._previous = self._excerpts.read(view, self.scope)
         region = self._version.region
         for key in entity.fields.at(self._paths):
             field = entity.fields[key]
@@ -194,20 +216,29 @@ class PatchReview(Review):
         previous, steps = self._previous, self._exact_undo(entity)
         extents = [] if previous is None else sorted({extent(previous, p) for p in self._paths})
         stamp = self._stamp_above(entity, entity.fields.overlapping(self._paths + extents))
+        unapplied = UnappliedSteps(self._version.region)
+        unapplied.add(Amendment(entity.entity_id, Draft(stamp, steps)))
+        view = partial(unapplied.applied_to, entity)
         for path in extents:
-            result = amended(entity, self._version.region, [Draft(stamp, steps)])
+            scope = Scope([path])
             value = value_at(previous or {}, path)
-            if _text(value_at(self._excerpts.read(result, [path]), path)) != _text(value):
+            if _text(value_at(self._excerpts.read(view, scope), path)) != _text(value):
                 with contextlib.suppress(ConflictError):  # too large: the dead letter has to do
-                    write = self._write(path, value)
-                    steps += self._resets(result, result.fields.within(path), own_too=True)
-                    steps.append(write)
+                    result = view(scope)
+                    restoring = self._resets(result, result.fields.within(path), own_too=True)
+                    restoring.append(self._write(path, value))
+                    unapplied.add(Amendment(entity.entity_id, Draft(stamp, restoring)))
+                    steps += restoring
         return Draft(stamp, steps) if steps else None
 
     def _exact_undo(self, entity: Entity) -> list[Step]:
         """Return the steps that take back the change's own writes, and touch nothing else."""
         steps = self._undone_lifetime(entity)
-        for key in entity.fields.at(dict.fromkeys(self._paths)):
+        amounts: defaultdict[str, list[Any]] = defaultdict(list)
+        for delta in self._deltas:
+            if delta["operation"] == "add":
+                amounts[delta["path"]].append(delta["value"])
+        for key in entity.fields.at(self._paths):
             field = entity.fields[key]
             if not isinstance(field, Contributions):
                 is_own = field.version == self._version and not self._excerpts.is_opaque
@@ -215,7 +246,7 @@ class PatchReview(Review):
             elif key not in self._had_own:
                 steps += resets(key, field, partial(self._is_own, field))
             elif isinstance(field, Sum):
-                steps += self._retractions(key, field)
+                steps += self._retractions(key, field, amounts[key[0]])
             else:
                 added = field.slots.keys() - self._had_own[key]
                 steps += (
@@ -225,11 +256,8 @@ class PatchReview(Review):
                 )
         return steps
 
-    def _retractions(self, key: FieldKey, field: Sum) -> list[Step]:
+    def _retractions(self, key: FieldKey, field: Sum, amounts: Sequence[Any]) -> list[Step]:
         region = self._version.region
-        amounts = [
-            d["value"] for d in self._deltas if (d["operation"], d["path"]) == ("add", key[0])
-        ]
         run = field.run_of(region)
         if run is None or len(amounts) != 1 or len(field.slots) > RETRACTED_MAX:
             return []

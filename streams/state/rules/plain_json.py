@@ -1,13 +1,12 @@
 """Applies deltas to a plain JSON document, with paths as in RFC 6901. Pure."""
 
-import json
 import re
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from schemas.errors import ConflictError
 from schemas.patching import Missing, pointer, segments
-from streams.state.crdt.field_types import member_text
+from streams.state.crdt.field_types import member_text, sorted_members
 from streams.state.crdt.rules2_types import exact_sum, json_number
 
 _INDEX: Final = re.compile(r"0|[1-9][0-9]{0,17}")
@@ -18,6 +17,8 @@ _TYPE_NAMES: Final = {dict: "an object", list: "an array", str: "a string", bool
 class Editor:
     """Changes a document in place. Missing and null parents become objects.
 
+    An array that is inserted into or discarded from has its new members only after `finish`.
+
     Attributes:
         arrays: The paths of the outermost arrays whose elements were written.
         removed: The paths of the objects' members that were removed, outside those arrays.
@@ -26,6 +27,8 @@ class Editor:
     document: dict[str, Any]
     arrays: set[str] = field(default_factory=set)
     removed: set[str] = field(default_factory=set)
+    # By the id of its array, since removing an element changes the paths of those behind it.
+    _open_sets: dict[int, tuple[list[Any], set[str]]] = field(default_factory=dict)
 
     def apply(self, operation: str, path: str, value: Any) -> None:
         """Apply one delta, whose value is plain JSON.
@@ -39,6 +42,7 @@ class Editor:
         for depth, name in enumerate(names, start=1):
             key: Any = name
             if isinstance(parent, list):
+                self._close(parent)
                 array = array or pointer(names[: depth - 1])
                 self.arrays.add(array)
                 key = _index(parent, path, name, may_append=operation != "remove")
@@ -51,12 +55,44 @@ class Editor:
                 _require(current, (), path, f"{pointer(names[:depth])} is")
                 current = parent[key] = {}
             parent = current
-        if operation != "remove":
+        if operation in ("insert", "discard"):
+            _require(current, (list,), path, f"{operation} needs an array, but it holds")
+            parent[key] = self._changed_set(current, operation, member_text(value))
+        elif operation != "remove":
             parent[key] = _result(operation, path, current, value)
         elif current is not Missing.ABSENT:
             del parent[key]
             if array is None:
                 self.removed.add(path)
+
+    def finish(self) -> None:
+        """Write the members of all sets into the document."""
+        for array, _ in list(self._open_sets.values()):
+            self._close(array)
+
+    def _changed_set(self, current: Any, operation: str, member: str) -> list[Any]:
+        array = current if isinstance(current, list) else []
+        if id(array) not in self._open_sets:
+            self._close_within(array)
+            self._open_sets[id(array)] = (array, set(map(member_text, array)))
+        _, texts = self._open_sets[id(array)]
+        if operation == "insert":
+            texts.add(member)
+        else:
+            texts.discard(member)
+        return array
+
+    def _close(self, array: list[Any]) -> None:
+        if id(array) in self._open_sets:
+            _, texts = self._open_sets.pop(id(array))
+            array[:] = sorted_members(texts)
+
+    def _close_within(self, value: Any) -> None:
+        if id(value) in self._open_sets:
+            self._close(value)
+        elif self._open_sets and isinstance(value, (dict, list)):
+            for child in value.values() if isinstance(value, dict) else value:
+                self._close_within(child)
 
 
 def _index(array: list[Any], path: str, name: str, *, may_append: bool) -> int:
@@ -77,13 +113,8 @@ def _result(operation: str, path: str, current: Any, value: Any) -> Any:
     if operation == "concurrent":
         return [value]
     is_empty = current is None or current is Missing.ABSENT
-    if operation == "add":
-        _require(current, (int, float), path, "add needs a number, but it holds")
-        return json_number(exact_sum(0 if is_empty else current, value))
-    _require(current, (list,), path, f"{operation} needs an array, but it holds")
-    texts = set() if is_empty else set(map(member_text, current))
-    texts = texts | {member_text(value)} if operation == "insert" else texts - {member_text(value)}
-    return [json.loads(text) for text in sorted(texts)]
+    _require(current, (int, float), path, "add needs a number, but it holds")
+    return json_number(exact_sum(0 if is_empty else current, value))
 
 
 def _require(current: Any, types: tuple[type, ...], path: str, complaint: str) -> None:

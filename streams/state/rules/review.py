@@ -17,10 +17,12 @@ from schemas.patching import Missing
 from streams.state.crdt.documents import parse_document
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Field, FieldKey, Register, SlotKey
-from streams.state.crdt.fields import LIFETIME, is_within
+from streams.state.crdt.fields import LIFETIME
+from streams.state.crdt.paths import is_within
 from streams.state.crdt.reading import build_on, contributions, lay_fields, shown_type
 from streams.state.crdt.rules2 import is_mentioned
 from streams.state.crdt.rules2_types import Contributions, Siblings, Value
+from streams.state.rules.scopes import WHOLE
 from streams.state.rules.steps import Draft, clearing, keep, reset, resets
 
 
@@ -29,12 +31,14 @@ class Review:
 
     Attributes:
         refusal: Why the change cannot be applied; the amendment then undoes it.
+        scope: What `amendment` needs of the entity.
     """
 
     def __init__(
         self, entity: Entity, change: StateChange, version: Version, *, is_late: bool
     ) -> None:
         self.refusal: ConflictError | None = None
+        self.scope = WHOLE
         self._change = change
         self._version = version
         self._is_late = is_late

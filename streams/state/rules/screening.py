@@ -12,17 +12,20 @@ from schemas.changes import StateChange
 from schemas.ids import Version
 from schemas.lifetimes import TTL
 from schemas.patching import Missing, has_index, value_at
-from streams.state.crdt.documents import lacks_name, parse_document
+from streams.state.crdt.documents import lacks_names
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Register
-from streams.state.crdt.fields import LIFETIME, Fields, parents_of
+from streams.state.crdt.fields import LIFETIME, Fields
+from streams.state.crdt.paths import parents_of
 from streams.state.crdt.rules2_types import Lifetime, Members, Sum, Value
+from streams.state.rules.narrowing import shared_value
 
 _WRITES: Final = {"set": Value.name, "add": Sum.name, "insert": Members.name}
 _BUILDS_ON: Final = {"add": (int, float), "insert": (list,)}
 _ABSENT: Final = Missing.ABSENT
 _BLOCKED: Final = Missing.BLOCKED
 _NUMBER: Final = re.compile(r"\s*:\s*[-0-9]")
+_SEARCHED_CHARS_MAX: Final = 65_536  # for all deltas of a change; beyond it, parsing is quicker
 
 
 def is_self_sufficient(entity: Entity, change: StateChange, version: Version) -> bool:
@@ -50,40 +53,45 @@ def _is_plain_renewal(entity: Entity, change: StateChange, version: Version) -> 
 def _is_plain_put(entity: Entity, text: str | None) -> bool:
     """Tell whether it replaces only values, and leaves only counters that build on nothing."""
     fields, before = entity.fields, entity.document
+    counters = []
     for (path, name), field in fields.items():
         if isinstance(field, Register) or name == Lifetime.name:
             continue
-        if name != Sum.name or text is None or before is None or "~" in path or path.rfind("/"):
+        if name != Sum.name or "~" in path or path.rfind("/") or fields.within(path, but=Sum.name):
             return False
-        if not (lacks_name(text, path[1:]) and lacks_name(before, path[1:])):
-            return False
-        if fields.within(path, but=Sum.name):
-            return False
-    return True
+        counters.append(path[1:])
+    if not counters or text is None or before is None:
+        return not counters
+    return lacks_names(text, counters) and lacks_names(before, counters)
 
 
 def _is_plain_patch(entity: Entity, change: StateChange) -> bool:
     """Tell whether each delta meets no other, no field of another type, and no array."""
     text, fields = entity.document or "{}", entity.fields
     document: dict[str, Any] = {}
-    paths: set[str] = set()
+    operations: dict[str, str] = {}  # by path
+    may_search = len(text) * len(change["deltas"]) <= _SEARCHED_CHARS_MAX
     parents: set[str] = set()
     for delta in change["deltas"]:
         path, operation = delta["path"], delta["operation"]
-        if operation not in _WRITES or path in paths or "~" in path or has_index(path):
+        if operation == "insert" and operations.get(path) == operation:
+            continue
+        if operation not in _WRITES or path in operations or "~" in path or has_index(path):
             return False
-        paths.add(path)
+        operations[path] = operation
         others = fields.within(path, but=_WRITES[operation])
         if others and not _is_number_for_add(fields, others, path, operation):
             return False
         if path.rfind("/") > 0:
             parents.update(parents_of(path))
-        elif operation == "set" or (operation == "add" and _is_number_or_absent(text, path[1:])):
+        elif operation == "set" or (
+            operation == "add" and may_search and _is_number_or_absent(text, path[1:])
+        ):
             continue
-        document = document or parse_document(text)
+        document = document or shared_value(text).value
         if token_of(document) or not _fits(operation, value_at(document, path)):
             return False
-    return not parents or (parents.isdisjoint(paths) and not fields.at(parents - {""}))
+    return not parents or (parents.isdisjoint(operations) and not fields.at(parents - {""}))
 
 
 def _is_number_or_absent(text: str, name: str) -> bool:

@@ -1,12 +1,11 @@
-"""Builds the steps of amendments, and tries them out. Pure."""
+"""Builds the steps of amendments. Pure."""
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from schemas.amendments import Step, as_change, step
+from schemas.amendments import Step, step
 from schemas.changes import dump_text
-from schemas.ids import Version
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, Field, FieldKey, SlotKey
 from streams.state.crdt.rules1 import Counter
@@ -40,18 +39,6 @@ class Draft(NamedTuple):
             steps.append(one)
             size_bytes += step_bytes
         yield Draft(self.stamp, steps), size_bytes
-
-
-def amended(entity: Entity, region: str, drafts: Sequence[Draft]) -> Entity:
-    """Return an entity as it will be once some amendments of our region are applied."""
-    paths = [one["path"] for draft in drafts for one in draft.steps]
-    if not paths:
-        return entity
-    twin = entity.fork(paths)
-    for draft in drafts:
-        change = as_change(draft.to_record(entity.entity_id), region)
-        twin.apply(change, Version(draft.stamp, region, UNWRITTEN, 0), {region: UNWRITTEN + 1}, 2)
-    return twin
 
 
 def keep(path: str, value: Any) -> Step:

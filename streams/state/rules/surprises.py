@@ -5,6 +5,7 @@ an operator can only be told.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from schemas.changes import FieldDelta, StateChange
@@ -15,6 +16,8 @@ from streams.state.crdt.entity import Entity
 from streams.state.crdt.rules1 import AddWinsSet, Counter
 from streams.state.rules.excerpts import Excerpts
 from streams.state.rules.plain_json import Editor
+from streams.state.rules.scopes import part_of
+from streams.state.rules.translation import scope_under_rules_1
 
 _CREATED_BY: Final = {"add": Counter.name, "insert": AddWinsSet.name, "discard": AddWinsSet.name}
 
@@ -38,18 +41,22 @@ class Surprises:
         self, entity: Entity, change: StateChange, _: Version, apply: Callable[[], int | None], /
     ) -> int | None:
         """See `Reviewer`."""
-        paths = [delta["path"] for delta in change["deltas"] if _is_suspect(entity, delta)]
+        paths = {delta["path"]: None for delta in change["deltas"] if _is_suspect(entity, delta)}
         if not paths or not entity.is_visible:
             return apply()
         excerpts = Excerpts(entity.entity_id, None)
-        editor, is_refused = Editor(excerpts.read(entity, paths)), False
+        deltas = [delta for delta in change["deltas"] if delta["path"] in paths]
+        read = partial(excerpts.read, partial(part_of, entity), scope_under_rules_1(entity, deltas))
+        editor = Editor(read())
+        is_refused = False
         try:
-            for delta in (delta for delta in change["deltas"] if delta["path"] in paths):
+            for delta in deltas:
                 editor.apply(delta["operation"], delta["path"], plain_value(delta["value"]))
         except ConflictError:
             is_refused = True
+        editor.finish()
         added = apply()
-        shown = excerpts.read(entity, paths)
+        shown = read()
         differing = (
             path
             for path in paths

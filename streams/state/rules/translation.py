@@ -6,6 +6,7 @@ Changes have the JSON form of `schemas.written_changes` here.
 
 import contextlib
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any
 
 from schemas.changes import FieldDelta
@@ -14,12 +15,13 @@ from schemas.field_writes import field_deltas
 from schemas.patching import Missing, lay_value, plain_value, value_at
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import member_text
-from streams.state.crdt.fields import is_within
+from streams.state.crdt.paths import is_within_any
 from streams.state.crdt.rules1 import AddWinsSet, Counter
 from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum, exact_sum, json_number
 from streams.state.rules.excerpts import Cipher, Excerpts, extent
 from streams.state.rules.plain_json import Editor
+from streams.state.rules.scopes import SET_OPERATIONS, Scope, part_of
 
 Written = dict[str, Any]
 _Operation = tuple[str, str, Any]  # name, path, value
@@ -36,25 +38,45 @@ def translate(entity: Entity, change: Written, cipher: Cipher | None) -> Written
     deltas = in_order(field_deltas(change))
     paths = [delta["path"] for delta in deltas]
     excerpts = Excerpts(entity.entity_id, cipher)
-    editor = Editor(excerpts.read(entity, paths))
+    scope = scope_under_rules_1(entity, deltas)
+    editor = Editor(excerpts.read(partial(part_of, entity), scope))
     if excerpts.is_opaque:
         excerpts.refuse_indexes(paths)
         return change
     operations: list[_Operation] = []
+    seeded = set(scope.members)
     for delta in deltas:
-        operations += _edit(entity, editor, delta, deltas)
+        operations += _edit(entity, editor, delta, seeded)
+        if delta["operation"] in SET_OPERATIONS:
+            seeded.add(delta["path"])
+    editor.finish()
     arrays = editor.arrays
     if not arrays and len(operations) == len(deltas):
         return change
-    operations = [op for op in operations if not any(is_within(op[1], array) for array in arrays)]
+    operations = [op for op in operations if not is_within_any(op[1], arrays)]
     operations += [("set", array, value_at(editor.document, array)) for array in sorted(arrays)]
     common: Written = {name: change[name] for name in ("entity", "type", "token") if name in change}
     return common | _written(operations)
 
 
-def _edit(
-    entity: Entity, editor: Editor, delta: FieldDelta, deltas: Sequence[FieldDelta]
-) -> list[_Operation]:
+def scope_under_rules_1(entity: Entity, deltas: Sequence[FieldDelta]) -> Scope:
+    """Return the scope of some deltas, with all members of each set that may need `_seeding`."""
+    scope = Scope.of(deltas)
+    members = {path: texts for path, texts in scope.members.items() if _shows_set(entity, path)}
+    return Scope(scope.paths, members)
+
+
+def _shows_set(entity: Entity, path: str) -> bool:
+    """Tell whether readers see exactly the stored set at a path."""
+    stored = entity.fields.get((path, AddWinsSet.name))
+    if stored is None or entity.hidden_until >= 0:
+        return False
+    fields = (entity.fields[key] for key in entity.fields.overlapping([path]))
+    others = (field for field in fields if field is not stored)
+    return all(field.merge_rules == 1 and field.version < stored.version for field in others)
+
+
+def _edit(entity: Entity, editor: Editor, delta: FieldDelta, seeded: set[str]) -> list[_Operation]:
     """Apply a delta to the document, and return the operations that have that effect."""
     name, path, value = delta["operation"], delta["path"], plain_value(delta["value"])
     document, operations = editor.document, [(str(name), path, plain_value(delta["value"]))]
@@ -64,18 +86,13 @@ def _edit(
     elif name in ("set", "remove"):
         lay_value(document, path, value, is_removed=name == "remove")
     else:
-        same_path = [other for other in deltas if other["path"] == path]
         if name == "add":
             _check_counter(entity, path, current)
-        elif name != "concurrent" and delta is next(filter(_is_set_operation, same_path)):
+        elif name != "concurrent" and path not in seeded:
             operations = [*_seeding(entity, path, current), *operations]
         with contextlib.suppress(ConflictError):  # documented: the type that was written last shows
             editor.apply(name, path, value)
     return operations
-
-
-def _is_set_operation(delta: FieldDelta) -> bool:
-    return delta["operation"] in ("insert", "discard")
 
 
 def _check_counter(entity: Entity, path: str, current: Any) -> None:

@@ -37,6 +37,7 @@ class Trial:
         self, entity: Entity, state: PartitionState, region: str, stamp: int, cipher: Cipher | None
     ) -> None:
         self.needs_amendment = False
+        self._original = entity
         self._entity = entity
         self._vector = state.vector
         self._rules = state.merge_rules(region)
@@ -53,15 +54,12 @@ class Trial:
             ConflictError: It cannot be applied.
             InvalidChangeError: It needs merge rules 2.
         """
-        entity = self._amending.view(self._entity)
         if TTL in written and self._rules == 1:
             raise InvalidChangeError(TTL, written[TTL], NEEDS_RULES_2)
         deltas = [] if "document" in written else field_deltas(written)
         is_removal = {delta["operation"] for delta in deltas} == {"remove"}
-        is_deleted = entity.version is not None and (
-            self._rules == 1 or self._version.stamp <= entity.hidden_until
-        )
-        if is_removal and not entity.exists and not is_deleted:
+        entity = self._entity
+        if is_removal and self._is_unknown():
             raise ConflictError(f"entity = {entity.entity_id!r:.200}: there is none to remove from")
         if self._rules == 1:
             written = translate(entity, written, self._cipher)
@@ -69,9 +67,31 @@ class Trial:
             self._apply(_as_change(written))
         return written
 
+    def _is_unknown(self) -> bool:
+        """Tell whether the entity neither exists nor counts as deleted."""
+        entity = self._entity
+        if entity.version is None and entity.exists:
+            return False
+        if entity.document is None:
+            entity = self._amending.view(entity)
+        is_deleted = entity.version is not None and (
+            self._rules == 1 or self._version.stamp <= entity.hidden_until
+        )
+        return not entity.exists and not is_deleted
+
+    def _writable(self, change: StateChange) -> Entity:
+        """Return our copy of the entity, which shares no field that a change may write."""
+        original = self._original.fields
+        if self._entity is self._original:
+            self._entity = self._original.with_fields(original.fork())
+        fields = self._entity.fields
+        paths = {delta["path"] for delta in (*change["deltas"], *in_order(change["deltas"]))}
+        keys = fields.overlapping(paths) if change["operation"] == "patch" else set(fields)
+        fields.unshare([*keys, *fields.at([""])], original)
+        return self._entity
+
     def _apply(self, change: StateChange) -> None:
-        paths = [delta["path"] for delta in in_order(change["deltas"])]
-        self._entity = entity = self._entity.fork(paths if paths and TTL not in change else [""])
+        entity = self._writable(change)
         version = self._version
         self._version = version._replace(change_index=version.change_index + 1)
         apply: Callable[[], int | None] = partial(

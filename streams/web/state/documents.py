@@ -127,10 +127,6 @@ def etag_of(entity: Entity) -> str:
     The newest version would not do: another region's older write can change the document too.
     """
     # The fingerprint lacks removals, and under merge rules 1 the versions that order fields.
-    versions = sorted(
-        (key, tuple(field.version))
-        for key, field in entity.fields.items()
-        if field.is_removed or field.merge_rules == 1
-    )
-    text = ascii((entity.fingerprint, entity.entity_type, versions))
+    versions = ", ".join(entity.fields.version_texts())
+    text = f"({entity.fingerprint}, {entity.entity_type!a}, [{versions}])"
     return f'"{xxhash.xxh3_64_hexdigest(text.encode())}"'
