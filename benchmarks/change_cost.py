@@ -1,11 +1,13 @@
 """Where does the time of one change go?
 
     python -m benchmarks.change_cost [--changes N] [--live] [--json]
+    python -m benchmarks.change_cost --members [--compare COMMIT] [--json]
 
 First the cores, one after the other on one core, without Kafka and sockets: microseconds of each
 stage per change, median of the repeats with the spread, for whole documents and for patches of two
 to five fields in batches. With `--live` also a whole federation: CPU of every process per change,
-and a profile of one node by the library that spent the time.
+and a profile of one node by the library that spent the time. With `--members` instead every
+operation on one large entity, as a Markdown table.
 """
 
 import argparse
@@ -13,7 +15,9 @@ import asyncio
 import json
 import os
 import pstats
+import shutil
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -25,6 +29,7 @@ import psutil
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks import large_entities
 from benchmarks.hde.bench import keyed
 from connectors.log import LogRecord, RecordRange
 from connectors.memory import MemoryCluster, MemoryLog
@@ -44,6 +49,7 @@ from streams.state.records.replication import (
 )
 from streams.state.snapshots.format import encode_bucket, take_dirty
 from streams.topics import SHIPPED_BYTES_MAX, STATE, TopicSettings, topic_specs
+from tests.harness.releases import CURRENT, Release, unpack_release
 
 REGIONS = ("eu-west", "us-east", "ap-south")
 KINDS: tuple[Kind, ...] = ("documents", "patches")
@@ -60,7 +66,13 @@ def main() -> None:
     parser.add_argument("--changes", type=int, default=10_000)
     parser.add_argument("--live", action="store_true")
     parser.add_argument("--json", action="store_true")
+    parser.add_argument("--members", action="store_true")
+    parser.add_argument("--compare", metavar="COMMIT", help="with --members; 80026a5 or later")
     options = parser.parse_args()
+    if options.members:
+        runs = member_runs(options.compare)
+        print(json.dumps({"machine": machine(), **runs}) if options.json else member_table(runs))
+        return
     report: dict[str, Any] = {"machine": machine(), "changes": options.changes, "cores": {}}
     for kind in KINDS:
         rows = core_rows(kind, options.changes)
@@ -74,6 +86,42 @@ def main() -> None:
             console.print(live_table(kind, found))
     if options.json:
         sys.stdout.write(json.dumps(report) + "\n")
+
+
+def member_runs(commit: str | None) -> dict[str, list[dict[str, Any]]]:
+    """Run `large_entities` on this tree, and on a commit with the same compiled kernel."""
+    runs = {"current": _member_rows(CURRENT)}
+    if commit:
+        with tempfile.TemporaryDirectory(prefix="dwcp-bench-") as folder:
+            release = unpack_release(commit, folder)
+            for kernel in CURRENT.root.glob("schemas/kernel/*.so"):
+                shutil.copy(kernel, release.root / "schemas/kernel")
+            runs[commit] = _member_rows(release)
+    return runs
+
+
+def _member_rows(release: Release) -> list[dict[str, Any]]:
+    output = subprocess.check_output([sys.executable, large_entities.__file__], env=release.env)
+    return [json.loads(line) for line in output.splitlines()]
+
+
+def member_table(runs: dict[str, list[dict[str, Any]]]) -> str:
+    """Return milliseconds by operation, rules and size; each cell has those of all runs."""
+    cells: dict[str, dict[str, str]] = {}
+    for rows in zip(*runs.values(), strict=True):
+        column = f"rules {rows[0]['rules']}, {rows[0]['members']:,}"
+        times = " / ".join(_shown_ms(row["cpu_ms"]) for row in rows)
+        cells.setdefault(rows[0]["operation"], {})[column] = times
+    columns = list(next(iter(cells.values())))
+    lines = [["operation", *columns], ["---", *["--:"] * len(columns)]]
+    lines += [[operation, *row.values()] for operation, row in cells.items()]
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def _shown_ms(cpu_ms: float) -> str:
+    if cpu_ms >= large_entities.CAP_S * 1_000:
+        return "cap"
+    return f"{cpu_ms:,.0f}" if cpu_ms >= 1 else f"{cpu_ms:.1f}"
 
 
 def core_rows(kind: Kind, change_count: int) -> list[dict[str, Any]]:

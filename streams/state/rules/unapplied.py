@@ -43,7 +43,8 @@ class UnappliedSteps:
         self._numbers = itertools.count()
         self._entries: dict[str, dict[str, dict[_Target, _Entry]]] = {}  # by path and member
         self._paths: PathIndex[str] = PathIndex()
-        self._newest: Amendment | None = None
+        self._first: Amendment | None = None  # in the log
+        self._newest: Amendment | None = None  # by its stamp
 
     def __bool__(self) -> bool:
         return bool(self._entries)
@@ -55,6 +56,8 @@ class UnappliedSteps:
 
     def from_offset(self, offset: int) -> "UnappliedSteps":
         """Return those of the steps that do not stand before an offset."""
+        if self._first is not None and self._first.offset >= offset:
+            return self
         rest = UnappliedSteps(self._region)
         for _, amendment, step in self._select(WHOLE, offset):
             rest._add_step(amendment, step)
@@ -81,6 +84,7 @@ class UnappliedSteps:
     def _add_step(self, amendment: Amendment, step: Step) -> None:
         entry = _Entry(next(self._numbers), amendment, step)
         stamp = amendment.draft.stamp
+        self._first = self._first or amendment
         self._paths.add(step["path"], step["path"])
         by_member = self._entries.setdefault(step["path"], {_ALL_MEMBERS: {}})
         by_member.setdefault(_member(step), {})[_target(step)] = entry

@@ -3,12 +3,15 @@
 from random import Random
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given
 
+from streams.state.crdt import fields
 from streams.state.crdt.entity_records import entity_record
 from streams.state.repair.copies import copy_record, join_copies
 from streams.state.repair.inventory import key_of
-from streams.state.rules import amending
+from streams.state.rules import amending, excerpts
+from streams.web.state.documents import etag_of
 from tests.harness.folding import orders
 from tests.harness.oracles.json_document import JsonDocument, operations
 from tests.harness.random_changes import any_change, any_value
@@ -130,6 +133,7 @@ def plain_change(dice):
 
 def logs_of_busy_regions(seed):
     dice, world = Random(seed), World("ams", "iad", merge_rules=1)
+    reads = []
     for step in range(60):
         for region in world if step == 5 else ():
             region.switch()
@@ -138,8 +142,20 @@ def logs_of_busy_regions(seed):
         change = dice.choice((any_change, plain_change))(dice) | {"entity": dice.choice("abc")}
         dice.choice([*world]).write(change, hybrid_timestamp=stamp)
         disturb(world, dice)
+        entity = dice.choice([*world]).state.entities.get(change["entity"])
+        reads.append(entity and (entity.materialise(), etag_of(entity)))
     world.sync()
-    return [(region.log, region.refused) for region in world]
+    return reads, [(region.log, region.refused) for region in world]
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_the_shortcuts_for_large_entities_change_no_result(seed, monkeypatch):
+    expected = logs_of_busy_regions(seed)
+    monkeypatch.setattr(fields, "_SCANNED_MAX", 0)
+    monkeypatch.setattr(fields, "_UNSUMMARISED_MAX", 0)
+    monkeypatch.setattr(excerpts, "LARGE_CHARS", 0)
+
+    assert logs_of_busy_regions(seed) == expected
 
 
 @given(orders)
