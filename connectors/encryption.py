@@ -32,6 +32,7 @@ import structlog
 from connectors.ciphertext.encrypted_parts import DOCUMENT, open_document, token_of
 from connectors.ciphertext.jwe import START, Key, key_id
 from connectors.ciphertext.key_topics import KeyTopics
+from connectors.follower import RETRY_S as RETRY_S  # noqa: PLC0414 - a released name
 from connectors.follower import Follower, Update
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import functools
 import os
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
@@ -35,13 +36,16 @@ from connectors.producing.resend_requests import answer_wanted
 from connectors.regions import check_owner, region_of, state_partition_count
 from connectors.tracing import traceparent
 from schemas.changes import (
+    DRIFT_MS_MAX,
     LATE,
     Operation,
     StateChange,
     check_entity_id,
+    check_integers,
     check_text,
     dump_document,
     overwrites,
+    seen_positions,
 )
 from schemas.clocks import STAMP_MAX, stamp_wall_ms
 from schemas.errors import ClockTooFarError, ConfigError, DwcpError
@@ -53,6 +57,12 @@ from schemas.tokens import read_token
 
 _LAST_STAMPS_MAX: Final = 50_000  # entities whose own last write a change is checked against
 _OBSERVED: Final = "what was observed"
+OBSERVED_MS_MAX: Final = DRIFT_MS_MAX - 100  # deprecated and unused; released programs import it
+
+
+def wall_clock_ms() -> int:
+    """Return this host's time in Unix milliseconds. Deprecated, as is the argument `wall_ms`."""
+    return time.time_ns() // 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -364,7 +374,7 @@ class StateProducer:
         if needs_seen(deltas):
             self._check_open()
             vector = read_token(token).get(self._partition_of(entity_id), {})
-        seen = [{"region": region, "offset": offset} for region, offset in vector.items()]
+        seen = seen_positions(vector)
         change = self._draft("patch", entity_id, entity_type, deltas=deltas, seen=seen)
         return _with_lifetime(change, written)
 
@@ -387,6 +397,7 @@ class StateProducer:
             "origin_region": self._region,
             **content,
         }
+        check_integers(change["document"], change["deltas"])
         drafted: StateChange = change
         return drafted
 

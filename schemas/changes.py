@@ -6,7 +6,7 @@ or what its clock says: so all regions accept and refuse exactly the same change
 
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, Literal, NotRequired, TypedDict
 
 import orjson
@@ -31,6 +31,8 @@ LATE: Final = "+late"
 """Ends the id of a change that is sent again with its old stamp, and must replace nothing newer."""
 AMOUNT_MAX: Final = 1 << 53  # JSON readers hold whole numbers up to it, and no sum overflows
 _LONG_MAX: Final = (1 << 63) - 1
+ZEROED_DIGITS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_DOUBLE_DIGITS: Final = b"0" * 309  # an integer with fewer is within the range of a double
 _REGISTER: Final = frozenset({"set", "remove"})
 
 Scalar = int | float | str | bool | None
@@ -115,6 +117,32 @@ def dump_value(field: str, value: object) -> str:
     if is_too_deep(text, value):
         raise InvalidChangeError(field, value, f"nest at most {DEPTH_MAX} objects and arrays")
     return text
+
+
+def check_integers(document: str | None, deltas: Iterable[FieldDelta]) -> None:
+    """Refuse the integers that Python can write, but that no region would apply.
+
+    Call it after any encryption, since regions do not look into ciphertext.
+
+    Raises:
+        InvalidChangeError: One is beyond the range of a double.
+    """
+    texts = [(d["path"], d["value"]["json"]) for d in deltas if isinstance(d["value"], dict)]
+    for field, text in [("document", document or ""), *texts]:
+        data = text.encode()
+        start = data.translate(ZEROED_DIGITS).find(_DOUBLE_DIGITS)
+        if start >= 0 and _json_fault(text, object):
+            remedy = "give numbers between -1.79e308 and 1.79e308, and a larger one as a string"
+            raise InvalidChangeError(field, f"{data[start : start + 20].decode()}...", remedy)
+
+
+def seen_positions(vector: Mapping[str, int]) -> list[OriginPosition]:
+    """Return the offsets of a token as a change's `seen`; raises `InvalidChangeError`."""
+    for region, offset in vector.items():
+        check_text("token", region)
+        if abs(offset) > _LONG_MAX:
+            raise InvalidChangeError("token", offset, "pass the token of a read, unchanged")
+    return [{"region": region, "offset": offset} for region, offset in vector.items()]
 
 
 def set_field(path: str, value: object) -> FieldDelta:
@@ -249,10 +277,8 @@ def _check_content(change: StateChange) -> None:
     if operation == "delete":
         if document is not None:
             raise MalformedEventError("delete: give no document")
-    elif document is None or not _is_json(document, dict):
-        raise MalformedEventError(
-            f"put: document has to be a JSON object as text, at most {DEPTH_MAX} levels deep"
-        )
+    elif fault := _json_fault(document or "null", dict):
+        raise MalformedEventError(f"put: document has to be a JSON object as text: {fault}")
 
 
 def _check_delta(delta: FieldDelta) -> None:
@@ -263,28 +289,29 @@ def _check_delta(delta: FieldDelta) -> None:
         raise MalformedEventError(f"path = {path[:100]!r}...: nest at most {DEPTH_MAX} objects")
     if isinstance(value, float) and not math.isfinite(value):
         raise MalformedEventError(f"{path} = {value}: JSON has no such number")
-    if isinstance(value, dict) and not _is_json(value["json"], object):
-        raise MalformedEventError(
-            f"{path}: the value has to be JSON text, at most {DEPTH_MAX} levels deep"
-        )
+    if isinstance(value, dict) and (fault := _json_fault(value["json"], object)):
+        raise MalformedEventError(f"{path}: the value has to be JSON text: {fault}")
     if delta["operation"] == "add" and not is_amount(value):
         raise MalformedEventError(f"{path} = {value!r:.100}: add a number between -2^53 and 2^53")
     if delta["operation"] == "remove" and value is not None:
         raise MalformedEventError(f"{path}: a removed field has no value")
 
 
-def _is_json(text: str, kind: type) -> bool:
+def _json_fault(text: str, kind: type) -> str | None:
+    """Return why regions refuse a JSON text, if they do."""
     try:
         if kernel.is_plain_object(text.encode()):
-            return True
+            return None
         value = orjson.loads(text)
     except UnicodeEncodeError:
-        return False
+        return "give valid Unicode"
     except orjson.JSONDecodeError as error:
         if "memory" in error.msg:  # the text may be good, and other regions will apply it
             raise MemoryError(error.msg) from error
-        return False
-    return isinstance(value, kind) and not is_too_deep(text, value)
+        return f"{error.msg}, at character {error.pos + 1}"
+    if not isinstance(value, kind):
+        return "it is another value"
+    return f"nest it at most {DEPTH_MAX} levels deep" if is_too_deep(text, value) else None
 
 
 def is_too_deep(text: str, value: object) -> bool:

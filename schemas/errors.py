@@ -277,7 +277,10 @@ class InvalidChangeError(DwcpError):
     """A change that cannot be: names the field, the value and the remedy."""
 
     def __init__(self, field: str, value: object, remedy: str) -> None:
-        shown = repr(value)
+        try:
+            shown = repr(value)
+        except (RecursionError, ValueError):  # nested too deep, or an integer with too many digits
+            shown = "..."
         super().__init__(f"{field} = {shown[:200]}: {remedy}")
         self.field = field
         self.remedy = remedy

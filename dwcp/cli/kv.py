@@ -12,6 +12,7 @@ from dwcp.cli.kafka_option import kafka_options
 from dwcp.cli.literal import json_text
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess
+from schemas.text.arguments import json_or_text
 
 if TYPE_CHECKING:
     from dwcp.client.keys import Found, Keys
@@ -50,7 +51,7 @@ def put(
     name: str, value: str, ttl_s: float, url: str, access: NodeAccess, *, as_json: bool
 ) -> None:
     """Write VALUE, JSON or plain text, to KEY; null deletes it."""
-    content = _value(value)
+    content = json_or_text(value)
     _do(name, url, access, lambda keys: keys.put(name, content, ttl_s=ttl_s), as_json=as_json)
 
 
@@ -63,7 +64,7 @@ def cas(
     name: str, expected: int, value: str, url: str, access: NodeAccess, *, as_json: bool
 ) -> None:
     """Write VALUE to KEY if its version is EXPECTED; 0 means absent."""
-    content = _value(value)
+    content = json_or_text(value)
     _do(name, url, access, lambda keys: keys.put(name, content, expected=expected), as_json=as_json)
 
 
@@ -122,10 +123,3 @@ def _do(
     else:
         click.echo(json_text(found.value))
         console.print(f"version {found.version}")
-
-
-def _value(text: str) -> Any:
-    try:
-        return json.loads(text)
-    except ValueError:
-        return text

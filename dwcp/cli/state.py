@@ -22,6 +22,7 @@ from dwcp.cli.output import console, emit_json, json_option, progress_console, r
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from dwcp.client.writes import write_changes
 from schemas.errors import ConfigError, NodeError
+from schemas.text.arguments import json_or_text
 
 prefix_option = click.option("--prefix", default="", help="Only entities whose id has this prefix.")
 type_option = click.option("--type", "kind", help="Only entities of this type.")
@@ -323,7 +324,7 @@ def _writes(change_of: Callable[..., dict[str, Any]]) -> Callable[..., None]:
         if (etag := given.pop("if_match", None)) is not None:  # a shell strips its quotes
             condition["If-Match"] = f'"{etag}"' if etag.isalnum() else etag
         change = {"entity": entity, "type": kind, "token": after, **change_of(**given)}
-        change |= {} if ttl_s is None else {"ttl_s": _value(ttl_s)}
+        change |= {} if ttl_s is None else {"ttl_s": json_or_text(ttl_s)}
         answer = asyncio.run(write_changes(url, [change], access, key=key, condition=condition))
         if as_json:
             emit_json(answer)
@@ -340,7 +341,7 @@ def put(document: str) -> dict[str, Any]:
     """Write a whole document, a JSON object."""
     try:
         return {"document": json.loads(document)}
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         remedy = f"""this is not valid JSON ({error}): write '{{"power": "on"}}'"""
         raise ConfigError("JSON", document, remedy) from error
 
@@ -373,9 +374,9 @@ def _add_write(operation: str, text: str) -> None:
             if not equals:
                 raise click.UsageError(f"{given}: write /path=value")
             if operation in ("insert", "discard"):
-                written.setdefault(path, []).append(_value(value))
+                written.setdefault(path, []).append(json_or_text(value))
             else:
-                written[path] = _value(value)
+                written[path] = json_or_text(value)
         return {operation: written}
 
 
@@ -387,14 +388,6 @@ for _operation, _text in {
     "concurrent": "Set fields that keep all concurrently written values.",
 }.items():
     _add_write(_operation, _text)
-
-
-def _value(text: str) -> Any:
-    """Read a value as JSON, and as plain text where it is none."""
-    try:
-        return json.loads(text)
-    except ValueError:
-        return text
 
 
 async def _lines(found: AsyncGenerator[dict[str, Any], None], stop_at: int | None) -> int:

@@ -7,7 +7,7 @@ import faust
 from faust.exceptions import ValueDecodeError
 from faust.serializers import codecs
 
-from schemas.changes import dump_text
+from schemas.changes import check_integers, dump_text
 from schemas.errors import DwcpError, InvalidChangeError, MalformedEventError
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.framing import merged_entity
@@ -67,8 +67,10 @@ class EventCodec(codecs.Codec):  # type: ignore[misc] # faust is untyped
             raise InvalidChangeError("delete", is_delete, "give True or False")
         if is_delete and written.setdefault("document", None) is not None:
             raise InvalidChangeError("delete", value=True, remedy="give no document with it")
-        check_written(written)
-        if "document" not in written and needs_seen(field_deltas(written)):
+        document = check_written(written)
+        deltas = [] if "document" in written else field_deltas(written)
+        check_integers(document, deltas)
+        if needs_seen(deltas):
             raise InvalidChangeError("change", written, "write discard and concurrent over HTTP")
         return dump_text(written).encode()
 

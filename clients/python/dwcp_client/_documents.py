@@ -2,6 +2,7 @@
 
 import copy
 import json
+import re
 from collections.abc import Iterable, Sequence
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
@@ -10,8 +11,11 @@ from dwcp_client._values import Document, DwcpError
 
 Path = tuple[str, ...]
 
+DOUBLE_OVERFLOW: Final = (1 << 1024) - (1 << 970)  # the least number that rounds to infinity
 _ABSENT: Final[Any] = object()
 _INTEGER_MAX: Final = 1 << 63  # a larger sum of fractions stays a float
+_INDEX: Final = re.compile(r"0|[1-9][0-9]{0,17}")
+_ELEMENT: Final = re.compile(r"[0-9]+|-")
 _FIELD_TYPES: Final = {
     "set": "register",
     "remove": "register",
@@ -23,7 +27,7 @@ _FIELD_TYPES: Final = {
 
 
 class Delta(NamedTuple):
-    """One operation on one field; of a set, on one member."""
+    """One operation on one field; of a set, on a list of members."""
 
     operation: str
     path: Path
@@ -37,6 +41,11 @@ class PlainEntity:
         self._document: Document | None = None
         self._is_deleted = False
         self._typed: set[Path] = set()
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether it was never written."""
+        return self._document is None and not self._is_deleted
 
     def read(self) -> Document | None:
         """Return a copy of what readers see."""
@@ -53,17 +62,22 @@ class PlainEntity:
         """Apply all deltas, or raise `DwcpError` and apply none."""
         if self._is_deleted:
             raise DwcpError("EntityDeleted", "it was deleted: put it before you patch it", 409)
-        if self._document is None:
-            _refuse_removal(deltas)
-        document, typed = self.read() or {}, self._typed
-        for delta in _in_order(deltas):
+        document = self.read() or {}
+        typed_at = dict.fromkeys(self._typed, 0)  # the number of the last delta that did so
+        replaced_at: dict[Path, int] = {}
+        for number, delta in enumerate(_in_order(deltas), start=1):
             array = _array_on(document, delta.path)
             _edit(document, delta)
             if array or delta.operation in ("set", "remove", "concurrent"):
-                typed = {path for path in typed if not _is_within(path, array or delta.path)}
+                replaced_at[array or delta.path] = number
             if not array and delta.operation not in ("set", "remove"):
-                typed = typed | {delta.path}
-        self._document, self._typed = document, typed
+                typed_at[delta.path] = number
+        self._document = document
+        self._typed = {
+            path
+            for path, number in typed_at.items()
+            if all(replaced_at.get(outer, 0) <= number for outer in _with_parents(path))
+        }
 
 
 class LayeredEntity:
@@ -74,6 +88,11 @@ class LayeredEntity:
         self._is_deleted = False
         self._version = 0
         self._fields: dict[tuple[Path, str], tuple[int, Delta]] = {}  # by path and type
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether it was never written."""
+        return self._document is None and not self._is_deleted and not self._fields
 
     def read(self) -> Document | None:
         """Return a copy of what readers see."""
@@ -93,8 +112,6 @@ class LayeredEntity:
         """Apply all deltas, or raise `DwcpError` and apply none."""
         if (shown := self.read()) is not None:
             deltas = self._translated(shown, deltas)
-        elif not self._is_deleted:
-            _refuse_removal(deltas)
         self._version += 1
         for operation, path, given in deltas:
             value = [given] if operation == "concurrent" else given
@@ -113,19 +130,27 @@ class LayeredEntity:
         """Write edited arrays whole, and start sets from the lists that are shown."""
         arrays: set[Path] = set()
         result: list[Delta] = []
+        seeded: set[Path] = set()
+        maps = _maps(deltas)
         for delta in _in_order(deltas):
-            if array := _array_on(shown, delta.path):
+            array = _array_on(shown, delta.path)
+            if array and array in maps and not _value_at(shown, array):
+                _lay(shown, Delta("set", array, {}))
+            elif array and (
+                delta.operation != "remove" or _ELEMENT.fullmatch(delta.path[len(array)])
+            ):
                 arrays.add(array)
                 _edit(shown, delta)
                 continue
-            if all(one.path != delta.path for one in result):
+            if delta.path not in seeded:
+                seeded.add(delta.path)
                 result += self._seeding(shown, delta)
             result.append(delta)
             try:
                 (_lay if delta.operation in ("set", "remove") else _edit)(shown, delta)
             except DwcpError:  # the type that was written last shows
                 continue
-        result = [one for one in result if not any(_is_within(one.path, a) for a in arrays)]
+        result = [one for one in result if arrays.isdisjoint(_with_parents(one.path))]
         return result + [Delta("set", array, _value_at(shown, array)) for array in arrays]
 
     def _seeding(self, shown: Document, delta: Delta) -> list[Delta]:
@@ -143,10 +168,8 @@ class LayeredEntity:
         if current is not _ABSENT and not isinstance(current, list):
             return []
         stored = self._stored(path, "set", [])
-        return [
-            *(Delta("discard", path, member) for member in stored),
-            *(Delta("insert", path, member) for member in ([] if current is _ABSENT else current)),
-        ]
+        members = [] if current is _ABSENT else current
+        return [Delta("discard", path, stored), Delta("insert", path, members)]
 
 
 def pointer(path: Path) -> str:
@@ -178,19 +201,22 @@ def _conflict(path: Path, complaint: str) -> DwcpError:
     return DwcpError("Conflict", f"path = {pointer(path)!r}: {complaint}", 409)
 
 
-def _refuse_removal(deltas: Iterable[Delta]) -> None:
-    if all(delta.operation == "remove" for delta in deltas):
-        raise DwcpError("Conflict", "there is no such entity to remove from", 409)
-
-
 def _in_order(deltas: Sequence[Delta]) -> list[Delta]:
     """As given, but a path before the paths inside it."""
     paths = {delta.path for delta in deltas}
     return sorted(deltas, key=lambda d: sum(d.path[:n] in paths for n in range(len(d.path))))
 
 
-def _is_within(path: Path, outer: Path) -> bool:
-    return path[: len(outer)] == outer
+def _with_parents(path: Path) -> list[Path]:
+    return [path[:depth] for depth in range(1, len(path) + 1)]
+
+
+def _maps(deltas: Iterable[Delta]) -> set[Path]:
+    """Return the paths that get a named member; an empty array there stands for an object."""
+    paths = (
+        p for delta in deltas if delta.operation != "remove" for p in _with_parents(delta.path)
+    )
+    return {path[:-1] for path in paths if not _ELEMENT.fullmatch(path[-1])}
 
 
 def _is_number(value: Any) -> bool:
@@ -262,7 +288,7 @@ def _index(array: list[Any], name: str, delta: Delta) -> int:
     if name == "-" and delta.operation != "remove":
         array.append(None)
         return len(array) - 1
-    if name not in map(str, range(len(array))):
+    if not _INDEX.fullmatch(name) or int(name) >= len(array):
         raise _conflict(delta.path, f"{name!r} names no element of an array of {len(array)}")
     return int(name)
 
@@ -275,6 +301,8 @@ def _new_value(current: Any, delta: Delta) -> Any:
         if current is not None and not _is_number(current):
             raise _conflict(path, "add needs a number; set or remove what it holds first")
         total = Fraction(str(current or 0)) + Fraction(str(value))
+        if abs(total) >= DOUBLE_OVERFLOW:
+            return int(total)
         is_exact = abs(total) < _INTEGER_MAX or float not in (type(current), type(value))
         return int(total) if total.denominator == 1 and is_exact else float(total)
     if current is not None and not isinstance(current, list):
@@ -282,10 +310,10 @@ def _new_value(current: Any, delta: Delta) -> Any:
     return _changed_set(current or [], operation, value)
 
 
-def _changed_set(members: Iterable[Any], operation: str, member: Any) -> list[Any]:
+def _changed_set(members: Iterable[Any], operation: str, changed: Iterable[Any]) -> list[Any]:
     """Members are compared and ordered by their JSON text."""
     texts = set(map(_text, members))
-    (texts.add if operation == "insert" else texts.discard)(_text(member))
+    (texts.update if operation == "insert" else texts.difference_update)(map(_text, changed))
     return [json.loads(text) for text in sorted(texts)]
 
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
-from dwcp_client._documents import Delta, LayeredEntity, PlainEntity, has_value
+from dwcp_client._documents import DOUBLE_OVERFLOW, Delta, LayeredEntity, PlainEntity, has_value
 from dwcp_client._reads import Table, filter_params
 from dwcp_client._values import DwcpError, Entity, OnStale, Progress, invalid
 from dwcp_client._writes import Writes
@@ -203,8 +203,10 @@ class FakeClient(Writes):
         etags = (None, "*", current.etag) if current else (None,)
         if headers.get("If-Match") not in etags or (current and "If-None-Match" in headers):
             raise DwcpError("PreconditionFailed", f"{entity!r} is not as expected", 412)
-        self._apply(entity, change, deltas)
-        token = self._show(entity, change.get("type", ""))
+        token = str(len(self._changes))
+        if self._has_effect(entity, change, deltas):
+            self._apply(entity, change, deltas)
+            token = self._show(entity, change.get("type", ""))
         if key:
             self._keyed_writes[entity, key] = _KeyedWrite(text, token, self._now_s)
         return token
@@ -222,6 +224,15 @@ class FakeClient(Writes):
             raise invalid("ttl_s", ttl_s, "it needs merge rules 2, and a write that is no delete")
         if ttl_s is not None and (type(ttl_s) not in (int, float) or not 0 < ttl_s <= _TTL_S_MAX):
             raise invalid("ttl_s", ttl_s, f"give more than 0 and at most {_TTL_S_MAX:,} seconds")
+
+    def _has_effect(self, entity: str, change: dict[str, Any], deltas: Sequence[Delta]) -> bool:
+        """Removing or discarding from an unknown entity has none, and it cannot be renewed."""
+        if "document" in change or not self._entities.get(entity, self._new_entity()).is_unknown:
+            return True
+        operations = {delta.operation for delta in deltas}
+        if "ttl_s" in change and operations <= {"remove"}:
+            raise DwcpError("Conflict", f"entity = {entity!r}: there is none to renew; put it", 409)
+        return "ttl_s" in change or not operations <= {"remove", "discard"}
 
     def _apply(self, entity: str, change: dict[str, Any], deltas: Sequence[Delta]) -> None:
         stored = self._entities.setdefault(entity, self._new_entity())
@@ -266,10 +277,18 @@ def _deltas_of(change: dict[str, Any]) -> list[Delta]:
         deltas += [_delta(operation, *field) for field in change.get(operation, {}).items()]
     for operation in ("insert", "discard"):
         for path, members in change.get(operation, {}).items():
-            deltas += [_delta(operation, path, member) for member in members]
+            deltas += _set_deltas(operation, path, members)
     if not deltas and not change.keys() & {"document", "ttl_s"}:
         raise invalid("patch", {}, "give at least one field to write")
     return deltas
+
+
+def _set_deltas(operation: str, path: str, members: Sequence[Any]) -> list[Delta]:
+    """Return one delta for all members, unless each may append an element of its own."""
+    singles = [_delta(operation, path, member) for member in members]
+    if not singles or "-" in singles[0].path:
+        return [one._replace(value=[one.value]) for one in singles]
+    return [singles[0]._replace(value=[one.value for one in singles])]
 
 
 def _delta(operation: str, path: str, value: Any) -> Delta:
@@ -287,12 +306,20 @@ def _delta(operation: str, path: str, value: Any) -> Delta:
 def _as_sent(field: str, value: Any) -> Any:
     """Return what a node gets of a value. As in `Client`, bytes or a set raise `TypeError`."""
     try:
-        sent = json.loads(json.dumps(value, ensure_ascii=False, allow_nan=False).encode())
-    except ValueError as error:
-        raise invalid(field, value, f"give a JSON value ({error})") from error
-    if _depth(sent) > _DEPTH_MAX:
+        text = json.dumps(value, ensure_ascii=False, allow_nan=False).encode()
+        sent = json.loads(text, parse_int=_storable_integer)
+        depth = _depth(sent)
+    except (ValueError, RecursionError) as error:  # such a value may have no `repr` either
+        raise invalid(field, "...", f"give a JSON value ({error})") from error
+    if depth > _DEPTH_MAX:
         raise invalid(field, value, f"nest at most {_DEPTH_MAX} objects and arrays")
     return sent
+
+
+def _storable_integer(digits: str) -> int:
+    if abs(number := int(digits)) >= DOUBLE_OVERFLOW:
+        raise ValueError(f"{digits:.20}... is beyond 1.79e308; write it as a string")
+    return number
 
 
 def _depth(value: Any) -> int:

@@ -16,7 +16,6 @@ from connectors.records import records_until
 from connectors.regions import region_of, state_partition_count
 from schemas.changes import dump_text, is_too_deep
 from schemas.errors import EventError, LogError, RecordTooLargeError
-from schemas.field_writes import field_deltas
 from schemas.ids import Dot
 from schemas.lifetimes import TTL
 from schemas.log_trouble import RetentionOverrunError
@@ -102,7 +101,7 @@ class DumpRestorer:
         patches = document_patches(document, fields)
         # Whatever is refused must be so before the entity is emptied.
         for patch in patches:
-            field_deltas({"patch": patch})
+            producer.draft({"entity": entity_id, "patch": patch})
         if patches:
             await (await producer.patch(entity_id, patches[0]))
         stored = [await producer.put(entity_id, {}, entity_type=entity_type)]

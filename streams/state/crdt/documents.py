@@ -6,7 +6,8 @@ from typing import Any, Final
 
 import orjson
 
-_ZEROED_DIGITS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+from schemas.changes import ZEROED_DIGITS
+
 _LONG_NUMBER: Final = b"0" * 19  # orjson rounds integers beyond 64 bits
 _SEARCHED_NAMES_MAX: Final = 16  # for more, parsing is quicker
 
@@ -14,7 +15,7 @@ _SEARCHED_NAMES_MAX: Final = 16  # for more, parsing is quicker
 def parse_value(text: str) -> Any:
     """Return checked JSON text as a fresh value."""
     data = text.encode()
-    is_long = _LONG_NUMBER in data.translate(_ZEROED_DIGITS)
+    is_long = _LONG_NUMBER in data.translate(ZEROED_DIGITS)
     return json.loads(text) if is_long else orjson.loads(data)
 
 

@@ -17,6 +17,7 @@ Whatever regions collect at different times adds nothing to the fingerprint.
 """
 
 import json
+import math
 from collections.abc import Collection, Iterator, Mapping
 from decimal import Context, Decimal
 from typing import Any, Final, NamedTuple
@@ -54,7 +55,8 @@ def json_number(total: int | Decimal) -> int | float:
     """Return a sum as readers get it; a whole one has no fraction, which Go would refuse."""
     if isinstance(total, int) or (total == int(total) and abs(total) < _INTEGER_MAX):
         return int(total)
-    return float(total)
+    nearest = float(total)
+    return nearest if math.isfinite(nearest) else int(total)
 
 
 class Value(Register):

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from connectors.ciphertext.clear_text import is_ciphertext
 from schemas.amendments import Step, step
-from schemas.changes import StateChange, dump_text, set_field
+from schemas.changes import StateChange, check_integers, dump_text, set_field
 from schemas.errors import ConflictError, EntityDeletedError, InvalidChangeError
 from schemas.ids import Version
 from schemas.patching import Missing, plain_value, pointer, segments, value_at
@@ -126,6 +126,8 @@ class PatchReview(Review):
             return step("remove", path)
         try:
             delta = set_field(path, value)
+            if not self._excerpts.has_decrypted:
+                check_integers(None, [delta])
         except InvalidChangeError as error:
             raise ConflictError(str(error)) from error
         if self._cipher is not None and self._excerpts.has_decrypted:

@@ -15,9 +15,8 @@ from schemas.patching import Missing, has_index, plain_value, value_at
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.rules1 import AddWinsSet, Counter
 from streams.state.rules.excerpts import Excerpts
-from streams.state.rules.plain_json import Editor
 from streams.state.rules.scopes import part_of
-from streams.state.rules.translation import scope_under_rules_1
+from streams.state.rules.translation import LenientEditor, scope_under_rules_1
 
 _CREATED_BY: Final = {"add": Counter.name, "insert": AddWinsSet.name, "discard": AddWinsSet.name}
 
@@ -47,7 +46,7 @@ class Surprises:
         excerpts = Excerpts(entity.entity_id, None)
         deltas = [delta for delta in change["deltas"] if delta["path"] in paths]
         read = partial(excerpts.read, partial(part_of, entity), scope_under_rules_1(entity, deltas))
-        editor = Editor(read())
+        editor = LenientEditor(read(), deltas)
         is_refused = False
         try:
             for delta in deltas:

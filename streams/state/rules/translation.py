@@ -12,10 +12,10 @@ from typing import Any
 from schemas.changes import FieldDelta
 from schemas.errors import ConflictError
 from schemas.field_writes import field_deltas
-from schemas.patching import Missing, lay_value, plain_value, value_at
+from schemas.patching import Missing, has_index, lay_value, plain_value, pointer, segments, value_at
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import member_text
-from streams.state.crdt.paths import is_within_any
+from streams.state.crdt.paths import is_within_any, with_parents
 from streams.state.crdt.rules1 import AddWinsSet, Counter
 from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum, exact_sum, json_number
@@ -25,6 +25,43 @@ from streams.state.rules.scopes import SET_OPERATIONS, Scope, part_of
 
 Written = dict[str, Any]
 _Operation = tuple[str, str, Any]  # name, path, value
+
+
+class LenientEditor(Editor):
+    """Also accepts what merge rules 1 apply to an array without losing any of its elements.
+
+    Some languages encode an empty map as `[]`. So an empty array becomes an object when a delta
+    writes a named member into it, and removing a named member from an array does nothing.
+    """
+
+    def __init__(self, document: dict[str, Any], deltas: Iterable[FieldDelta]) -> None:
+        super().__init__(document)
+        written = with_parents(d["path"] for d in deltas if d["operation"] != "remove")
+        splits = (path.rpartition("/") for path in written)
+        self._maps = {parent for parent, _, name in splits if _is_name(name)}
+
+    def enter(self, path: str) -> str | None:
+        """Return the array that a path leads into, unless it stands for a map and becomes one."""
+        outer = extent(self.document, path)
+        array = value_at(self.document, outer)
+        if outer == path or not isinstance(array, list):
+            return None
+        self._close(array)
+        if array or outer not in self._maps:
+            return outer
+        lay_value(self.document, outer, {}, is_removed=False)
+        return None
+
+    def apply(self, operation: str, path: str, value: Any) -> None:
+        """See `Editor`."""
+        array = self.enter(path)
+        if operation == "remove" and array and _is_name(segments(path)[array.count("/")]):
+            return
+        super().apply(operation, path, value)
+
+
+def _is_name(segment: str) -> bool:
+    return not has_index(pointer([segment]))
 
 
 def translate(entity: Entity, change: Written, cipher: Cipher | None) -> Written:
@@ -39,7 +76,7 @@ def translate(entity: Entity, change: Written, cipher: Cipher | None) -> Written
     paths = [delta["path"] for delta in deltas]
     excerpts = Excerpts(entity.entity_id, cipher)
     scope = scope_under_rules_1(entity, deltas)
-    editor = Editor(excerpts.read(partial(part_of, entity), scope))
+    editor = LenientEditor(excerpts.read(partial(part_of, entity), scope), deltas)
     if excerpts.is_opaque:
         excerpts.refuse_indexes(paths)
         return change
@@ -76,16 +113,18 @@ def _shows_set(entity: Entity, path: str) -> bool:
     return all(field.merge_rules == 1 and field.version < stored.version for field in others)
 
 
-def _edit(entity: Entity, editor: Editor, delta: FieldDelta, seeded: set[str]) -> list[_Operation]:
+def _edit(
+    entity: Entity, editor: LenientEditor, delta: FieldDelta, seeded: set[str]
+) -> list[_Operation]:
     """Apply a delta to the document, and return the operations that have that effect."""
     name, path, value = delta["operation"], delta["path"], plain_value(delta["value"])
     document, operations = editor.document, [(str(name), path, plain_value(delta["value"]))]
-    outer, current = extent(document, path), value_at(document, path)
-    if outer != path and isinstance(value_at(document, outer), list):
+    if editor.enter(path):
         editor.apply(name, path, value)
     elif name in ("set", "remove"):
         lay_value(document, path, value, is_removed=name == "remove")
     else:
+        current = value_at(document, path)
         if name == "add":
             _check_counter(entity, path, current)
         elif name != "concurrent" and path not in seeded:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from schemas.changes import StateChange, dump_document
 from schemas.clocks import stamp_wall_ms
@@ -10,6 +10,7 @@ from schemas.errors import ConflictError, InvalidChangeError
 from schemas.field_writes import field_deltas
 from schemas.ids import Version
 from schemas.lifetimes import NEEDS_RULES_2, TTL
+from schemas.tokens import read_token
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import in_order
@@ -17,6 +18,10 @@ from streams.state.rules.amending import Amending
 from streams.state.rules.excerpts import Cipher
 from streams.state.rules.steps import UNWRITTEN
 from streams.state.rules.translation import Written, translate
+
+# Under merge rules 2, a change without effect has to keep its place in its record, because refusals
+# are found by index. Removing a member that nobody has creates no entity.
+_UNUSED_PATH: Final = "/dwcp.nothing"
 
 
 class Trial:
@@ -40,6 +45,7 @@ class Trial:
         self._original = entity
         self._entity = entity
         self._vector = state.vector
+        self._partition = state.partition
         self._rules = state.merge_rules(region)
         self._cipher = cipher
         self._amending = Amending(region, state, cipher)
@@ -47,8 +53,11 @@ class Trial:
             stamp = max(stamp, entity.newest.stamp + 1)
         self._version = Version(stamp, region, UNWRITTEN - 1, 0)
 
-    def run(self, written: Written, *, is_last: bool) -> Written:
+    def run(self, written: Written, *, is_last: bool) -> Written | None:
         """Return what to write for a change: itself, unless merge rules 1 need a translation.
+
+        Removing or discarding from an unknown entity must not create it. Under rules 1 every patch
+        would, so the result is None.
 
         Raises:
             ConflictError: It cannot be applied.
@@ -56,16 +65,32 @@ class Trial:
         """
         if TTL in written and self._rules == 1:
             raise InvalidChangeError(TTL, written[TTL], NEEDS_RULES_2)
-        deltas = [] if "document" in written else field_deltas(written)
-        is_removal = {delta["operation"] for delta in deltas} == {"remove"}
-        entity = self._entity
-        if is_removal and self._is_unknown():
-            raise ConflictError(f"entity = {entity.entity_id!r:.200}: there is none to remove from")
+        if self._only_takes_away(written) and self._is_unknown():
+            if TTL in written:
+                raise ConflictError(
+                    f"entity = {written['entity']!r:.200}: there is none to renew; put it"
+                )
+            if self._rules == 1:
+                return None
+            if "discard" in written:
+                removed = written.get("remove") or [_UNUSED_PATH]
+                written = {"entity": written["entity"], "remove": removed}
         if self._rules == 1:
-            written = translate(entity, written, self._cipher)
+            written = translate(self._entity, written, self._cipher)
         if self._rules > 1 or not is_last:
             self._apply(_as_change(written))
         return written
+
+    def _only_takes_away(self, written: Written) -> bool:
+        """Tell whether a change only removes or discards what has arrived here."""
+        if "remove" not in written and "discard" not in written:
+            return False
+        operations = {delta["operation"] for delta in field_deltas(written)}
+        if "discard" in operations:
+            seen = read_token(written.get("token", "")).get(self._partition, {})
+            if TTL in written or any(end > self._vector.get(r, 0) for r, end in seen.items()):
+                return False
+        return operations <= {"remove", "discard"}
 
     def _is_unknown(self) -> bool:
         """Tell whether the entity neither exists nor counts as deleted."""

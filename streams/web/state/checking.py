@@ -38,7 +38,7 @@ from streams.web.state.write_outcomes import Failure, Outcome
 class Checked(NamedTuple):
     """The changes to write, and the partitions whose reviews the answer has to wait for."""
 
-    changes: list[Written]
+    changes: list[Written | None]  # None for one that has no effect
     reviewed: frozenset[int]
 
 
@@ -96,6 +96,7 @@ class EntityChecks:
             _reviewed(outcome, reviews[outcome.partition])
             if isinstance(outcome, Dot)
             and outcome.partition in reviews
+            and change is not None
             and "document" not in change
             else outcome
             for change, outcome in zip(checked.changes, outcomes, strict=True)
@@ -115,7 +116,7 @@ class EntityChecks:
     def _try(self, changes: list[Written]) -> Checked:
         active, remaining = self._partitions.active, Counter(c["entity"] for c in changes)
         trials: dict[str, Trial] = {}
-        results = []
+        results: list[Written | None] = []
         for change in changes:
             entity_id = change["entity"]
             number = self._partition_of(entity_id)

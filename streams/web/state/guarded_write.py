@@ -88,7 +88,10 @@ class GuardedWrite:
             raise
 
     async def store(self, drafts: Mapping[int, StateChange]) -> list[Outcome]:
-        """Store the other changes; a `DwcpError` is raised only before any is sent."""
+        """Store the other changes; a `DwcpError` is raised only before any is sent.
+
+        One without a draft has no effect. Its key is stored all the same, so a repeat has none.
+        """
         records = {
             partition: [await self._record(part, drafts) for part in parts]
             for partition, parts in self._unstored.items()
@@ -97,7 +100,7 @@ class GuardedWrite:
         outcomes: dict[int, Outcome] = {}
         for stored in await asyncio.gather(*map(self._append, records, records.values())):
             outcomes |= stored
-        return [outcomes[number] for number in drafts]
+        return [outcomes[number] for number in sorted(outcomes)]
 
     def _parts(self, numbers: list[int]) -> Iterator[_Part]:
         # A client's token grows between attempts.
@@ -172,7 +175,7 @@ class GuardedWrite:
         return {number: Dot(*record, index) for index, number in enumerate(part.numbers)}
 
     async def _record(self, part: _Part, drafts: Mapping[int, StateChange]) -> NewRecord:
-        record = await self._producer.record_of([drafts[number] for number in part.numbers])
+        record = await self._producer.record_of([drafts[n] for n in part.numbers if n in drafts])
         return record if part.request is None else part.request.label(record)
 
     async def _append(

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
+from connectors.log import NewRecord
 from connectors.producer import StateProducer
 from connectors.tracing import HEADER, checked, traceparent
 from schemas.changes import StateChange
@@ -32,6 +33,7 @@ from schemas.field_writes import field_deltas, needs_seen
 from schemas.ids import Dot
 from schemas.lifetimes import NEEDS_RULES_2, TTL
 from schemas.patching import has_index
+from schemas.state_records import MARK
 from schemas.tokens import Positions, join_all, read_token, write_token
 from schemas.written_changes import CHANGE_FIELDS, check_written
 from streams.state.partitions.manager import PartitionManager
@@ -228,19 +230,39 @@ class StateWriter:
             outcomes = await stack.enter_async_context(guarded.deciding()) if guarded else {}
             numbers = [number for number in range(len(changes)) if number not in outcomes]
             async with self._checks.checking([changes[n] for n in numbers]) as checked:
-                with_seen = self._with_seen(checked.changes)
-                prepared = await self._prepare(with_seen, is_dry_run=is_dry_run)
+                effective = {n: c for n, c in zip(numbers, checked.changes, strict=True) if c}
+                with_seen = self._with_seen([*effective.values()])
+                drafts = await self._prepare(with_seen, is_dry_run=is_dry_run)
                 if is_dry_run:
                     return [], {}
+                prepared = dict(zip(effective, drafts, strict=True))
                 if guarded:
-                    drafts = (draft for draft, _ in prepared)
-                    stored = await guarded.store(dict(zip(numbers, drafts, strict=True)))
+                    stored = await guarded.store({n: one.draft for n, one in prepared.items()})
                 else:
-                    sent = [await self._send(one) for one in prepared]
-                    stored = [s if isinstance(s, Failure) else await _outcome(s) for s in sent]
+                    stored = await self._store_all(changes, prepared)
                 confirmed, amended = await self._checks.confirm(checked, stored)
         outcomes.update(zip(numbers, confirmed, strict=True))
         return [outcomes[number] for number in range(len(changes))], amended
+
+    async def _store_all(
+        self, changes: list[Change], prepared: dict[int, _Prepared]
+    ) -> list[Outcome]:
+        """Store the prepared changes. The others have no effect, and get an empty batch's place."""
+        sent = {number: await self._send(one) for number, one in prepared.items()}
+        marks: dict[int, asyncio.Future[Dot]] = {}
+        for number, change in enumerate(changes):
+            if number not in sent:
+                partition = self._store.partition_of(change["entity"])
+                if partition not in marks:
+                    marks[partition] = asyncio.ensure_future(self._mark(partition))
+                sent[number] = marks[partition]
+        in_order = (sent[number] for number in range(len(changes)))
+        return [one if isinstance(one, Failure) else await _outcome(one) for one in in_order]
+
+    async def _mark(self, partition: int) -> Dot:
+        clock = self._partitions.view.staleness.clock(partition)
+        (offset,) = await clock.append(NewRecord(None, MARK))
+        return Dot(self._store.region, partition, offset, 0)
 
     def _with_seen(self, changes: list[Change]) -> list[Change]:
         return [change | {"token": self._seen_by(change)} for change in changes]

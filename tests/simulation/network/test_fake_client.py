@@ -60,6 +60,15 @@ def nested(depth):
 
 async def test_unusual_input_has_the_same_results(clients):
     calls = [
+        ("discard", {"/tags": ["a"]}),
+        ("put", {"map": []}),
+        ("patch", {"/map/7": 1, "/map/b": 2}),
+        ("put", {"n": 10**400}),
+        ("put", {"n": 2**1024 - 2**970}),
+        ("put", {"n": 2**1024 - 2**970 - 1}),
+        ("add", {"/n": 1.5}),
+        ("put", {"n": None}),
+        ("insert", {"/keys": [-(10**400)]}),
         ("put", {1: (2, 3)}),
         ("put", [1]),
         ("put", {"n": float("nan")}),

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from schemas.clocks import pack_stamp
-from schemas.field_writes import add_to_field
+from schemas.field_writes import add_to_field, insert_member
 from schemas.tokens import read_token
 from streams import topics
 from streams.state.admin.offset_reset import accept
@@ -48,6 +48,10 @@ async def write(node, *changes):
     return status, (await node.get(f"/state/vm?token={body['token']}"))[1].get("document")
 
 
+def has_no_effect(model, change):
+    return model.value is None and not model.is_deleted and change.keys() <= {"remove", "discard"}
+
+
 @pytest.mark.parametrize("seed", range(6))
 async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(switched, seed):
     dice, model = Random(seed), JsonDocument()
@@ -55,9 +59,7 @@ async def test_random_requests_edit_a_json_document_wholly_or_not_at_all(switche
         changes = [any_change(dice) for _ in range(dice.choice((1, 1, 3)))]
         trial = JsonDocument(model.value, model.typed)
         trial.is_deleted = model.is_deleted
-        fits = all(
-            (trial.value is not None or [*c] != ["remove"]) and trial.write(c) for c in changes
-        )
+        fits = all(has_no_effect(trial, change) or trial.write(change) for change in changes)
 
         status, shown = await write(switched, *changes)
 
@@ -169,8 +171,63 @@ async def test_a_removed_set_starts_empty(either):
     assert await write(either, {"insert": {"/ports": [443]}}) == (200, {"ports": [443]})
 
 
-async def test_a_removal_creates_no_entity(either):
-    assert await write(either, {"remove": ["/x"]}) == (409, "Conflict")
+@pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "k"}])
+@pytest.mark.parametrize(
+    "change",
+    [{"remove": ["/x"]}, {"discard": {"/s": [1]}}, {"remove": ["/x/0"], "discard": {"/s": [1]}}],
+)
+async def test_a_removal_from_an_unknown_entity_does_nothing(either, change, headers):
+    others = [{"entity": f"other-{number}", "add": {"/n": 1}} for number in range(8)]
+    changes = [{"entity": "vm", **change}, *others]
+
+    status, body = await either.post("/state", {"changes": changes}, headers)
+
+    assert status == 200
+    assert [place is not None for place in body["stored"]] == [True] * len(changes)
+    listed = await either.lines(f"/state?token={body['token']}")
+    shown = {line["entity"]: line["document"] for line in listed if "entity" in line}
+    assert shown == {other["entity"]: {"n": 1} for other in others}
+    assert await write(either, change) == (200, None)
+    assert await write(either, change, {"patch": {"/y": 1}}) == (200, {"y": 1})
+    assert either.region.count(topics.DEADLETTER) == 0
+
+
+async def test_the_repeat_of_a_removal_that_did_nothing_does_nothing(either):
+    request = "/state", {"entity": "vm", "remove": ["/x"]}, {"Idempotency-Key": "k"}
+    _, first = await either.post(*request)
+    await write(either, {"document": {"x": 1}})
+
+    _, second = await either.post(*request)
+
+    assert second["stored"] == first["stored"]
+    assert await write(either, {"patch": {"/y": 2}}) == (200, {"x": 1, "y": 2})
+
+
+async def test_a_discard_is_kept_for_an_entity_that_its_writer_has_read_elsewhere(node):
+    token = f"{node.manager.view.store.partition_of('vm')}.us-east.1"
+    await node.write({"entity": "vm", "discard": {"/s": [1]}, "token": token})
+
+    await hear(node, 0, patch("vm", insert_member("/s", 1), insert_member("/s", 2)))
+
+    assert node.region.shown("vm") == {"s": [2]}
+
+
+@pytest.mark.parametrize(
+    ("array", "change", "expected"),
+    [
+        ([], {"patch": {"/a/b": 1}}, {"b": 1}),
+        ([], {"patch": {"/a/7": 1, "/a/b/0": 2}}, {"7": 1, "b": {"0": 2}}),
+        ([], {"add": {"/a/b": 1}}, {"b": 1}),
+        ([], {"insert": {"/a/b": [1]}}, {"b": [1]}),
+        ([1], {"patch": {"/a": [], "/a/b": 1}}, {"b": 1}),
+        ([], {"remove": ["/a/b"]}, []),
+        ([1], {"remove": ["/a/b", "/a/c/0"]}, [1]),
+        ([1, 2], {"remove": ["/a/1", "/a/b"]}, [1]),
+    ],
+)
+async def test_rules_1_accept_a_path_that_loses_no_element(node, array, change, expected):
+    assert await write(node, {"document": {"a": array}}, change) == (200, {"a": expected})
+    assert node.manager.context.surprises.describe() == []
 
 
 async def test_rules_1_refuse_to_add_to_a_plain_number(node):
