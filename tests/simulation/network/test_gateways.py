@@ -62,7 +62,8 @@ class Gateway:
 
 
 @pytest.fixture
-async def gateway(nodes):
+async def gateway(nodes, monkeypatch):
+    monkeypatch.setattr("dwcp.client.writes.RETRY_S", 0.2)
     gateway = Gateway(nodes[0])
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", gateway.handle)
