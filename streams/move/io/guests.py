@@ -119,14 +119,7 @@ class SendingGuest:
                 await qemu.activate_disks()
             await qemu.set_capability(_AUTO_CONVERGE, is_on=True)
             await qemu.ask("migrate", uri=f"unix:{listener.getsockname()}")
-            async with qmp.deadline("QEMU did not begin the migration"):
-                while True:
-                    migration = await qemu.migration()
-                    with contextlib.suppress(BlockingIOError):
-                        return listener.accept()[0]
-                    if migration.has_ended:
-                        raise migration.failure()
-                    await asyncio.sleep(qmp.POLL_S)
+            return await _accept(listener, qemu)
 
     async def _send_memory(self, stream: socket.socket, target: Conversation) -> None:
         """Send a block for each request of the target, until its QEMU has loaded the guest."""
@@ -221,6 +214,28 @@ async def _quit_if_migrated(qemu: Monitor) -> None:
     """End the guest's old QEMU, but not one that has taken its socket since."""
     if (await qemu.migration()).has_sent:
         await qemu.ask("quit")
+
+
+async def _accept(listener: socket.socket, qemu: Monitor) -> socket.socket:
+    """Wait for QEMU's connection, or raise its reason for making none.
+
+    The monitor is asked on the side: it is silent while QEMU waits to write the last blocks.
+    """
+
+    async def ended() -> qmp.Migration:
+        await asyncio.sleep(qmp.RETRY_S)
+        return await qemu.ended_migration()
+
+    ending = asyncio.ensure_future(ended())
+    try:
+        while True:
+            with contextlib.suppress(BlockingIOError):
+                return listener.accept()[0]
+            if ending.done():
+                raise ending.result().failure()
+            await asyncio.sleep(qmp.POLL_S)
+    finally:
+        ending.cancel()
 
 
 async def _read_block(stream: socket.socket) -> bytes:

@@ -22,7 +22,7 @@ from tests.harness.bare_guests import DISK_BYTES, Hosts, blank, drive, filled, q
 from tests.harness.guest import QEMU
 from tests.harness.links import WAIT_S
 from tests.harness.releases import FOURTH, unpack_release
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 pytestmark = pytest.mark.skipif(
     not (shutil.which(QEMU) and shutil.which("qemu-img")),
@@ -402,6 +402,19 @@ async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, mi
     await hosts.pair()
     midway[0] = lambda: asyncio.to_thread((hosts.here / ".web.qmp.out").unlink)
     await fails(hosts, "Failed to connect")
+
+
+async def test_a_slow_node_reads_the_stream_that_blocks_qemu_s_monitor(hosts, monkeypatch):
+    async def ask_and_lag(qemu, command, **arguments):
+        answer = await ask(qemu, command, **arguments)
+        if command == "migrate":
+            await pause_s(0.5)
+        return answer
+
+    ask = qmp.Monitor.ask
+    await hosts.pair()
+    monkeypatch.setattr(qmp.Monitor, "ask", ask_and_lag)
+    await arrives(hosts)
 
 
 async def test_a_busy_monitor_ends_the_move(hosts, monkeypatch):
