@@ -500,7 +500,7 @@ enum { RECORD_OVERHEAD_BYTES = 21 }; /* at most: length, attributes, time and of
 static PyObject *give_up(void) {
     if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_MemoryError)) return NULL;
     PyErr_Clear();
-    Py_RETURN_NONE;
+    return Py_NewRef(Py_None);
 }
 
 /* Takes over the references, also null ones. */
@@ -525,7 +525,7 @@ static PyObject *get_bytes(const u8 **at, const u8 *end, bool is_nullable) {
     const char *start;
     i64 size;
     if (!get_span(at, end, &start, &size)) return NULL;
-    if (size < 0 && is_nullable) Py_RETURN_NONE;
+    if (size < 0 && is_nullable) return Py_NewRef(Py_None);
     return PyBytes_FromStringAndSize(start, size < 0 ? 0 : size);
 }
 

@@ -24,7 +24,7 @@ static inline long kind_of(PyObject *node) { return PyLong_AsLong(item(node, 0))
 static PyObject *give_up(void) {
     if (PyErr_Occurred() && PyErr_ExceptionMatches(PyExc_MemoryError)) return NULL;
     PyErr_Clear();
-    Py_RETURN_NONE;
+    return Py_NewRef(Py_None);
 }
 
 /* Reading Avro. */
@@ -102,7 +102,7 @@ static PyObject *get(Input *in, PyObject *node) {
     long kind = kind_of(node);
     i64 number;
     switch (kind) {
-    case NONE: Py_RETURN_NONE;
+    case NONE: return Py_NewRef(Py_None);
     case BOOLEAN: return in->at < in->end && *in->at < 2 ? PyBool_FromLong(*in->at++) : NULL;
     case INT:
     case LONG: return get_long(in, &number) ? PyLong_FromLongLong(number) : NULL;

@@ -1,16 +1,20 @@
-"""A module of the wheel imports only what the wheel has, or what pyproject.toml requires."""
+"""The wheel has or requires all that it imports, and runs on other Pythons than its builder."""
 
+import re
 import sys
 import tomllib
 from importlib.metadata import packages_distributions
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from schemas import kernels
 from tests.harness.repository import (
     ROOT,
     imports_of,
     module_of,
+    name_of,
     python_files,
     shipped_files,
     text_of,
@@ -55,3 +59,14 @@ def test_a_shipped_module_imports_only_what_is_shipped_or_required():
         for name in imports_of(path)
         if name in left_out or name.partition(".")[0] not in present
     ]
+
+
+@pytest.mark.parametrize("source", kernels.sources(), ids=name_of)
+def test_a_kernel_means_the_same_with_the_headers_of_every_python(source):
+    text = text_of(source)
+
+    assert "#define Py_LIMITED_API 0x030B0000\n#include <Python.h>" in text
+    # Those of 3.12 return None, True, False and NotImplemented without the reference of 3.11.
+    assert not re.findall(r"Py_RETURN_\w+|return Py_(?:None|True|False|NotImplemented)", text)
+    # Those of 3.13 ignore PY_SSIZE_T_CLEAN, without which older Pythons refuse these formats.
+    assert not re.findall(r'"[^"\s]*[stuyzUZ]#[^"\s]*"', text)

@@ -1027,7 +1027,7 @@ static PyObject *encode(PyObject *self, PyObject *args) {
     Text raw;
     if (!PyArg_ParseTuple(args, "Sn|p", &bytes, &budget, &uses_templates)) return NULL;
     if (!bytes_as_text(bytes, &raw)) return NULL;
-    if (!is_link_batch(raw)) Py_RETURN_NONE;
+    if (!is_link_batch(raw)) return Py_NewRef(Py_None);
     Job job = {.end = (End *)self, .uses_templates = uses_templates, .raw_size = raw.size};
     PyObject *columns = run(&job, &raw, budget) ? PyTuple_New(COLUMNS) : NULL;
     for (int n = 0; columns && n < COLUMNS; n++) {
