@@ -11,24 +11,24 @@ import dwcp
 from dwcp.client.http import get_json, post_json
 from tests.harness.asking import eventually
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FOURTH, SECOND, THIRD, unpack_release
+from tests.harness.releases import FIFTH, FOURTH, SECOND, THIRD, unpack_release
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import Load, StateLoad, TopicLoad
 
-OLD, RECENT, LAST, NEW = "0.1.0", "0.2.0", "0.3.0", dwcp.__version__
-# Region, node, the version it restarts with, and whether it is killed rather than stopped.
+OLD, NEW = "0.1.0", dwcp.__version__
+COMMITS = {OLD: SECOND, "0.2.0": THIRD, "0.3.0": FOURTH, "0.4.0": FIFTH}
+# A version, the node of each region that restarts with it, and the region where that one is killed.
 STEPS = [
-    ("west", 0, NEW, False),  # an old group leader
-    ("west", 1, NEW, True),  # west spreads its work, and east is still old
-    ("east", 0, RECENT, False),
-    ("west", 0, RECENT, True),  # it shares the work with a new node
-    ("east", 0, LAST, False),
-    ("west", 0, LAST, False),  # it takes partitions back from a new node
-    ("east", 0, NEW, False),
-    ("west", 0, NEW, False),
-    ("west", 1, OLD, True),  # a new group leader
-    ("west", 0, OLD, False),
-    ("east", 0, OLD, False),
+    (NEW, {"west": 0}, None),  # an old group leader
+    (NEW, {"west": 1}, "west"),  # west spreads its work, and east is still old
+    # Each release links with the new node of west, and takes a part of its work back.
+    ("0.2.0", {"east": 0, "west": 0}, "west"),
+    ("0.3.0", {"east": 0, "west": 0}, None),
+    ("0.4.0", {"east": 0, "west": 0}, None),
+    (NEW, {"east": 0, "west": 0}, None),
+    (OLD, {"west": 1}, "west"),  # a new group leader
+    (OLD, {"west": 0}, None),
+    (OLD, {"east": 0}, None),
 ]
 
 
@@ -92,12 +92,15 @@ async def check_group(load, home, step):
     await eventually(lambda: asyncio.to_thread(is_synced), f"{step}: {group} in {load.name}")
 
 
+async def restart(region, number, version):
+    await region.nodes[number].stop()
+    await region.start_node(number)
+    assert (await get_json(region.nodes[number].url, "/status"))["version"] == version
+
+
 async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
     environments = {
-        OLD: unpack_release(SECOND, tmp_path).env,
-        RECENT: unpack_release(THIRD, tmp_path).env,
-        LAST: unpack_release(FOURTH, tmp_path).env,
-        NEW: {},
+        version: unpack_release(commit, tmp_path).env for version, commit in COMMITS.items()
     }
     # On a busy machine, 0.1.0 cannot commit a backlog within the default 10 s, and never recovers.
     patient = {"group": {"transaction_timeout_s": 30}}
@@ -125,15 +128,17 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
             assert (await get_json(region.url, "/status"))["version"] == OLD
         await check("before the upgrade")
 
-        for name, number, version, is_killed in STEPS:
-            node = cluster.regions[name].nodes[number]
-            if is_killed:
-                node.kill()
-            await node.stop()
-            with patch.dict(os.environ, environments[version]):
-                await cluster.regions[name].start_node(number)
-            assert (await get_json(node.url, "/status"))["version"] == version
-            await check(f"{node.name} on {version}")
+        for version, numbers, killed in STEPS:
+            if killed:
+                cluster.regions[killed].nodes[numbers[killed]].kill()
+            with patch.dict(os.environ, environments.get(version, {})):
+                await asyncio.gather(
+                    *(
+                        restart(cluster.regions[name], number, version)
+                        for name, number in numbers.items()
+                    )
+                )
+            await check(f"{numbers} on {version}")
 
         for load in loads:
             await load.stop()

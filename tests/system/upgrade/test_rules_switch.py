@@ -1,4 +1,4 @@
-"""The switch to merge rules 2 beside nodes of 0.3.0; tests/soak has the long form."""
+"""The switch to merge rules 2 beside nodes of 0.3.0 and 0.4.0; tests/soak has the long form."""
 
 import contextlib
 import os
@@ -9,12 +9,26 @@ from schemas.partitioning import partition_of
 from streams import topics
 from tests.harness.asking import shown, until_document
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FOURTH, unpack_release
+from tests.harness.releases import FIFTH, FOURTH, unpack_release
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import TopicLoad
 from tests.harness.upgrade.rules_switch import Writer, documents, until_verified
 
 IDS = {partition_of(f"vm-{number}", 2): f"vm-{number}" for number in range(20)}
+
+
+async def roll_back_and_upgrade(region, peer, writer, environment):
+    """Each release continues from the other's snapshots, and amends a change for the peer."""
+    for variables, count in ((environment, 98), ({}, 97)):
+        await region.stop_node()
+        with patch.dict(os.environ, variables):
+            await region.start_node()
+        await writer.produce(IDS[0], add={"/n": -1})
+        await writer.produce(IDS[1], document={"disks": [1, 2]})
+        await writer.produce(IDS[1], patch={"/disks/0": count})
+        await until_document(peer, IDS[0], {"n": count})
+        await until_document(peer, IDS[1], {"disks": [count, 2]})
+        await until_verified(peer)
 
 
 async def test_an_old_node_pauses_goes_on_mirroring_and_continues_when_upgraded(tmp_path):
@@ -66,3 +80,6 @@ async def test_an_old_node_pauses_goes_on_mirroring_and_continues_when_upgraded(
         await restart_west({})
         for entity in IDS.values():
             await until_document(west, entity, {"n": 99})
+
+        state["merge_rules"] = 2
+        await roll_back_and_upgrade(east, west, writer, unpack_release(FIFTH, tmp_path).env)
