@@ -22,7 +22,8 @@ var errCutOff = fmt.Errorf("dwcp: the answer was cut off: %w", io.ErrUnexpectedE
 
 // Every release answers with one of these fields, by the first segment of the path.
 var answerFields = map[string][]string{
-	"baselines":  {"baseline"},
+	"baselines":  {"baseline", "held"},
+	"keys":       {"keys"},
 	"federation": {"region", "regions", "peers", "granted_by", "released"},
 	"kv":         {"value"},
 	"links":      {"shapes"},
