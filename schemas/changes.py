@@ -114,8 +114,8 @@ def dump_value(field: str, value: object) -> str:
         text.encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidChangeError(field, value, f"give a JSON value ({error})") from error
-    if is_too_deep(text, value):
-        raise InvalidChangeError(field, value, f"nest at most {DEPTH_MAX} objects and arrays")
+    if is_too_deep(text, value):  # its `repr` would take quadratic time
+        raise InvalidChangeError(field, text, f"nest at most {DEPTH_MAX} objects and arrays")
     return text
 
 
