@@ -65,7 +65,7 @@ def test_a_shipped_module_imports_only_what_is_shipped_or_required():
 def test_a_kernel_means_the_same_with_the_headers_of_every_python(source):
     text = text_of(source)
 
-    assert "#define Py_LIMITED_API 0x030B0000\n#include <Python.h>" in text
+    assert "#define Py_LIMITED_API 0x030B0000\n" in text.partition("#include")[0]
     # Those of 3.12 return None, True, False and NotImplemented without the reference of 3.11.
     assert not re.findall(r"Py_RETURN_\w+|return Py_(?:None|True|False|NotImplemented)", text)
     # Those of 3.13 ignore PY_SSIZE_T_CLEAN, without which older Pythons refuse these formats.
