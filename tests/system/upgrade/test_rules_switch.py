@@ -24,10 +24,10 @@ async def roll_back_and_upgrade(region, peer, writer, environment):
         with patch.dict(os.environ, variables):
             await region.start_node()
         await writer.produce(IDS[0], add={"/n": -1})
-        await writer.produce(IDS[1], document={"disks": [1, 2]})
-        await writer.produce(IDS[1], patch={"/disks/0": count})
+        await writer.produce("array", document={"disks": [1, 2]})
+        await writer.produce("array", patch={"/disks/0": count})
         await until_document(peer, IDS[0], {"n": count})
-        await until_document(peer, IDS[1], {"disks": [count, 2]})
+        await until_document(peer, "array", {"disks": [count, 2]})
         await until_verified(peer)
 
 
