@@ -810,7 +810,8 @@ class Log(Protocol):
         That fences the writer of such a transaction, unless it is an open one of this log.
 
         Args:
-            ends: Where the caller's committed records end, if it has stored that with them.
+            ends: Where the caller's committed records end, if it has stored that with them. It
+                must not begin to write while one of its transactions is open before that.
             id_prefix: Transactions of other transactional ids are left alone.
 
         Returns:

@@ -143,6 +143,29 @@ async def test_a_commit_is_restored_although_its_writer_goes_on_elsewhere(broker
     assert await committed(broker) == ["a", "a b"]
 
 
+@pytest.mark.parametrize("idle_s", [0, 1])
+async def test_a_writer_that_is_closed_while_it_restores_a_commit_finishes_that(broker, idle_s):
+    async def answer_slowly(address, request, lane):
+        response = await FakeBroker.send(broker, address, request, lane)
+        if broker._transactions["id"].is_ongoing:
+            await pause_s(5)
+        return response
+
+    writer = await broker.open_writer("id")
+    broker.unmarked.append(CHANGES)
+    await write(writer, "a")
+    await pause_s(idle_s)
+    broker.send = answer_slowly
+    writing = asyncio.ensure_future(write(writer, "b"))
+    await pause_s(1)
+
+    await writer.close()
+    await asyncio.gather(writing, return_exceptions=True)
+    await pause_s(OUTAGE_S)
+
+    assert await committed(broker) == ["a", "a"]
+
+
 async def test_what_a_lost_claim_has_aborted_is_never_taken_for_a_commit(broker):
     stale, owner = [await broker.open_writer(name) for name in ("id", "other")]
     for writer in (stale, owner):

@@ -198,7 +198,7 @@ class LostMarkers:
         if outcome is Outcome.COMMIT or hidden.stop < end:
             return outcome
         if (await header_at(self._cluster, tp, end - 1)).producer_id != transaction.producer_id:
-            return outcome
+            return Outcome.ABORT  # a successor would have waited for the marker of a commit
         # Later records of the same producer may be aborted ones, and one marker would end both.
         return Outcome.COMMIT if hidden.stop == end else Outcome.UNKNOWN
 

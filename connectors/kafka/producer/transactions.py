@@ -53,6 +53,7 @@ log = structlog.get_logger(__name__)
 
 MARKERS_S: Final = 0.002  # the markers of a transaction take about so long on a broker nearby
 BLOCKED_S: Final = 2.0  # for an id's last transaction to end, if there is a spare id
+CLOSE_S: Final = 3.0  # for an empty transaction to commit
 IN_FLIGHT_MAX: Final = 5  # batches of a partition: a broker recognizes no older duplicate
 ROUND_SHARE: Final = 0.05  # of the transaction timeout, for all requests that are in flight at once
 TIMEOUT_MAX_MS: Final = 900_000  # Kafka's default transaction.max.timeout.ms
@@ -81,6 +82,7 @@ class Transactions(IdempotentProducer):
         self._coordinator: Address | None = None
         self._needs_new_epoch = False
         self._added: Collection[TopicPartition] = ()
+        self._has_empty_commit = False  # perhaps open; its abort could lose committed records
         self._checked: set[TopicPartition] = set()
         self._checked_at_break = 0  # `Connections.break_count` when `_checked` was last emptied
         self._granted_ms, self._timeout_max_ms = timeout_ms, max(timeout_ms, TIMEOUT_MAX_MS)
@@ -132,11 +134,13 @@ class Transactions(IdempotentProducer):
         connections = self.cluster.connections
         while True:
             await self.check({*partitions, *self.together})
+            self._has_empty_commit = bool(self._added)
             await self._add(partitions)
             # Only now is the last commit complete, so a restart may have lost its markers.
             if not self._added or connections.break_count == self._checked_at_break:
                 break
             await self._end(commit=True)
+        self._has_empty_commit = False
         self._expires_s = asyncio.get_running_loop().time() + self._granted_ms / 1_000
         self._added = frozenset(partitions)
         self._outcomes.note_unacknowledged(*self._identity, self._added)
@@ -201,6 +205,7 @@ class Transactions(IdempotentProducer):
         self, partitions: Collection[TopicPartition], outcome: Outcome, group: str = ""
     ) -> None:
         """Run an empty transaction in partitions, and in a group's offsets."""
+        self._has_empty_commit = outcome is Outcome.COMMIT
         await self._add(partitions)
         if group:
             await self._coordinate(AddOffsetsToTxnRequest(self.name, *self._identity, group))
@@ -211,7 +216,18 @@ class Transactions(IdempotentProducer):
         self._stop_waking()
         for task in self._waking:
             task.cancel()
-        await super().close()
+        try:
+            if self._has_empty_commit and self._coordinator is not None:
+                await self._try_commit(self._coordinator)
+        finally:
+            await super().close()
+
+    async def _try_commit(self, coordinator: Address) -> None:
+        """The outage that loses a marker also causes rebalances, which interrupt its repair."""
+        request = EndTxnRequest(self.name, *self._identity, transaction_result=True)
+        with contextlib.suppress(*FAILURES):
+            async with asyncio.timeout(CLOSE_S):
+                await self._send(coordinator, request, Lane.QUICK)
 
     async def _hanging_elsewhere(
         self, partitions: Collection[TopicPartition]
@@ -232,6 +248,7 @@ class Transactions(IdempotentProducer):
             loop = asyncio.get_running_loop()
             self._wake_timers += (loop.call_later(s, self._wake_followers) for s in WAKE_S)
         await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
+        self._has_empty_commit = False
 
     def _wake_followers(self) -> None:
         """Send the coordinator a request whose answer does not matter.
