@@ -177,7 +177,7 @@ class LostMarkers:
         self, transactions: Sequence[OpenTransaction], ends: CommittedEnds, committed_from: int
     ) -> dict[OpenTransaction, Outcome]:
         """Return the outcomes that are known. No epoch since `committed_from` had an abort."""
-        outcomes = {}
+        outcomes: dict[OpenTransaction, Outcome] = {}
         for transaction in transactions:
             outcome = Outcome.COMMIT
             if transaction.epoch < committed_from:
