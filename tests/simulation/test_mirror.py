@@ -14,9 +14,9 @@ from tests.harness.waiting import pause_s
 
 # The first seed that finds each; `make mutants` tells another if the schedules change.
 FOUND = [
-    ("an operator's decision", 45, "each record once, in order"),
-    ("a promotion waits two seconds", 146, "nothing is mirrored after a promotion"),
-    ("only a claim fences", 181, "each record once, in order"),
+    ("an operator's decision", 111, "each record once, in order"),
+    ("a promotion waits two seconds", 167, "nothing is mirrored after a promotion"),
+    ("only a claim fences", 193, "each record once, in order"),
 ]
 
 
