@@ -19,7 +19,6 @@ _ENTITY_ID_BYTES_MAX: Final = 1_024
 _DEPTH_MAX: Final = 100
 _AMOUNT_MAX: Final = 1 << 53
 _TTL_S_MAX: Final = 10 * 365 * 86_400
-_PAGE_SIZE_MAX: Final = 10_000
 _KEY_WINDOW_S: Final = 600
 
 
@@ -123,8 +122,8 @@ class FakeClient(Writes):
         """See `Client.query`."""
         del token, max_staleness_s, on_stale
         matches = _matcher(type, where)
-        if not 1 <= page_size <= _PAGE_SIZE_MAX:
-            raise invalid("limit", page_size, f"give 1 to {_PAGE_SIZE_MAX:,}")
+        if page_size < 1:
+            raise invalid("limit", page_size, "give a whole number above 0")
         for entity in [entity async for entity in self.entities(prefix)]:
             if entity.entity > after and matches(entity):
                 yield entity

@@ -65,7 +65,7 @@ async def test_pages_leave_nothing_out(dwcp):
         token = await dwcp.put(name, {}, type="vm", token=token)
     token = await dwcp.put("vm-host", {}, type="host", token=token)
 
-    for size in (1, 3, 4):
+    for size in (1, 3, 4, 20_000):
         assert await ids(dwcp, "vm", type="vm", page_size=size, token=token) == names
     assert await ids(dwcp, type="vm", after="vm+1") == names[3:]
     assert await reason(ids(dwcp, page_size=0)) == "InvalidChange"
