@@ -18,6 +18,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog, MemoryWriter
+from dwcp.client.answers import parse_answer
 from dwcp.config.mirror import MirrorConfig
 from streams import topics
 from streams.mirror.groups.homes import Home
@@ -262,7 +263,8 @@ class Regions:
             return json.dumps(body).encode()
 
         request.read = read
-        return json.loads((await (await self._routes[node].resolve(request)).handler(request)).text)
+        response = await (await self._routes[node].resolve(request)).handler(request)
+        return parse_answer(path, response.text)
 
     def _router(self, node):
         async def ask_mirrors(path, **_):
