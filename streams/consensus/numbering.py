@@ -25,6 +25,7 @@ EPOCHS_KEY: Final = "dwcp-epochs"
 """It has no key-space, so no client can name it."""
 NO_SESSION: Final = (1 << 53) - 1
 """Above the sessions of every log."""
+_RESERVED_CHARS: Final = 4_096  # a full group refuses a value that grows
 _FOREIGN: Final = -1  # the machine has no such session or version
 
 
@@ -95,7 +96,8 @@ def epoch_commands(group: Group, scopes: Mapping[str, Scope], now_us: int) -> tu
         epoch_us = max(now_us, stored.log_us, *stored.moved_us.values())  # our clock may be behind
         moved_us = {space: epoch_us for space, _ in ours.items() ^ stored.scopes.items()}
         epochs = _Epochs(stored.log_us, {**stored.moved_us, **moved_us}, ours)
-    return (Command("put", EPOCHS_KEY, json.dumps(epochs._asdict(), sort_keys=True)),)
+    text = json.dumps(epochs._asdict(), sort_keys=True)
+    return (Command("put", EPOCHS_KEY, text.ljust(_RESERVED_CHARS)),)
 
 
 def _subtract(number: int, offset: int) -> int:

@@ -135,6 +135,22 @@ async def test_a_lease_outlasts_a_change_of_scope_and_fences_rise(server, client
         assert old_fence < moved.fence < moved_back.fence
 
 
+async def test_fences_rise_after_a_move_to_a_group_that_was_full(server, clients, monkeypatch):
+    keys, _ = clients
+    await server.restart()
+    await keys.put("other/large", "x" * 1_000)
+    items = (await server.logs[Scope.REGIONAL].replay()).machine.items
+    used_chars = sum(len(key) + len(item.value) for key, item in items.items())
+    monkeypatch.setattr("streams.consensus.machine.STATE_CHARS_MAX", used_chars)
+    await server.restart(Scope.LOCAL)
+    async with keys.lock(LOCK) as before:
+        await keys.get("other/large")
+    await server.restart()
+    await keys.put("other/large", None)
+
+    assert await take(keys) > before.fence
+
+
 async def test_a_client_of_a_formerly_global_key_space_opens_a_session(server, clients):
     keys, _ = clients
     await server.restart(Scope.GLOBAL)
