@@ -17,6 +17,7 @@ from schemas.clocks import pack_stamp
 from schemas.errors import (
     ConflictError,
     DwcpError,
+    LogError,
     NotYetError,
     OutcomeUnknownError,
     PartitionNotHeldError,
@@ -29,6 +30,7 @@ from schemas.tokens import Positions
 from streams.state.partitions.applier import CONSUMER_S
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.view import StateView
 from streams.state.rules.translation import Written
 from streams.state.rules.trial import Trial
 from streams.web.state.freshness import WAIT_S
@@ -40,6 +42,7 @@ class Checked(NamedTuple):
 
     changes: list[Written | None]  # None for one that has no effect
     reviewed: frozenset[int]
+    omitted: frozenset[int]  # the partitions of unknown entities whose changes were left out
 
 
 _Review = tuple[OwnedPartition, int]  # with the offset after its amendments
@@ -78,7 +81,12 @@ class EntityChecks:
             for number in sorted(patched):
                 await turns.enter_async_context(self._turns[number])
             await self._require_applied(patched)
-            yield self._try(changes)
+            checked = self._try(changes)
+            if checked.omitted:  # an open transaction may hide the puts of those entities
+                partitions = [*map(self._partitions.get, checked.omitted)]
+                await asyncio.gather(*(settle(self._view, one) for one in partitions))
+                checked = self._try(changes)
+            yield checked
 
     async def confirm(
         self, checked: Checked, outcomes: Sequence[Outcome]
@@ -132,7 +140,8 @@ class EntityChecks:
             results.append(trials[entity_id].run(change, is_last=not remaining[entity_id]))
         amended = (entity_id for entity_id, trial in trials.items() if trial.needs_amendment)
         numbers = self._patched(changes).union(map(self._partition_of, amended))
-        return Checked(results, frozenset(filter(self.is_reviewed, numbers)))
+        omitted = (self._partition_of(name) for name, trial in trials.items() if trial.has_omitted)
+        return Checked(results, frozenset(filter(self.is_reviewed, numbers)), frozenset(omitted))
 
     async def _require_applied(self, numbers: Collection[int]) -> None:
         """Wait until the log is applied, with all that was stored through this node."""
@@ -172,6 +181,18 @@ class EntityChecks:
 
     async def _is_applied(self, number: int, end: int, wait_s: float | None = WAIT_S) -> bool:
         return await self._view.progress.until(lambda: self._applied_end(number) >= end, wait_s)
+
+
+async def settle(
+    view: StateView, partition: OwnedPartition, *, with_amendments: bool = False
+) -> None:
+    """Wait a moment for `OwnedPartition.settle`, or raise `NotYetError`."""
+    try:
+        async with asyncio.timeout(WAIT_S):
+            await partition.settle(with_amendments=with_amendments)
+    except (TimeoutError, LogError) as error:
+        text = f"{str(error) or 'earlier changes of this region are not applied yet'}: try again"
+        raise NotYetError(view.progress.explain(text, view.region, partition.number)) from error
 
 
 def _reviewed(dot: Dot, review: _Review | None) -> Outcome:

@@ -22,7 +22,6 @@ from schemas.errors import (
     DwcpError,
     IdempotencyKeyReusedError,
     LogError,
-    NotYetError,
     OutcomeUnknownError,
     RecordTooLargeError,
     TooManyIdempotencyKeysError,
@@ -33,7 +32,7 @@ from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.rules.translation import Written
 from streams.state.snapshots.receipts import RECEIPTS_MAX, WINDOW_S, RequestId
-from streams.web.state.freshness import WAIT_S
+from streams.web.state.checking import settle
 from streams.web.state.guards import KEY, Guards
 from streams.web.state.write_outcomes import Failure, Outcome
 
@@ -121,7 +120,7 @@ class GuardedWrite:
     async def _decide(self, partition: OwnedPartition) -> dict[int, Outcome]:
         # A new key need not wait for the transactions of other writes.
         if self._guards.is_conditional or not partition.has_settled or self._is_repeat(partition):
-            await self._settle(partition, with_amendments=self._guards.is_conditional)
+            await settle(self._view, partition, with_amendments=self._guards.is_conditional)
         outcomes: dict[int, Outcome] = {}
         parts, self._unstored[partition] = self._unstored[partition], []
         for part in parts:
@@ -130,7 +129,7 @@ class GuardedWrite:
             else:
                 self._unstored[partition].append(part)
         if outcomes:  # the repeat's token has to cover them
-            await self._settle(partition, with_amendments=True)
+            await settle(self._view, partition, with_amendments=True)
         elif self._guards.is_conditional:
             (change,) = self._changes
             self._guards.check(partition.entity(change["entity"]), change)
@@ -144,17 +143,6 @@ class GuardedWrite:
     def _is_repeat(self, partition: OwnedPartition) -> bool:
         requests = filter(None, (part.request for part in self._unstored[partition]))
         return any(map(partition.receipts.is_known, requests))
-
-    async def _settle(self, partition: OwnedPartition, *, with_amendments: bool) -> None:
-        try:
-            async with asyncio.timeout(WAIT_S):
-                await partition.settle(with_amendments=with_amendments)
-        except (TimeoutError, LogError) as error:
-            text = (
-                f"{str(error) or 'earlier changes of this region are not applied yet'}: try again"
-            )
-            explained = self._view.progress.explain(text, self._view.region, partition.number)
-            raise NotYetError(explained) from error
 
     def _earlier_outcomes(self, partition: OwnedPartition, part: _Part) -> dict[int, Outcome]:
         if part.request is None or (receipt := partition.receipts.get(part.request)) is None:

@@ -192,6 +192,35 @@ async def test_a_removal_from_an_unknown_entity_does_nothing(either, change, hea
     assert either.region.count(topics.DEADLETTER) == 0
 
 
+@pytest.mark.parametrize(
+    ("change", "expected"), [({"remove": ["/s"]}, {}), ({"discard": {"/s": [1]}}, {"s": [2]})]
+)
+async def test_a_removal_finds_an_entity_that_an_open_transaction_hides(
+    either, monkeypatch, change, expected
+):
+    cluster = either.region.cluster
+    bounds = cluster.bounds
+    hold_back(either, monkeypatch, is_hidden=lambda record: b"vm" in (record.value or b""))
+    monkeypatch.setattr(
+        cluster,
+        "bounds",
+        lambda tp: bounds(tp)._replace(last_stable_offset=cluster.offsets(tp[0])[tp[1]][1]),
+    )
+    await (await either.producer.put("vm", {"s": [1, 2]}))
+    removal = either.spawn(write(either, change))
+    await asyncio.sleep(1)
+    monkeypatch.undo()
+    await either.region.fold()
+
+    assert await removal == (200, expected)
+
+
+async def test_a_removal_finds_an_entity_of_its_own_batch(either):
+    changes = {"document": {"x": 1, "s": [1, 2]}}, {"remove": ["/x"]}, {"discard": {"/s": [1]}}
+
+    assert await write(either, *changes) == (200, {"s": [2]})
+
+
 async def test_the_repeat_of_a_removal_that_did_nothing_does_nothing(either):
     request = "/state", {"entity": "vm", "remove": ["/x"]}, {"Idempotency-Key": "k"}
     _, first = await either.post(*request)
