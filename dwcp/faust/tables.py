@@ -8,7 +8,7 @@ import structlog
 from faust.web.apps.tables import TableKeyDetail
 
 from connectors.log import Log
-from dwcp.faust.models import MergedEntity
+from dwcp.faust.models import MergedEntity, MergedSchema
 from schemas.errors import LogError, TopicMismatchError, UnknownPartitionError
 from schemas.partitioning import partition_of
 from streams.topics import MERGED, SERVICE_LOGS, TopicSettings, merged_spec
@@ -39,6 +39,16 @@ class EntityTable(faust.Table):  # type: ignore[misc] # faust is untyped
             return {self.changelog_topic_name, MERGED}
         read = {name for channel in self.app.topics if channel.acks for name in channel.topics}
         return {self.changelog_topic_name, *read}
+
+    @property
+    def may_copy_other_topic(self) -> bool:
+        """Whether it was given `partitions`, and the app reads entities from another topic."""
+        return self._given_count is not None and any(
+            channel.acks
+            and MERGED not in channel.topics
+            and (channel.value_type is MergedEntity or isinstance(channel.schema, MergedSchema))
+            for channel in self.app.topics
+        )
 
     async def on_start(self) -> None:
         """Settle the partition count before Faust creates the changelog."""
@@ -107,8 +117,9 @@ def drop_copies(app: Any, partitions: Container[int]) -> None:
     with an earlier topic. Values that an agent has derived stay, because nothing restores them.
     """
     for table in entity_tables(app):
-        if app.consumer.topic_partitions(MERGED) not in (None, 0, table.partitions):
-            continue  # another topic fills it
+        fits = app.consumer.topic_partitions(MERGED) in (None, 0, table.partitions)
+        if not fits or table.may_copy_other_topic:
+            continue  # another topic's entities would not come again
         copies = [
             key
             for key, value in table.items()

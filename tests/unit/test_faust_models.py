@@ -126,3 +126,18 @@ async def test_only_copies_that_come_again_are_dropped(app, merged_count, kept):
     drop_copies(app, range(merged_count))
 
     assert set(table) == kept
+
+
+@pytest.mark.parametrize(("partitions", "kept"), [(4, {"vm-ü"}), (None, set())])
+async def test_entities_that_another_topic_may_have_brought_stay(app, partitions, kept):
+    other = app.topic("archive", value_type=MergedEntity)
+    app.topics.add(other)
+    table = app.entity_table("vms", partitions=partitions)
+    table.partitions = 4
+    table.data["vm-ü"] = ENTITY
+    table.send_changelog = lambda *_, **__: None
+    app.consumer = SimpleNamespace(topic_partitions=lambda _: 4)
+
+    drop_copies(app, range(4))
+
+    assert set(table) == kept
