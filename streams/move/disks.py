@@ -48,6 +48,8 @@ class Image(BaseModel):
         name: A path, or the address of a network disk.
         in_folder: Its path below `move.folder`, if it lies there.
         facts: None for a network disk, and for a file that the node cannot see.
+        may_differ: It is the top image of a read-only disk, and holds data. Seed images are often
+            made anew on each host.
     """
 
     name: str
@@ -57,6 +59,7 @@ class Image(BaseModel):
     allocated_bytes: int
     in_folder: str | None = None
     facts: FileFacts | None = None
+    may_differ: bool = False
 
     @property
     def is_copyable(self) -> bool:
@@ -93,6 +96,7 @@ class Action(Enum):
     COPY = auto()
     COMPARE = auto()  # must be equal already
     TRUST = auto()  # a node cannot read it
+    WARN = auto()  # read-only, and of another size
 
 
 class Step(NamedTuple):
@@ -212,6 +216,9 @@ def _partner(disk: Disk, others: Sequence[Disk]) -> Disk | None:
 def _disk_steps(disk: Disk, other: Disk, *, is_same_host: bool) -> Iterator[Step]:
     top = disk.images[0]
     if disk.size_bytes != other.size_bytes:
+        if other.images[0].may_differ and not (top.is_writable or disk.is_flash):
+            yield Step(Action.WARN, top, other.images[0])
+            return
         raise MoveError(f"the target's {other.images[0].name} must have {disk.size_bytes:,} bytes")
     if len(disk.images) != len(other.images):
         raise not_shared(top, other.images[0])

@@ -99,6 +99,9 @@ class GuestDisks:
         action, ours, theirs = step
         if action is Action.NONE:
             return
+        if action is Action.WARN:
+            self._warn_differing(ours)
+            return
         if action is Action.TRUST or ours.facts is None or theirs.facts is None:
             self._warn_unchecked(ours, "a node cannot read it")
             return
@@ -109,6 +112,8 @@ class GuestDisks:
         if action is Action.COPY and theirs.in_folder is not None:
             is_distinct = share > DISTINCT_SHARE or not may_be_one_file(ours.facts, theirs.facts)
             self._copies.append(Copy(ours, theirs.in_folder, is_distinct))
+        elif theirs.may_differ and not ours.is_writable:
+            self._warn_differing(ours)
         elif share or not ours.is_writable:
             raise not_shared(ours, theirs)
         else:
@@ -129,6 +134,11 @@ class GuestDisks:
         self._target.send("digest", path=step.theirs.name)
         our_digest = await digest(step.ours.name)
         return bool(our_digest == (await self._target.answer(DISK_SILENT_S))["held"])
+
+    def _warn_differing(self, image: Image) -> None:
+        self._move.warnings.append(
+            f"the read-only {image.name} was not copied, and the target's file differs"
+        )
 
     def _warn_unchecked(self, image: Image, why: str) -> None:
         self._move.warnings.append(f"{image.name} was not copied, and is taken as shared: {why}")

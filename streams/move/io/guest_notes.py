@@ -22,8 +22,8 @@ class Note(BaseModel):
         has_migrated: QEMU may have been told to migrate. Until then there is nothing to undo.
         was_running: The guest is to run, wherever it ends up.
         had_auto_converge: That migration capability before the move.
-        stream_bytes_max: Our migration has sent no more. After a restart, this tells it from one
-            that an operator ran meanwhile.
+        statistics: Those of our migration, empty until it has completed. After a restart, they
+            tell it from one that an operator ran meanwhile.
     """
 
     order: MoveOrder
@@ -31,7 +31,7 @@ class Note(BaseModel):
     has_migrated: bool = True
     was_running: bool = True
     had_auto_converge: bool = False
-    stream_bytes_max: int | None = None
+    statistics: tuple[int, ...] | None = None
 
 
 def read_notes(folder: Path) -> Iterator[tuple[str, Note]]:

@@ -31,7 +31,6 @@ from transport.hde.blob import encode_blob
 from transport.hde.unit import Named
 
 BLOCK_BYTES: Final = 256 << 10
-_BOUND_GROWTH: Final = 1.25  # so that the note is rewritten rarely
 _AUTO_CONVERGE: Final = "auto-converge"  # without it, a busy guest's migration never ends
 
 
@@ -50,7 +49,7 @@ class SendingGuest:
     def __init__(self, move: MoveStatus, folder: Path, note: Note | None = None) -> None:
         self._move = move
         self._folder = folder
-        self._note = note or Note(order=move.order, has_migrated=False)
+        self._note = note or Note(order=move.order, has_migrated=False, statistics=())
         self._is_restarted = note is not None
         self.path = path_below(folder, move.order.path)
 
@@ -125,7 +124,6 @@ class SendingGuest:
         """Send a block for each request of the target, until its QEMU has loaded the guest."""
         saved = SavedRunState(was_running=self._note.was_running)
         stream.settimeout(0)
-        self._bound_stream(stream)
         index = 0
         while block := await _read_block(stream):
             saved.feed(block)
@@ -134,24 +132,17 @@ class SendingGuest:
             body = encode_blob(Named.of(block))
             self._move.sent_bytes += target.send("extent", index=index, body=body)
             self._move.done_bytes += len(block)
-            self._bound_stream(stream)
             index += 1
             await target.answer()
         async with monitor(self.path) as qemu:
             migration = await qemu.ended_migration()
         if migration.status != "completed":
             raise migration.failure()
+        self._record(statistics=migration.statistics)
         _require_state_kept(target.link, is_running=saved.was_running)
         target.send("end", index=index)
         while not (await target.answer())["is_done"]:
             pass
-
-    def _bound_stream(self, stream: socket.socket) -> None:
-        """Keep the note ahead of what QEMU can have written after the next read."""
-        buffered_bytes = 2 * stream.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-        written_bytes = self._move.done_bytes + BLOCK_BYTES + buffered_bytes
-        if written_bytes > (self._note.stream_bytes_max or 0):
-            self._record(stream_bytes_max=int(written_bytes * _BOUND_GROWTH))
 
     async def _hand_over(self, target: Conversation) -> bool:
         self._move.state = status.CHECKING
@@ -172,8 +163,8 @@ class SendingGuest:
 
     async def _restore(self, qemu: Monitor) -> str:
         migration = await qemu.migration()
-        is_longer = migration.sent_bytes > (self._note.stream_bytes_max or migration.sent_bytes)
-        if self._is_restarted and (is_longer or not migration.has_ended):
+        is_other = migration.has_sent and self._note.statistics not in (None, migration.statistics)
+        if self._is_restarted and (is_other or not migration.has_ended):
             return await qemu.run_state()  # not our migration, which ended with its socket
         if not migration.has_ended:
             await qemu.ask("migrate_cancel")
@@ -183,7 +174,7 @@ class SendingGuest:
         await qemu.set_capability(_AUTO_CONVERGE, is_on=self._note.had_auto_converge)
         return await qemu.run_state()
 
-    def _record(self, **changes: bool | int) -> None:
+    def _record(self, **changes: bool | tuple[int, ...]) -> None:
         note = self._note.model_copy(update=changes)
         write_note(self._folder, self._move.id, note)
         self._note = note

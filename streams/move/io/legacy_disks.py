@@ -60,8 +60,11 @@ class LegacyTargetDisks(GuestDisks):
                 raise
             self._assume_shared(image)
             return
-        if not image.is_writable and any(theirs) and theirs == before:
-            self._assume_shared(image)
+        if not image.is_writable and any(theirs):
+            if theirs == before:
+                self._assume_shared(image)
+            else:
+                self._warn_differing(image)
             return
         order = self._move.order
         is_renamed = Path(order.destination) != Path(order.path)

@@ -36,12 +36,17 @@ class CommandError(MoveError):
 
 
 class Migration(NamedTuple):
-    """The answer to `query-migrate`. `has_sent` is true of a completed outgoing migration."""
+    """The answer to `query-migrate`.
+
+    Attributes:
+        has_sent: It is a completed outgoing migration.
+        statistics: Its times and page counts, which tell it from another: QEMU gives it no id.
+    """
 
     status: str | None
     error: str | None
     has_sent: bool
-    sent_bytes: int
+    statistics: tuple[int, ...]
     is_listening: bool
 
     @property
@@ -121,11 +126,13 @@ class Monitor:
     async def migration(self) -> Migration:
         """Return the state of the latest migration, in either direction."""
         found = await self.ask("query-migrate")
+        times_ms = [found.get(name, 0) for name in ("total-time", "setup-time", "downtime")]
+        pages = [found.get("ram", {}).get(name, 0) for name in ("normal", "duplicate")]
         return Migration(
             status=found.get("status"),
             error=found.get("error-desc"),
             has_sent=found.get("status") == "completed" and "ram" in found,
-            sent_bytes=found.get("ram", {}).get("transferred", 0),
+            statistics=(*times_ms, *pages),
             is_listening="socket-address" in found,
         )
 
@@ -135,7 +142,7 @@ class Monitor:
             while True:
                 migration = await self.migration()
                 if migration.status in statuses and await self.run_state() != "finish-migrate":
-                    return migration
+                    return await self.migration()  # its times are final only now
                 await asyncio.sleep(POLL_S)
 
     async def has_capability(self, name: str) -> bool:

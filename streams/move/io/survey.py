@@ -38,6 +38,7 @@ async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None
         for image in disk.images:
             if not image.is_network:
                 await in_thread(_locate, image, qemu.pid, folder, first_mark)
+        disk.images[0].may_differ = await in_thread(_is_read_only_with_data, disk.images[0])
     return Survey(host=_host(), memory_bytes=memory.get("base-memory"), disks=disks)
 
 
@@ -86,6 +87,13 @@ def is_blank(descriptor: int) -> bool:
     """Tell whether an image is as `truncate` or `qemu-img create` left it."""
     extents = islice(_allocated_extents(descriptor), _BLANK_EXTENTS)
     return qcow2.is_unwritten(descriptor) or not any(content for _, content in extents)
+
+
+def _is_read_only_with_data(image: Image) -> bool:
+    if image.is_writable or image.facts is None or image.facts.sample is None:
+        return False
+    with Path(image.name).open("rb") as file:
+        return not is_blank(file.fileno())
 
 
 def _locate(image: Image, pid: int, folder: Path, first_mark: int | None) -> None:

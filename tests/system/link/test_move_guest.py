@@ -97,6 +97,11 @@ async def is_refused(hosts, reason):
         assert await hosts.waiting.ask("query-migrate") == {}
 
 
+async def migrate_by_hand(guest):
+    await guest.ask("migrate", uri="exec:sleep 0.3; cat > /dev/null")
+    await guest.reaches("postmigrate")
+
+
 def are_equal(one, other):
     return one.read_bytes() == other.read_bytes()
 
@@ -269,6 +274,37 @@ async def test_an_equal_read_only_disk_may_serve_other_guests(hosts):
     await arrives(hosts)
 
 
+@pytest.mark.parametrize(
+    ("hosts", "is_in_folder", "size_bytes"),
+    [("new", False, DISK_BYTES), ("new", True, DISK_BYTES // 2), ("old target", True, DISK_BYTES)],
+    indirect=["hosts"],
+)
+async def test_a_regenerated_seed_image_gets_a_warning(hosts, is_in_folder, size_bytes):
+    ours = filled(hosts.here / "seed.img")
+    theirs = filled((hosts.there if is_in_folder else hosts.outside) / "seed.img")
+    os.truncate(theirs, size_bytes)
+    content = theirs.read_bytes()
+    await hosts.pair(drive(ours, READ_ONLY), drive(theirs, READ_ONLY))
+    (warning,) = (await arrives(hosts)).warnings
+    assert "differs" in warning
+    assert theirs.read_bytes() == content
+
+
+@pytest.mark.parametrize(("make", "name"), [(blank, "b.img"), (qcow2, "b.qcow2")])
+async def test_an_empty_read_only_disk_that_is_not_copied_is_refused(hosts, make, name):
+    ours = filled(hosts.outside / "a.img")
+    await hosts.pair(drive(ours, READ_ONLY), drive(make(hosts.outside / name), READ_ONLY))
+    await is_refused(hosts, "shared")
+
+
+async def test_another_backing_file_is_refused(hosts):
+    filled(hosts.here / "base.img")
+    filled(hosts.there / "base.img")
+    os.link(qcow2(hosts.here / "web.qcow2", "base.img"), hosts.there / "web.qcow2")
+    await hosts.pair(drive(hosts.here / "web.qcow2"), drive(hosts.there / "web.qcow2"))
+    await is_refused(hosts, "base.img")
+
+
 async def test_only_raw_disks_are_copied(hosts):
     await hosts.pair(drive(qcow2(hosts.here / "a.qcow2")), drive(qcow2(hosts.there / "a.qcow2")))
     await is_refused(hosts, "is qcow2: make it raw")
@@ -368,12 +404,31 @@ async def test_a_restart_during_the_pause_starts_only_a_guest_that_it_stopped(ho
     with mock.patch.object(Mover, "_undo"):
         await hosts.move_guest()
     (note,) = (hosts.here / ".dwcp-guests").iterdir()
-    if state == "migrated by hand":  # as if ours had broken off early
-        note.write_text(json.dumps(json.loads(note.read_text()) | {"stream_bytes_max": 1000}))
+    if state == "migrated by hand":
+        await hosts.guest.ask("cont")
+        await migrate_by_hand(hosts.guest)
     hosts.source = Mover(hosts.here, ["iad"])
     hosts.source.resume()
     await until(lambda: not note.exists(), WAIT_S, "the move's end")
     assert await hosts.guest.state() == ("running" if state == "running" else "postmigrate")
+
+
+async def test_a_restart_does_not_take_a_later_migration_for_one_that_broke_off(hosts):
+    await hosts.pair()
+    with (
+        mock.patch.object(Mover, "_undo"),
+        mock.patch("streams.move.io.guests._read_block", side_effect=OSError("killed")),
+    ):
+        await hosts.move_guest()
+    async with qmp.monitor(hosts.here / "web.qmp") as qemu:
+        await qemu.ended_migration()
+        await qemu.ask("cont")
+    await migrate_by_hand(hosts.guest)
+    (note,) = (hosts.here / ".dwcp-guests").iterdir()
+    hosts.source = Mover(hosts.here, ["iad"])
+    hosts.source.resume()
+    await until(lambda: not note.exists(), WAIT_S, "the move's end")
+    assert await hosts.guest.state() == "postmigrate"
 
 
 def test_a_guest_that_the_target_cannot_load_continues():
