@@ -10,6 +10,7 @@ from connectors.kafka.consumer.offsets import held_back
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, NewRecord, TopicSpec
 from tests.harness.faults.broker import DamagedKafka, FrontedBroker
+from tests.harness.faults.signals import pause, resume
 from tests.harness.faust_kafka import Kafka
 from tests.harness.faust_workers import http
 from tests.harness.kafka import unique_topic
@@ -175,17 +176,27 @@ def test_mirror_run_copies_each_record_once_through_long_outages(tmp_path):
     expected = {number: [] for number in range(3)}
     copies = [("A.orders", number) for number in expected]
 
-    async def kill_in_transaction():
+    async def is_frozen_in_transaction(log, pid):
+        pause(pid)
+        await pause_s(0.3)  # for a commit that is under way
+        if not (is_open := await held_back(log._cluster, copies)):
+            resume(pid)
+        return is_open
+
+    async def kill_in_transaction(pid):
         async with (
             KafkaLog({"bootstrap_servers": source.bootstrap}) as a,
             KafkaLog({"bootstrap_servers": target.direct_bootstrap}) as b,
         ):
-            while not await held_back(b._cluster, copies):
+            while not (
+                await held_back(b._cluster, copies) and await is_frozen_in_transaction(b, pid)
+            ):
                 for number, values in expected.items():
                     values.append(b"%d" % len(values))
                     await a.append("orders", number, [NewRecord(None, values[-1])])
             target.broker.kill()
         await target.broker.wait_died()
+        resume(pid)
         await pause_s(22)
         await target.broker.start()
 
@@ -199,5 +210,5 @@ def test_mirror_run_copies_each_record_once_through_long_outages(tmp_path):
         with clusters.mirror_run(clusters.properties("A->B.topics = orders")) as run:
             run.until(lambda: "A.orders" in clusters.b.admin.list_topics().topics, "the copy")
             for _ in range(8):
-                call(kill_in_transaction())
+                call(kill_in_transaction(run.process.pid))
                 run.until(is_copied, "each record once")
