@@ -220,7 +220,8 @@ async def get_lines(
 
 
 def _silent(url: str, error: Exception, status: int | None = None) -> NodeError:
-    hint = " Or start regions on this machine: `dwcp up`" if "//127.0.0.1:" in url else ""
+    is_absent = "//127.0.0.1:" in url and isinstance(error, aiohttp.ClientConnectorError)
+    hint = " Or start regions on this machine: `dwcp up`" if is_absent else ""
     unsent = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)
     text = f"{url}: {error}: is the node running?{hint}"
     return NodeError(text, status=status, may_be_done=not isinstance(error, unsent))

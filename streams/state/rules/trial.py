@@ -55,11 +55,11 @@ class Trial:
             stamp = max(stamp, entity.newest.stamp + 1)
         self._version = Version(stamp, region, UNWRITTEN - 1, 0)
 
-    def run(self, written: Written, *, is_last: bool) -> Written | None:
+    def run(self, written: Written, *, is_last: bool, may_omit: bool = True) -> Written | None:
         """Return what to write for a change: itself, unless merge rules 1 need a translation.
 
         Removing or discarding from an unknown entity must not create it. Under rules 1 every patch
-        would, so the result is None.
+        would, so the result is None. Without `may_omit`, the entity may only be hidden as yet.
 
         Raises:
             ConflictError: It cannot be applied.
@@ -67,7 +67,7 @@ class Trial:
         """
         if TTL in written and self._rules == 1:
             raise InvalidChangeError(TTL, written[TTL], NEEDS_RULES_2)
-        if self._only_takes_away(written) and self._is_unknown():
+        if may_omit and self._only_takes_away(written) and self._is_unknown():
             if TTL in written:
                 raise ConflictError(
                     f"entity = {written['entity']!r:.200}: there is none to renew; put it"

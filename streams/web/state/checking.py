@@ -83,9 +83,7 @@ class EntityChecks:
             await self._require_applied(patched)
             checked = self._try(changes)
             if checked.omitted:  # an open transaction may hide the puts of those entities
-                partitions = [*map(self._partitions.get, checked.omitted)]
-                await asyncio.gather(*(settle(self._view, one) for one in partitions))
-                checked = self._try(changes)
+                checked = self._try(changes, may_omit=await self._is_settled(checked.omitted))
             yield checked
 
     async def confirm(
@@ -121,7 +119,14 @@ class EntityChecks:
         numbers = {self._partition_of(c["entity"]) for c in changes if "document" not in c}
         return numbers & self._partitions.active.keys()
 
-    def _try(self, changes: list[Written]) -> Checked:
+    async def _is_settled(self, numbers: Iterable[int]) -> bool:
+        try:
+            await asyncio.gather(*(settle(self._view, self._partitions.get(n)) for n in numbers))
+        except NotYetError:
+            return False
+        return True
+
+    def _try(self, changes: list[Written], *, may_omit: bool = True) -> Checked:
         active, remaining = self._partitions.active, Counter(c["entity"] for c in changes)
         trials: dict[str, Trial] = {}
         results: list[Written | None] = []
@@ -137,7 +142,8 @@ class EntityChecks:
                 entity = partition.expected(entity_id)
                 trials[entity_id] = Trial(entity, partition.state, self._view.region, stamp, keys)
             remaining[entity_id] -= 1
-            results.append(trials[entity_id].run(change, is_last=not remaining[entity_id]))
+            is_last = not remaining[entity_id]
+            results.append(trials[entity_id].run(change, is_last=is_last, may_omit=may_omit))
         amended = (entity_id for entity_id, trial in trials.items() if trial.needs_amendment)
         numbers = self._patched(changes).union(map(self._partition_of, amended))
         omitted = (self._partition_of(name) for name, trial in trials.items() if trial.has_omitted)

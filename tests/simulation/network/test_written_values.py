@@ -193,10 +193,15 @@ async def test_a_removal_from_an_unknown_entity_does_nothing(either, change, hea
 
 
 @pytest.mark.parametrize(
-    ("change", "expected"), [({"remove": ["/s"]}, {}), ({"discard": {"/s": [1]}}, {"s": [2]})]
+    ("change", "open_s", "expected"),
+    [
+        ({"remove": ["/s"]}, 1, {}),
+        ({"remove": ["/s"]}, 6, {}),
+        ({"discard": {"/s": [1]}}, 1, {"s": [2]}),
+    ],
 )
 async def test_a_removal_finds_an_entity_that_an_open_transaction_hides(
-    either, monkeypatch, change, expected
+    either, monkeypatch, change, open_s, expected
 ):
     cluster = either.region.cluster
     bounds = cluster.bounds
@@ -208,11 +213,13 @@ async def test_a_removal_finds_an_entity_that_an_open_transaction_hides(
     )
     await (await either.producer.put("vm", {"s": [1, 2]}))
     removal = either.spawn(write(either, change))
-    await asyncio.sleep(1)
+    await asyncio.sleep(open_s)
     monkeypatch.undo()
     await either.region.fold()
 
-    assert await removal == (200, expected)
+    status, answer = await removal
+    assert status == 200 or (open_s > 5 and answer == "OutcomeUnknown")  # stored, but not reviewed
+    assert await write(either, {"patch": {"/n": 1}}) == (200, expected | {"n": 1})
 
 
 async def test_a_removal_finds_an_entity_of_its_own_batch(either):
