@@ -40,6 +40,8 @@ EVENTS: Final = (
     "LogSnapshot",
     "Forecast",
     "ServiceLogBatch",
+    "ServiceLogSparseBatch",
+    "ServiceLogRecord",
     "MergedEntity",
 )
 REMEDY: Final = "python -m schemas.evolution --keep"

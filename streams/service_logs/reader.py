@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 
 from schemas.errors import InvalidChangeError, MalformedEventError
 from schemas.registry import Record, decode_event
-from streams.service_logs.index import AppendRefusedError, LogIndex, check_batch
+from streams.service_logs.errors import AppendRefusedError
+from streams.service_logs.index import LogIndex, check_batch
 
 EVENT: Final = "ServiceLogBatch"
 

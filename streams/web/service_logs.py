@@ -8,7 +8,8 @@ from aiohttp import web
 
 from schemas.errors import InvalidChangeError
 from schemas.registry import Record
-from streams.service_logs.index import AppendRefusedError, check_batch
+from streams.service_logs.errors import AppendRefusedError
+from streams.service_logs.index import check_batch
 from streams.service_logs.io.catalog import LogNotFoundError
 from streams.service_logs.io.replicator import Replicator
 from streams.web.answers.logs import AppendDryRun, LogName, LogReplica, Logs

@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from connectors.records import records_until
-from streams.service_logs.index import AppendRefusedError
+from streams.service_logs.errors import AppendRefusedError
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.reader import LogReader, batch_of
 from tests.harness import log_vectors

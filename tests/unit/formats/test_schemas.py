@@ -350,6 +350,18 @@ GOLDEN_RECORDS: dict[str, Record] = {
         ],
     },
     "RecordSkipped.1": {"offset": 1 << 40},
+    "ServiceLogRecord.1": {
+        "epoch": 2,
+        "position": 70,
+        "fence": {"epoch": {"number": 3, "origin": "us-east"}},
+    },
+    "ServiceLogSparseBatch.1": {
+        "log": "raft",
+        "leader_term": 3,
+        "previous_index": 4,
+        "previous_term": 2,
+        "entries": [{"term": 3, "index": 7, "data": b"\x00\xff"}],
+    },
     "ServiceLogBatch.1": {
         "log": "raft",
         "leader_term": 3,

@@ -1,0 +1,86 @@
+"""Why a call about a service log fails."""
+
+from schemas.errors import DwcpError
+
+
+class LogNotFoundError(DwcpError):
+    """This region holds no such log or snapshot."""
+
+
+class LogConflictError(DwcpError):
+    """The call does not fit the state of the log."""
+
+
+class AppendRefusedError(LogConflictError):
+    """Entries or a snapshot do not fit the log; nothing was added."""
+
+
+class StaleTermError(AppendRefusedError):
+    """A leader of a later term has written to the log."""
+
+
+class IndexGapError(AppendRefusedError):
+    """The entries do not adjoin the log."""
+
+
+class EntryMismatchError(AppendRefusedError):
+    """The log holds another entry than the writer assumes."""
+
+
+class LogFullError(AppendRefusedError):
+    """The log has as many entries as a node indexes."""
+
+
+class StaleSnapshotError(AppendRefusedError):
+    """The log has a later snapshot."""
+
+
+class IncompleteUploadError(AppendRefusedError):
+    """Pieces of an upload are missing, or a snapshot has overtaken them."""
+
+    is_retryable = True
+
+
+class NotOriginError(AppendRefusedError):
+    """Another region writes the log, or a takeover is unfinished."""
+
+
+class NotOptedInError(AppendRefusedError):
+    """Only a log with failover can do this."""
+
+    def __init__(self, feature: str) -> None:
+        super().__init__(f'{feature} needs failover: append with "failover": true at the origin')
+
+
+class FailoverUnsupportedError(LogConflictError):
+    """A node of the origin or of a target could not read a log with failover."""
+
+
+class SecondLogError(LogConflictError):
+    """Two regions write a log of this name."""
+
+
+class ForceNeededError(LogConflictError):
+    """A takeover could lose confirmed entries."""
+
+
+class TakeoverLostError(LogConflictError):
+    """A concurrent takeover has a later epoch."""
+
+
+class RegionUnreachableError(DwcpError):
+    """A region that has to take part does not answer."""
+
+    is_retryable = True
+
+
+class LogGoneError(DwcpError):
+    """What was asked for is no longer stored."""
+
+
+class EntriesGoneError(LogGoneError):
+    """A snapshot has replaced the entries."""
+
+
+class RecordsDeletedError(LogGoneError):
+    """The topic has lost records that no snapshot replaces."""

@@ -1,0 +1,280 @@
+"""What the records of one epoch leave: entries, a snapshot, and a place to trim at. Pure.
+
+A record's position counts the epoch's records before it. A node stamps its records with the
+position that it had read, which is their true one unless another writer came in between. A topic is
+cut only at a record with a true stamp. So a reader that lacks any earlier record notices at once,
+and knows where it is.
+
+The entries above a snapshot were judged against records that a trim deletes. A checkpoint lists
+those verdicts, so that such a reader replays the records instead of judging them.
+"""
+
+import re
+from array import array
+from bisect import bisect_left, bisect_right
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from schemas.errors import InvalidChangeError, MalformedEventError
+from schemas.registry import Record
+from streams.service_logs.epochs import Epoch, Lineage
+from streams.service_logs.errors import AppendRefusedError, NotOptedInError, NotOriginError
+from streams.service_logs.index import ENTRIES_MAX, LogIndex, Point
+from streams.service_logs.records import (
+    Append,
+    Checkpoint,
+    Chunk,
+    Fence,
+    Open,
+    OptIn,
+    Parsed,
+    Part,
+    Snapshot,
+    Stamp,
+    Unreadable,
+    join,
+)
+from streams.service_logs.uploads import Uploads
+
+REFUSALS = (AppendRefusedError, InvalidChangeError, MalformedEventError)
+
+
+class Cut(NamedTuple):
+    """The first record that is needed beside the snapshot at `floor`."""
+
+    offset: int
+    floor: Point
+
+
+@dataclass(frozen=True, slots=True)
+class Replay:
+    """A checkpoint, and the position that it describes."""
+
+    checkpoint: Checkpoint
+    end_position: int
+
+    def was_accepted(self, position: int) -> bool:
+        """Tell whether the batch at a position belongs to the entries above the snapshot."""
+        is_refused = bisect_right(self.checkpoint.refused, position) % 2
+        return position >= self.checkpoint.tail_position and not is_refused
+
+
+class History:
+    """One epoch in one topic.
+
+    Attributes:
+        is_whole: False until a takeover has written all that it inherits, or a replay has ended.
+        fenced_by: The later epoch that has ended it.
+        chunk_offsets: Of the snapshot's chunks.
+        part_offsets: Of the parts of each large batch, by the offset of its last one.
+        cut: Of the newest checkpoint.
+        trim: Of the newest checkpoint that asks for a trim.
+    """
+
+    def __init__(self, lineage: Lineage, index: LogIndex, replay: Replay | None = None) -> None:
+        self.lineage = lineage
+        self.index = index
+        self.replay = replay
+        self.is_whole = not lineage.epoch
+        self.fenced_by: Epoch | None = None
+        self.snapshot: Snapshot | None = None
+        self.chunk_offsets: list[int] = []
+        self.part_offsets: dict[int, list[int]] = {}
+        self.cut: Cut | None = None
+        self.trim: Cut | None = None
+        self._uploads = Uploads()
+        # Of each record from `_first_position` on:
+        self._first_position = replay.checkpoint.cut_position if replay else 0
+        self._offsets = array("q")
+        self._has_true_stamp = bytearray()
+        self._is_refused = bytearray()
+
+    @property
+    def epoch(self) -> Epoch:
+        """Its own."""
+        return self.lineage.epoch
+
+    @property
+    def position(self) -> int:
+        """That of the next record."""
+        return self._first_position + len(self._offsets)
+
+    @property
+    def stamp(self) -> Stamp:
+        """The true stamp of the next record."""
+        return Stamp(self.epoch.number, self.position)
+
+    @property
+    def first_needed_offset(self) -> int:
+        """The offset from which a new reader needs all records."""
+        if self.cut is not None:
+            return self.cut.offset
+        return self._offsets[0] if self._offsets else 0
+
+    @property
+    def unstamped_count(self) -> int:
+        """How many records follow the last one at which the topic could be cut."""
+        return len(self._offsets) - 1 - self._has_true_stamp.rfind(1)
+
+    def apply(self, record: Parsed, offset: int) -> list[Record]:
+        """Take the next record, and return the entries that it adds; raises one of `REFUSALS`."""
+        self._has_true_stamp.append(bool(self.epoch) and record.stamp == self.stamp)
+        self._is_refused.append(False)
+        self._offsets.append(offset)
+        try:
+            return self._apply(record, offset)
+        except REFUSALS:
+            self._is_refused[-1] = True
+            raise
+        finally:
+            if self.replay and self.position == self.replay.end_position:
+                self._end_replay(self.replay.checkpoint)
+
+    def fence(self, epoch: Epoch) -> None:
+        """Accept nothing more if this epoch is later."""
+        if epoch > (self.fenced_by or self.epoch):
+            self.fenced_by = epoch
+
+    def checkpoint(self, *, trims: bool) -> Checkpoint | None:
+        """Describe the state at `stamp`; None without a snapshot and a record to cut at."""
+        sealed = self.index.sealed
+        if self.snapshot is None or sealed is None:
+            return None
+        tail_place = self._tail_place(sealed)
+        cut_place = self._cut_place(tail_place)
+        if cut_place < 0:
+            return None
+        runs = re.compile(b"\x01+").finditer(self._is_refused, tail_place)
+        return Checkpoint(
+            self.lineage,
+            self.snapshot,
+            sealed,
+            self.index.end,
+            self.index.leader_term,
+            cut_position=self._first_position + cut_place,
+            tail_position=self._first_position + tail_place,
+            refused=tuple(self._first_position + edge for run in runs for edge in run.span()),
+            trims=trims,
+        )
+
+    def forget(self, cut: Cut) -> None:
+        """Free the memory of all before `cut` or `trim`."""
+        self.index.forget(cut.floor)
+        count = bisect_left(self._offsets, cut.offset)
+        del self._offsets[:count], self._has_true_stamp[:count], self._is_refused[:count]
+        self._first_position += count
+        parts = self.part_offsets.items()
+        self.part_offsets = {last: offsets for last, offsets in parts if last >= cut.offset}
+
+    def stranded(self, successor: Lineage) -> range:
+        """Return the indexes at its end that a later history has not inherited."""
+        taken = successor.ancestor(self.epoch)
+        shared = taken.last_index if taken else successor.last_shared_index(self.lineage)
+        first = shared + 1
+        if not self.index.is_gone(first):
+            first = self.index.index_after(shared) or first
+        if taken and taken.position < self.position:  # later records may have overwritten entries
+            offset = self._offsets[max(0, taken.position - self._first_position)]
+            first = min(first, self.index.first_written_from(offset) or first)
+        return range(first, self.index.last_index + 1)
+
+    def _apply(self, record: Parsed, offset: int) -> list[Record]:
+        body = record.body
+        match body:
+            case Unreadable():
+                raise MalformedEventError(body.reason)
+            case Fence():
+                self.fence(body.epoch)
+            case OptIn() if not self.epoch:
+                self.lineage = Lineage(body.epoch)
+            case Checkpoint() if self.is_whole and body.lineage == self.lineage:
+                self._note_checkpoint(body)
+            case Append() | Part() | Chunk() | Snapshot() | Open():
+                self._check_writer(record)
+                return self._write(body, offset)
+        return []
+
+    def _check_writer(self, record: Parsed) -> None:
+        if self.fenced_by is not None:
+            raise NotOriginError(f"{self.fenced_by} has taken the log over: write there")
+        if not self.epoch:
+            if not isinstance(record.body, Append) or "previous_index" in record.body.batch:
+                raise NotOptedInError("previous_index")
+        elif record.stamp is None:
+            if not self.is_whole and not self.replay:
+                raise NotOriginError("a takeover is unfinished: write once promote has answered")
+        elif record.stamp.epoch != self.epoch.number:
+            raise NotOriginError(f"{self.epoch} began meanwhile: read the log before you go on")
+
+    def _write(self, body: Append | Part | Chunk | Snapshot | Open, offset: int) -> list[Record]:
+        match body:
+            case Append():
+                return self._append(body.batch, offset)
+            case Part(is_last=True):
+                self._uploads.add(body, offset)
+                upload = self._uploads.finish(body.upload)
+                entries = self._append(join(upload.pieces), offset)
+                self.part_offsets[offset] = upload.offsets
+                return entries
+            case Part() | Chunk():
+                self._uploads.add(body, offset)
+            case Snapshot():
+                self._store(body)
+            case Open() if not self.replay and body.end == self.index.end:
+                self.is_whole = True
+        return []
+
+    def _append(self, batch: Record, offset: int) -> list[Record]:
+        if self.replay is None:
+            return self.index.apply(batch, offset)
+        if self.replay.was_accepted(self.position - 1):
+            return self.index.replay(batch, offset)
+        self._is_refused[-1] = True
+        return []
+
+    def _store(self, snapshot: Snapshot) -> None:
+        upload = self._uploads.finish(snapshot.upload, snapshot.size_bytes)
+        if self.replay is None:
+            self.index.seal(snapshot.index, snapshot.term, snapshot.sha256)
+        elif snapshot != self.replay.checkpoint.snapshot:
+            return
+        self.snapshot = snapshot
+        self.chunk_offsets = upload.offsets
+        self._uploads.abort_before(upload.offsets[0])
+
+    def _end_replay(self, checkpoint: Checkpoint) -> None:
+        self.replay = None
+        self.is_whole = self.snapshot is not None and self.index.end == checkpoint.end
+
+    def _note_checkpoint(self, checkpoint: Checkpoint) -> None:
+        """Each reader checks the cut against the snapshot and entries that it holds itself."""
+        sealed = self.index.sealed
+        if self.snapshot is None or sealed is None or sealed.index < checkpoint.floor.index:
+            return
+        place = checkpoint.cut_position - self._first_position
+        if not 0 <= place <= self._cut_place(self._tail_place(sealed)):
+            return
+        cut = Cut(self._offsets[place], checkpoint.floor)
+        self.cut = _later(self.cut, cut)
+        if checkpoint.trims:
+            self.trim = _later(self.trim, cut)
+        if self.index.entry_count > ENTRIES_MAX:  # nobody trims, but memory is bounded
+            self.forget(cut)
+
+    def _tail_place(self, sealed: Point) -> int:
+        first_index = self.index.index_after(sealed.index)
+        if first_index is None:
+            return len(self._offsets)
+        return bisect_left(self._offsets, self.index.offset(first_index))
+
+    def _cut_place(self, tail_place: int) -> int:
+        needed = [self.chunk_offsets[0]]
+        if tail_place < len(self._offsets):
+            tail_offset = self._offsets[tail_place]
+            needed.append(tail_offset)
+            needed += [parts[0] for last, parts in self.part_offsets.items() if last >= tail_offset]
+        return self._has_true_stamp.rfind(1, 0, bisect_right(self._offsets, min(needed)))
+
+
+def _later(known: Cut | None, cut: Cut) -> Cut:
+    return max(known or cut, cut, key=lambda each: (each.offset, each.floor.index))

@@ -1,0 +1,94 @@
+"""Reads one topic of a service log across takeovers and trims. Pure.
+
+A topic holds one history for each time that its region was the origin. A history replaces the one
+before it only when it is whole, so a copy that is catching up never holds less than it confirmed.
+"""
+
+from array import array
+from dataclasses import dataclass, field
+
+from schemas.errors import DwcpError
+from schemas.registry import Record
+from streams.service_logs.epochs import Lineage
+from streams.service_logs.history import REFUSALS, History, Replay
+from streams.service_logs.index import LogIndex
+from streams.service_logs.records import Begin, Checkpoint, Parsed, Stamp
+
+
+@dataclass(slots=True)
+class Gap:
+    """Records are missing before `start`. `offsets` are those of the records since then."""
+
+    start: Stamp
+    offsets: "array[int]" = field(default_factory=lambda: array("q"))
+
+    @property
+    def stamp(self) -> Stamp:
+        """The true stamp of the next record."""
+        return Stamp(self.start.epoch, self.start.position + len(self.offsets))
+
+
+class TopicReader:
+    """Takes the committed records of a topic or mirror topic, from its start offset on.
+
+    Attributes:
+        history: The newest that is whole.
+        earlier: That of the epoch before, which may have a stranded tail.
+        latest: What the next record belongs to.
+        next_offset: Of the record that it wants next. This goes back when a checkpoint explains
+            the records since a gap.
+        refusal: Why the last record was ignored, if it was.
+    """
+
+    def __init__(self, start_offset: int = 0) -> None:
+        self.history = History(Lineage(), LogIndex())
+        self.earlier: History | None = None
+        self.latest: History | Gap = Gap(Stamp(0, 0)) if start_offset else self.history
+        self.next_offset = start_offset
+        self.ignored_records = 0
+        self.refusal: DwcpError | None = None
+        self._replayed_offset = -1  # of the last checkpoint that was tried
+
+    def apply(self, record: Parsed, offset: int) -> list[Record]:
+        """Take the next record, and return the entries that it adds to `latest`."""
+        self.next_offset = offset + 1
+        self.refusal = None
+        body = record.body
+        if isinstance(body, Begin) and body.lineage.epoch.number > self.latest.stamp.epoch:
+            self.history.fence(body.lineage.epoch)
+            self.latest = History(body.lineage, LogIndex(body.floor, body.leader_term))
+        elif record.stamp is not None and record.stamp > self.latest.stamp:
+            self.latest = Gap(record.stamp)
+        if isinstance(self.latest, Gap):
+            self._seek_checkpoint(self.latest, record, offset)
+            return []
+        return self._extend(self.latest, record, offset)
+
+    def _extend(self, history: History, record: Parsed, offset: int) -> list[Record]:
+        was_replaying = history.replay is not None
+        entries = []
+        try:
+            entries = history.apply(record, offset)
+        except REFUSALS as error:
+            self.refusal = error
+            self.ignored_records += not was_replaying
+        if history.is_whole and history is not self.history:
+            if self.history.epoch and self.history.epoch < history.epoch:
+                self.earlier = self.history
+            self.history = history
+        elif was_replaying and history.replay is None:  # the records do not fit the checkpoint
+            self.latest = Gap(history.stamp)
+        return entries
+
+    def _seek_checkpoint(self, gap: Gap, record: Parsed, offset: int) -> None:
+        gap.offsets.append(offset)
+        checkpoint, stamp = record
+        if not isinstance(checkpoint, Checkpoint) or offset <= self._replayed_offset:
+            return
+        if stamp is None or stamp.epoch != gap.start.epoch:
+            return
+        if gap.start.position <= checkpoint.cut_position < stamp.position:
+            index = LogIndex(checkpoint.floor, checkpoint.leader_term)
+            self.latest = History(checkpoint.lineage, index, Replay(checkpoint, stamp.position))
+            self.next_offset = gap.offsets[checkpoint.cut_position - gap.start.position]
+            self._replayed_offset = offset
