@@ -845,6 +845,15 @@ class Log(Protocol):
         """Return the topics for which Kafka says that our login lacks WRITE."""
         ...
 
+    async def delete_records(self, topic: str, partition: int, before_offset: int) -> None:
+        """Move a partition's start offset forward; nothing happens if it is there or beyond.
+
+        Raises:
+            KafkaAccessError: We lack DELETE on the topic.
+            OffsetOutOfRangeError: The offset is above the high watermark.
+        """
+        ...
+
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """Give a topic more partitions; nothing happens if it has as many."""
         ...

@@ -40,6 +40,7 @@ from connectors.kafka.admin.acls import (
 )
 from connectors.kafka.admin.groups import KafkaGroups
 from connectors.kafka.admin.quotas import quotas, set_quota
+from connectors.kafka.admin.records import delete_records
 from connectors.kafka.admin.topic_settings import (
     alter_settings,
     describe_settings,
@@ -453,6 +454,11 @@ class KafkaLog:
         wanted = [Access("topic", name, ("WRITE",)) for name in topics]
         with mapped("ask what we may do"):
             return {access.name for access in await missing_access(self._cluster, wanted)}
+
+    async def delete_records(self, topic: str, partition: int, before_offset: int) -> None:
+        """See `Log`."""
+        with mapped(f"delete records of {topic}/{partition}"):
+            await delete_records(self._cluster, (topic, partition), before_offset)
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""

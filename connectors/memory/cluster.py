@@ -71,6 +71,7 @@ class MemoryCluster:
     Attributes:
         leaderless: Partitions that can be neither read nor written for now.
         denied_topics: Topics that may not be created, described or altered.
+        undeletable_topics: Topics whose records may not be deleted.
         refused_settings: Names of topic settings that the cluster does not accept.
         default_settings: The broker's defaults for topics.
         open_transactions: The first offset of an open transaction, by partition.
@@ -102,6 +103,7 @@ class MemoryCluster:
         self.is_open: bool | None = False
         self.leaderless: set[TopicPartition] = set()
         self.denied_topics: set[str] = set()
+        self.undeletable_topics: set[str] = set()
         self.refused_settings: set[str] = set()
         self.default_settings = {**_DEFAULTS, **KEPT_AS_SHIPPED}
         self.open_transactions: dict[TopicPartition, int] = {}

@@ -53,6 +53,7 @@ from schemas.errors import (
     DwcpError,
     LogError,
     LogUnavailableError,
+    OffsetOutOfRangeError,
     RecordTooLargeError,
     WriterFencedError,
 )
@@ -325,6 +326,14 @@ class MemoryLog:
         """See `Log`; only a DENY that names us and the topic counts."""
         denial = (False, "User:dwcp", "*", "WRITE", False)
         return {name for name in topics if TopicAcl(name, *denial) in self._cluster.acls}
+
+    async def delete_records(self, topic: str, partition: int, before_offset: int) -> None:
+        """See `Log`."""
+        if topic in self._cluster.undeletable_topics:
+            raise KafkaAccessError(f"Kafka does not allow us DELETE on topic {topic}")
+        if not 0 <= before_offset <= self._cluster.bounds((topic, partition)).high_watermark:
+            raise OffsetOutOfRangeError(f"{topic}/{partition} has no offset {before_offset}")
+        self._cluster.truncate(topic, partition, before_offset)
 
     async def grow_topic(self, topic: str, partition_count: int) -> None:
         """See `Log`."""

@@ -27,6 +27,7 @@ class Api(IntEnum):
     SaslHandshake = 17
     ApiVersions = 18
     CreateTopics = 19
+    DeleteRecords = 21
     InitProducerId = 22
     OffsetForLeaderEpoch = 23
     AddPartitionsToTxn = 24

@@ -109,6 +109,23 @@ class ListOffsets(VersionedRequest):
         return schema(throttle_time_ms=Int32, topics=TopicRows(">ihqq4x" if has_epoch else ">ihqq"))
 
 
+class DeleteRecords(VersionedRequest):
+    """Moves the start offsets of partitions; a leader answers once its followers have, too."""
+
+    API = Api.DeleteRecords
+    VERSIONS = (0, 1)
+
+    @staticmethod
+    def request(_v: Version) -> Schema:
+        """Rows hold the partition and its new start offset."""
+        return schema(topics=TopicRows(">iq"), timeout_ms=Int32)
+
+    @staticmethod
+    def response(_v: Version) -> Schema:
+        """Rows hold the partition, its low watermark and an error code."""
+        return schema(throttle_time_ms=Int32, topics=TopicRows(">iqh"))
+
+
 class InitProducerId(VersionedRequest):
     """Version 3 gives a producer a new epoch only if it has not been fenced (KIP-360)."""
 

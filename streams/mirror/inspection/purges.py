@@ -1,24 +1,92 @@
-"""Tells a purge by Kafka Streams from a loss, by what the application's group has committed."""
+"""Tells records that were deleted on purpose from lost ones.
+
+Kafka Streams purges what its group has committed. A region trims a service log behind a snapshot,
+and writes a note before it does.
+"""
 
 import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from connectors.errors import TopicIdChangedError
 from connectors.log import GroupCommits, Log, TopicPartition
+from connectors.topic_ids import may_be_same
 from schemas.access_errors import KafkaAccessError
-from schemas.errors import LogError, LogUnavailableError
-from streams.mirror.positions.overruns import application_ids
+from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
+from streams.mirror.inspection.trim_notes import TrimNote, load_notes, save_note
+from streams.mirror.positions.overruns import application_ids, is_service_log
+from streams.topics import SETTINGS
 
 TIMEOUT_S: Final = 10.0
+
+
+async def trim(log_: Log, topic: str, offset: int, *, topic_id: str = "") -> None:
+    """Delete the records before an offset from a service log's topic, or from a copy of one.
+
+    Nodes may repeat it, at the same time and with older offsets.
+
+    Raises:
+        KafkaAccessError: Names the missing ACL.
+        TopicIdChangedError: A `topic_id` is given, and the topic has another.
+        LogError: It may or may not be done.
+    """
+    # Read before the id, so that a note with another id is about an earlier topic of this name.
+    notes = [note for note in await load_notes(log_) if note.topic == topic]
+    wanted = TrimNote(topic, (await log_.topic_ids([topic]))[topic], offset)
+    if topic_id and not may_be_same(topic_id, wanted.topic_id):
+        raise TopicIdChangedError(topic, topic_id, wanted.topic_id)
+    if offset > (end := (await log_.end_offsets(topic, [0]))[0]):
+        raise OffsetOutOfRangeError(f"{topic} cannot be trimmed to {offset}: it ends at {end}")
+    if not any(note.covers(wanted) for note in notes):
+        await save_note(log_, wanted, replaced=notes)
+    if offset > (await log_.start_offsets(topic, [0]))[0]:
+        await log_.delete_records(topic, 0, offset)
 
 
 async def confirm_purges(
     log_: Log, starts: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, bool | LogError]:
-    """Tell for each partition whether its application has processed all before its start offset.
+    """Tell for each partition whether all before its start offset was deleted on purpose.
 
     An error stands for "not known yet": ask again.
     """
+    logs = {tp: start for tp, start in starts.items() if is_service_log(tp[0])}
+    others = {tp: start for tp, start in starts.items() if tp not in logs}
+    return await _confirm_by_notes(log_, logs) | await _confirm_by_commits(log_, others)
+
+
+def explanation(topic: str, *, is_confirmed: bool) -> str:
+    """Return the end of a sentence about deleted records, for a result of `confirm_purges`."""
+    if is_service_log(topic):
+        return "which a snapshot replaces" if is_confirmed else "and no trim accounts for them"
+    if is_confirmed:
+        return "which its Kafka Streams application had processed"
+    return "and no commit shows that its application had read them"
+
+
+async def _confirm_by_notes(
+    log_: Log, starts: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, bool | LogError]:
+    if not starts:
+        return {}
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            notes = await load_notes(log_) if SETTINGS in await log_.list_topics() else set()
+            ids = await log_.topic_ids([topic for topic, _ in starts])
+    except TimeoutError:
+        return dict.fromkeys(starts, LogUnavailableError(f"{SETTINGS} cannot be read in time"))
+    except LogError as error:
+        return dict.fromkeys(starts, error)
+    verdicts: dict[TopicPartition, bool | LogError] = {}
+    for (topic, partition), start in starts.items():
+        needed = TrimNote(topic, ids[topic], start)
+        verdicts[topic, partition] = partition == 0 and any(note.covers(needed) for note in notes)
+    return verdicts
+
+
+async def _confirm_by_commits(
+    log_: Log, starts: Mapping[TopicPartition, int]
+) -> dict[TopicPartition, bool | LogError]:
     names = {name for topic, _ in starts for name in application_ids(topic)}
     groups: Mapping[str, GroupCommits | LogError] = {}
     try:

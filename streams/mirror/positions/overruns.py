@@ -1,8 +1,9 @@
 """Source records that were deleted before they were copied. Pure.
 
-A partition goes on without an operator in two cases. Under `on_overrun: continue` the offsets are
-lost, and a warning names them. Kafka Streams purges what it has processed from its repartition
-topics; if its group's commit confirms that, nothing is lost.
+A partition goes on without an operator in three cases. Under `on_overrun: continue` the offsets
+are lost, and a warning names them. Kafka Streams purges what it has processed from its repartition
+topics; if its group's commit confirms that, nothing is lost. Nor is anything lost if a region has
+trimmed a service log behind a snapshot.
 
 A partition has one such warning, which sums up all overruns since it was last cleared. The text is
 all that is stored, because every release keeps and clears a position's warnings.
@@ -14,6 +15,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import TopicPartition
 from streams.mirror.model.problems import Cause
+from streams.topics import SERVICE_LOGS
 
 # Streams treats the two subscription topics of a foreign-key join as repartition topics too.
 _PURGED: Final = re.compile(
@@ -83,6 +85,16 @@ def application_ids(topic: str) -> list[str]:
     match = _PURGED.fullmatch(topic)
     stem = match[1] if match else ""
     return [stem[:at] for at in range(1, len(stem)) if stem[at] == "-"]
+
+
+def is_service_log(topic: str) -> bool:
+    """Tell whether a topic holds a service log, or a copy of one."""
+    return f".{SERVICE_LOGS}" in f".{topic}"
+
+
+def may_be_purged(topic: str) -> bool:
+    """Tell whether a topic's owner deletes the records that nobody needs any more."""
+    return is_service_log(topic) or bool(application_ids(topic))
 
 
 def _counted(count: int, noun: str) -> str:

@@ -17,11 +17,11 @@ from schemas.errors import (
 from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
 from streams.mirror.inspection.inspector import bounds_of
-from streams.mirror.inspection.purges import confirm_purges
+from streams.mirror.inspection.purges import confirm_purges, explanation
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.offset_sync.exchange import GroupSender
 from streams.mirror.offset_sync.group_sync import GroupSync
-from streams.mirror.positions.overruns import application_ids
+from streams.mirror.positions.overruns import may_be_purged
 from streams.mirror.protocol.messages import Start, answer
 from streams.mirror.protocol.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
 from streams.mirror.registry.client import Registry
@@ -68,7 +68,7 @@ class SourceSettings(Shipping):
 
 
 class _Purge(NamedTuple):
-    """An overrun in a topic that Kafka Streams purges."""
+    """An overrun in a topic that Kafka Streams purges, or in a service log."""
 
     request_id: int
     start_offset: int
@@ -262,7 +262,7 @@ class MirrorSource:
                     self._fail(tp, request_id, truncated)
                 else:
                     overrun = RetentionOverrunError(*tp, fetch.to_offset, offsets.start_offset)
-                    if application_ids(fetch.topic):
+                    if may_be_purged(fetch.topic):
                         purges[tp] = _Purge(request_id, offsets.start_offset, Problem.of(overrun))
                     else:
                         self._fail(tp, request_id, overrun)
@@ -275,12 +275,11 @@ class MirrorSource:
             request_id, start_offset, overrun = purges[tp]
             if isinstance(is_confirmed, LogError):
                 problem = Problem.of(is_confirmed)
-            elif is_confirmed:
-                text = f"{overrun.text}, which its Kafka Streams application had processed"
-                problem = overrun._replace(text=text, resume_offset=start_offset)
             else:
-                text = f"{overrun.text}, and no commit shows that its application had read them"
-                problem = overrun._replace(text=text)
+                why = explanation(tp[0], is_confirmed=is_confirmed)
+                problem = overrun._replace(text=f"{overrun.text}, {why}")
+                if is_confirmed:
+                    problem = problem._replace(resume_offset=start_offset)
             self._send_problem(tp, request_id, problem)
 
     def _fail(self, tp: TopicPartition, request_id: int, error: DwcpError) -> None:
