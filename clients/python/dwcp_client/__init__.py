@@ -4,7 +4,7 @@
 keeps them in memory, for tests.
 """
 
-from dwcp_client._values import DwcpError, Entity, Health, LogEntry, Progress
+from dwcp_client._values import DwcpError, Entity, Health, LogEntry, LogSnapshot, Progress
 from dwcp_client._writes import WriteOptions
 from dwcp_client.client import Client
 from dwcp_client.fake import FakeClient
@@ -20,6 +20,7 @@ __all__ = [
     "Leader",
     "Lock",
     "LogEntry",
+    "LogSnapshot",
     "Progress",
     "WriteOptions",
 ]

@@ -37,9 +37,9 @@ def checking_headers(path: str) -> dict[str, str]:
 async def refuse_change_of_method(
     _session: object, _context: object, redirect: aiohttp.TraceRequestRedirectParams
 ) -> None:
-    """Raise where aiohttp would repeat a POST as a GET, whose answer would pass for the write's."""
+    """Raise where aiohttp would repeat a write as a GET, whose answer would pass for its own."""
     status = redirect.response.status
-    if redirect.method == "POST" and status <= HTTPStatus.SEE_OTHER:
+    if redirect.method != "GET" and status <= HTTPStatus.SEE_OTHER:
         redirect.response.close()
         location = redirect.response.headers.get("Location")
         text = f"{redirect.url} redirects to {location}: use that address"

@@ -7,7 +7,16 @@ import json
 import random
 import ssl
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterable,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
@@ -22,6 +31,7 @@ from dwcp_client._answers import (
     parse_lines,
     refuse_change_of_method,
 )
+from dwcp_client._snapshots import Upload
 from dwcp_client._values import DwcpError
 
 Json = dict[str, Any]
@@ -47,7 +57,7 @@ _BEFORE_WRITING: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A POST or, without a body, a GET.
+    """A POST, the PUT of an upload or, without a body, a GET.
 
     Attributes:
         is_idempotent: Retry it even if a node may have applied it.
@@ -58,7 +68,7 @@ class Request:
     """
 
     path: str
-    body: Json | None = None
+    body: Json | Upload | None = None
     params: Mapping[str, Any] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     is_idempotent: bool = False
@@ -130,15 +140,24 @@ class Nodes:
 
     async def lines(self, request: Request) -> AsyncGenerator[Json, None]:
         """Yield the lines of an answer as they come."""
+        async with (
+            self.stream(request) as response,
+            contextlib.aclosing(_lines_of(request, response)) as lines,
+        ):
+            async for line in lines:
+                yield line
+
+    @contextlib.asynccontextmanager
+    async def stream(self, request: Request) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Give an answer whose body is still to be read."""
 
         async def keep(response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
             return response
 
         response = await self._retry(replace(request, is_stream=True), keep)
         with _as_unreachable(str(response.url.origin())):
-            async with contextlib.aclosing(_lines_of(request, response)) as lines:
-                async for line in lines:
-                    yield line
+            async with response:
+                yield response
 
     async def _retry(
         self, request: Request, read: Callable[[aiohttp.ClientResponse], Awaitable[T]]
@@ -148,13 +167,16 @@ class Nodes:
         can_switch = is_repeatable and has_others and self.retry_s > 0
         answer_s = request.answer_s if can_switch else self.timeout_s
         # Once: the caller may change its document while we wait.
-        content = json.dumps(request.body).encode() if is_write else None
+        body = request.body
+        content = json.dumps(body).encode() if isinstance(body, dict) else body
         node, backoff, may_be_applied = self._first, Backoff(self.retry_s), False
         while True:
             try:
+                limit_s = request.wait_s + min(answer_s, self.timeout_s)
                 with _as_unreachable(self.urls[node]):
-                    async with asyncio.timeout(request.wait_s + min(answer_s, self.timeout_s)):
-                        return await read(await self._send(self.urls[node], request, content))
+                    async with asyncio.timeout(limit_s) as timeout:
+                        data = _payload(content, timeout, limit_s)
+                        return await read(await self._send(self.urls[node], request, data))
             except DwcpError as error:
                 may_be_applied |= is_write and _may_be_applied(error)
                 error.is_outcome_unknown = may_be_applied and not _is_verdict(error)
@@ -170,20 +192,25 @@ class Nodes:
                     raise
 
     async def _send(
-        self, url: str, request: Request, content: bytes | None
+        self, url: str, request: Request, data: io.BytesIO | AsyncIterable[bytes] | None
     ) -> aiohttp.ClientResponse:
         if self.session is None:
             raise RuntimeError("use the client in `async with`")
         headers = {"Content-Type": "application/json", **request.headers}
         headers |= checking_headers(request.path)
-        if token := self.read_token if content is None else self.write_token:
+        method = "GET" if data is None else "POST"
+        if isinstance(request.body, Upload):
+            method = "PUT"
+            headers["Content-Type"] = "application/octet-stream"
+            headers["Content-Length"] = str(request.body.size_bytes)  # so no part passes for all
+        if token := self.read_token if data is None else self.write_token:
             headers["Authorization"] = f"Bearer {token}"
         response = await self.session.request(
-            "GET" if content is None else "POST",
+            method,
             # As it is: aiohttp would resolve the names `.` and `..`.
             URL(str(URL(url)).rstrip("/") + request.path, encoded=True),
             params={name: value for name, value in request.params.items() if value is not None},
-            data=None if content is None else io.BytesIO(content),  # aiohttp warns of large bytes
+            data=data,
             headers=headers,
             ssl=self.context or True,
             timeout=aiohttp.ClientTimeout(
@@ -215,10 +242,34 @@ def segment(name: str) -> str:
         raise DwcpError("InvalidChange", f"name = {name!r}: give valid Unicode") from error
 
 
+@dataclass(frozen=True, slots=True)
+class _Sending:
+    """An upload whose time limit starts again with each piece. aiohttp may iterate twice."""
+
+    upload: Upload
+    timeout: asyncio.Timeout
+    limit_s: float
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        async for piece in self.upload.pieces():
+            self.timeout.reschedule(asyncio.get_running_loop().time() + self.limit_s)
+            yield piece
+
+
+def _payload(
+    content: bytes | Upload | None, timeout: asyncio.Timeout, limit_s: float
+) -> io.BytesIO | _Sending | None:
+    if isinstance(content, Upload):
+        return _Sending(content, timeout, limit_s)
+    return None if content is None else io.BytesIO(content)  # aiohttp warns of large bytes
+
+
 def _may_be_applied(error: DwcpError) -> bool:
     if not error.status:
         return not isinstance(error.__cause__, _UNSENT)
     if error.status in (HTTPStatus.OK, HTTPStatus.SEE_OTHER):  # a gateway has passed it on
+        return True
+    if "held_by" in error.details and error.reason == "NotOrigin":  # taken over while it waited
         return True
     if "maybe_stored" in error.details:
         return bool(error.details["maybe_stored"])
@@ -228,7 +279,7 @@ def _may_be_applied(error: DwcpError) -> bool:
 def _is_verdict(error: DwcpError) -> bool:
     """Tell whether a node refused a write after it had looked for earlier attempts."""
     is_refused = error.status in (HTTPStatus.CONFLICT, HTTPStatus.PRECONDITION_FAILED)
-    return is_refused and error.reason not in ("SessionExpired", "Unreachable")
+    return is_refused and error.reason not in ("NotOrigin", "SessionExpired", "Unreachable")
 
 
 def _refusal(url: str, status: int, text: bytes) -> DwcpError:

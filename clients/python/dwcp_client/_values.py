@@ -36,6 +36,16 @@ class LogEntry(NamedTuple):
     data: bytes = b""
 
 
+class LogSnapshot(NamedTuple):
+    """A service's state up to the entry with this index and term, and its log's present epoch."""
+
+    index: int  # type: ignore[assignment] # as in LogEntry
+    term: int
+    size_bytes: int
+    sha256: str
+    epoch: int
+
+
 @dataclass(frozen=True, slots=True)
 class Entity:
     """An entity as a region holds it.

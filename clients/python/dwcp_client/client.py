@@ -5,11 +5,12 @@ import base64
 import math
 import secrets
 import ssl
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
 from typing import Any, Final, Self
 
+from dwcp_client._logs import Logs
 from dwcp_client._nodes import LINE_BYTES_MAX, RETRY_S_MAX, Nodes, Request, segment
 from dwcp_client._reads import Reads
 from dwcp_client._values import (
@@ -42,7 +43,7 @@ __all__ = [
 _KEY_OBSTACLES: Final = ("NotYet", "TooManyIdempotencyKeys")
 
 
-class Client(Reads, Writes):
+class Client(Reads, Writes, Logs):
     """Calls the nodes of one region. Any of them answers for the whole region.
 
     Args:
@@ -91,11 +92,13 @@ class Client(Reads, Writes):
         # With their own connections, so that other calls cannot delay the renewal of a lock.
         self._key_nodes = replace(self._nodes)
         self.keys = Keys(self._key_nodes)
+        self._follower_nodes = replace(self._nodes)  # nor followers an append
 
     async def __aenter__(self) -> Self:
         """Open the client; connections are made when they are needed."""
         self._nodes.open()
         self._key_nodes.open()
+        self._follower_nodes.open()
         return self
 
     async def __aexit__(
@@ -107,6 +110,7 @@ class Client(Reads, Writes):
         """Close all connections."""
         await self._nodes.close()
         await self._key_nodes.close()
+        await self._follower_nodes.close()
 
     async def health(self) -> Health:
         """Return the health of the node that answers. To check each node, give each a client."""
@@ -185,70 +189,6 @@ class Client(Reads, Writes):
         body = {"id": baseline_id, "data_base64": base64.b64encode(data).decode()}
         name: str = (await self._ask("/baselines", body))["baseline"]
         return name
-
-    async def append_log(  # noqa: PLR0913 - the fields of the request
-        self,
-        log: str,
-        entries: Iterable[tuple[int, int, bytes]],
-        *,
-        regions: Sequence[str] | None = None,
-        wait: Wait = "none",
-        wait_s: float = 10.0,
-        leader_term: int | None = None,
-        previous_term: int | None = None,
-    ) -> dict[str, Any]:
-        """Append entries (term, index, data) to a log and replicate it. Safe to repeat.
-
-        Args:
-            log: Its name.
-            entries: With consecutive indexes.
-            regions: Where to; None: the regions named before, or else all.
-            wait: How many of them must hold the entries before this returns.
-            wait_s: For how long at most.
-            leader_term: The writer's term, if later than that of the last entry.
-            previous_term: The term that the entry before the first must have.
-
-        Returns:
-            `appended`, `last_index`, `held_by` and `pending`.
-
-        Raises:
-            DwcpError: `NotYet`: stored, but not in enough regions yet. `StaleTerm`, `IndexGap`,
-                `EntryMismatch`: not stored.
-        """
-        body = {
-            "entries": [
-                {"term": term, "index": index, "data": base64.b64encode(data).decode()}
-                for term, index, data in entries
-            ],
-            "regions": regions,
-            "wait": wait,
-            "wait_s": wait_s,
-            "leader_term": leader_term,
-            "previous_term": previous_term,
-        }
-        given = {name: value for name, value in body.items() if value is not None}
-        return await self._ask(f"/logs/{segment(log)}", given, wait_s=wait_s)
-
-    async def read_log(
-        self, log: str, from_index: int = 0, *, origin: str = ""
-    ) -> AsyncIterator[LogEntry]:
-        """Yield the entries that the node's region holds of a log, from an index to the end.
-
-        Raises:
-            DwcpError: `NotFound`; `Overwritten`: a later term replaced entries already yielded.
-        """
-        last_term = None
-        while True:
-            params = {"from": from_index, "origin": origin}
-            page = await self._ask(f"/logs/{segment(log)}", params=params)
-            if last_term not in (None, page["previous_term"]):
-                raise DwcpError("Overwritten", f"entry {from_index - 1} was replaced: read again")
-            for entry in page["entries"]:
-                last_term = entry["term"]
-                yield LogEntry(last_term, entry["index"], base64.b64decode(entry["data"]))
-            from_index, origin = page["next_index"], page["origin"]
-            if from_index > page["last_index"]:
-                return
 
     async def metrics(self) -> dict[str, Any]:
         """Return the node's `counters`, and five figures of each of the `clusters`."""

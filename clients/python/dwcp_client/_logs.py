@@ -1,0 +1,210 @@
+"""The calls about the consensus logs that services replicate."""
+
+import base64
+from collections.abc import AsyncIterator, Iterable, Sequence
+from http import HTTPStatus
+from typing import IO, Any, Final
+
+from dwcp_client._nodes import Json, Nodes, Request, segment
+from dwcp_client._snapshots import Upload, download
+from dwcp_client._values import DwcpError, LogEntry, LogSnapshot, Wait
+
+_FOLLOW_S: Final = 10.0
+
+
+class Logs:
+    """A part of `Client`."""
+
+    _nodes: Nodes
+    _follower_nodes: Nodes
+
+    async def append_log(  # noqa: PLR0913 - the fields of the request
+        self,
+        log: str,
+        entries: Iterable[tuple[int, int, bytes]] = (),
+        *,
+        regions: Sequence[str] | None = None,
+        wait: Wait = "none",
+        wait_s: float = 10.0,
+        leader_term: int | None = None,
+        previous_term: int | None = None,
+        previous_index: int | None = None,
+        failover: bool = False,
+    ) -> dict[str, Any]:
+        """Append entries (term, index, data) to a log and replicate it. Safe to repeat.
+
+        Args:
+            log: Its name.
+            entries: With consecutive indexes. None are needed beside `regions` or `failover`.
+            regions: Where to; None: the regions named before, or else all.
+            wait: How many of them must hold the entries before this returns.
+            wait_s: For how long at most.
+            leader_term: The writer's term, if later than that of the last entry.
+            previous_term: The term that the entry before the first must have.
+            previous_index: That entry's index, or 0. It allows gaps, and needs failover.
+            failover: Allow snapshots, trims and takeovers from now on.
+
+        Returns:
+            `appended`, `last_index`, `held_by` and `pending`.
+
+        Raises:
+            DwcpError: `NotYet`: stored, but not in enough regions yet. `StaleTerm`, `IndexGap`,
+                `EntryMismatch`: not stored. `NotOrigin`: another region writes the log.
+        """
+        encoded = [
+            {"term": term, "index": index, "data": base64.b64encode(data).decode()}
+            for term, index, data in entries
+        ]
+        body = {
+            "entries": encoded or None,
+            "regions": regions,
+            "wait": wait,
+            "wait_s": wait_s,
+            "leader_term": leader_term,
+            "previous_term": previous_term,
+            "previous_index": previous_index,
+            "failover": failover or None,  # older nodes refuse the field
+        }
+        given = {name: value for name, value in body.items() if value is not None}
+        return await self._nodes.ask(Request(_path(log), given, wait_s=wait_s))
+
+    async def read_log(
+        self, log: str, from_index: int = 0, *, origin: str = ""
+    ) -> AsyncIterator[LogEntry]:
+        """Yield the entries that the node's region holds of a log, from an index to the end.
+
+        Index 0 means the first entry held, which may follow a snapshot.
+
+        Raises:
+            DwcpError: `NotFound`; `EntriesGone`: load the snapshot, and read on after it;
+                `Overwritten`: a later term or a takeover replaced entries already yielded.
+        """
+        cursor = _Cursor(from_index, origin)
+        while True:
+            page = await self._nodes.ask(Request(_path(log), params=cursor.params))
+            for entry in cursor.advance(page):
+                yield entry
+            if page["next_index"] > page["last_index"]:
+                return
+
+    async def follow_log(
+        self, log: str, from_index: int = 0, *, origin: str = ""
+    ) -> AsyncIterator[LogEntry]:
+        """Like `read_log`, but wait for more entries. Without `origin` it follows takeovers."""
+        cursor = _Cursor(from_index, origin)
+        while True:
+            params = cursor.params | {"wait_s": _FOLLOW_S}
+            request = Request(_path(log), params=params, is_idempotent=True, wait_s=_FOLLOW_S)
+            for entry in cursor.advance(await self._follower_nodes.ask(request)):
+                yield entry
+
+    async def describe_log(self, log: str, *, origin: str = "") -> dict[str, Any]:
+        """Return a log's `origin`, `epoch`, `last_index`, `snapshot` and `stranded` tail."""
+        page = await self._nodes.ask(Request(_path(log), params={"origin": origin, "limit": 0}))
+        return {name: value for name, value in page.items() if name != "entries"}
+
+    async def put_log_snapshot(  # noqa: PLR0913 - the fields of the request
+        self,
+        log: str,
+        data: bytes | IO[bytes],
+        *,
+        index: int,
+        term: int,
+        trim: bool = False,
+        wait: Wait = "none",
+        wait_s: float = 10.0,
+    ) -> dict[str, Any]:
+        """Store a snapshot of a log with failover. Safe to repeat; times out only if it stalls.
+
+        Args:
+            log: Its name.
+            data: Up to 1 GiB. A file is streamed from its start.
+            index: Of the last entry that it includes, which may lie beyond the log's end.
+            term: Of that entry.
+            trim: Let every region delete the entries that it includes.
+            wait: How many targets must hold it before this returns.
+            wait_s: For how long at most.
+
+        Returns:
+            As `append_log`, and `trim_error` if Kafka refused to delete records.
+
+        Raises:
+            DwcpError: As `append_log`; `StaleSnapshot`; `BadAnswer`: other bytes were stored.
+        """
+        upload = Upload(data)
+        params = {"index": index, "term": term, "wait": wait, "wait_s": wait_s}
+        if trim:
+            params["trim"] = "true"
+        request = Request(f"{_path(log)}/snapshot", upload, params, wait_s=wait_s)
+        answer = await self._nodes.ask(request)
+        stored = answer["snapshot"]
+        if stored["index"] == index and upload.sha256 not in (None, stored["sha256"]):
+            text = f"the snapshot at {index} was stored with other bytes: store a later one"
+            raise DwcpError("BadAnswer", text, HTTPStatus.OK)
+        return answer
+
+    async def get_log_snapshot(self, log: str, file: IO[bytes]) -> LogSnapshot:
+        """Stream a log's newest snapshot into a file, and verify it. After an error, discard that.
+
+        Raises:
+            DwcpError: `NotFound`: there is none; `BadAnswer`: it does not match its SHA-256.
+        """
+        async with self._nodes.stream(Request(f"{_path(log)}/snapshot")) as response:
+            return await download(response, file)
+
+    async def promote_log(
+        self, log: str, *, force: bool = False, dry_run: bool = False, wait_s: float = 900.0
+    ) -> dict[str, Any]:
+        """Make the node's region the origin of a log with failover. Safe to repeat.
+
+        Args:
+            log: Its name.
+            force: Even if confirmed entries could be lost.
+            dry_run: Change nothing.
+            wait_s: How long copying the snapshot and the entries may take.
+
+        Returns:
+            As `describe_log`, with `taken_from` and the `unreachable` regions.
+
+        Raises:
+            DwcpError: `ForceNeeded`, `TakeoverLost`, `NotOptedIn`. If the outcome is unknown, the
+                log may have no origin until the call is repeated.
+        """
+        params = {"dry_run": "true"} if dry_run else {}
+        request = Request(f"{_path(log)}/promote", {"force": force}, params, wait_s=wait_s)
+        return await self._nodes.ask(request)
+
+
+class _Cursor:
+    """Asks for one page after the other, and checks that each continues what was read."""
+
+    def __init__(self, from_index: int, origin: str) -> None:
+        self.params: Json = {"from": from_index, "origin": origin}
+        self._chosen_origin = origin
+        self._last_term: int | None = None
+        self._checksum: str | None = None
+
+    def advance(self, page: Json) -> list[LogEntry]:
+        if not self._is_continued_by(page):
+            text = f"entry {self.params['from'] - 1} was replaced: read again"
+            raise DwcpError("Overwritten", text)
+        entries = [
+            LogEntry(entry["term"], entry["index"], base64.b64decode(entry["data"]))
+            for entry in page["entries"]
+        ]
+        if entries:
+            self._last_term = entries[-1].term
+        if page["last_term"] is not None:  # an empty log may begin anywhere
+            self._checksum = page.get("next_checksum")
+            self.params["from"] = page["next_index"]
+        self.params["origin"] = self._chosen_origin if page.get("failover") else page["origin"]
+        return entries
+
+    def _is_continued_by(self, page: Json) -> bool:
+        if self._checksum is not None and "previous_checksum" in page:
+            return bool(self._checksum == page["previous_checksum"])
+        return self._last_term in (None, page["previous_term"])  # older nodes have no checksums
+
+
+def _path(log: str) -> str:
+    return f"/logs/{segment(log)}"
