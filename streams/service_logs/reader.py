@@ -1,72 +1,187 @@
-"""Turns the records of a service log's topic into the entries that the log accepted. Pure.
+"""Turns the records of a service log's topics into the entries that the log accepted. Pure.
 
-The topic also holds appends that lost a race, and entries that a later leader replaced. Nodes and
-users' consumers tell them apart with this one class; clients/go/logreader.go does the same.
+A topic also holds appends that lost a race, and entries that a later leader replaced. Users'
+consumers tell them apart with this class, by the nodes' rules; so does clients/go/logreader.go.
 """
 
+from bisect import bisect_left
+from collections import defaultdict
+from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple
 
-from schemas.errors import InvalidChangeError, MalformedEventError
+from schemas.errors import MalformedEventError
 from schemas.registry import Record, decode_event
-from streams.service_logs.errors import AppendRefusedError
+from streams.service_logs.buffered_reader import BufferedReader, Entry
+from streams.service_logs.epochs import Epoch, Lineage
+from streams.service_logs.errors import SecondLogError
+from streams.service_logs.history import History
 from streams.service_logs.index import LogIndex, check_batch
+from streams.service_logs.records import BATCH, Chunk, Snapshot, parse
 
-EVENT: Final = "ServiceLogBatch"
+__all__ = ["EVENT", "Accepted", "Entry", "LogReader", "StoredSnapshot", "batch_of", "chunk_of"]
+
+EVENT: Final = BATCH
+BUFFER_BYTES_MAX: Final = 1 << 30
 
 
-class Entry(NamedTuple):
-    """An entry of a service's log."""
+@dataclass(frozen=True, slots=True)
+class StoredSnapshot:
+    """A service's state up to an entry. Its bytes are `chunk_of` the records at `offsets`."""
 
+    index: int
     term: int
-    index: int  # type: ignore[assignment] # hides tuple.index
-    data: bytes
+    size_bytes: int
+    sha256: str
+    topic: str
+    offsets: tuple[int, ...]
 
 
-class Accepted(NamedTuple):
-    """What one record did to the log: forget `dropped`, then add `entries`.
-
-    Attributes:
-        entries: Consecutive; the log now ends with them.
-        dropped: Indexes of the tail that they overwrite, which may be longer than they are.
-    """
-
+class _Change(NamedTuple):
     entries: list[Entry]
     dropped: range
+
+
+class Accepted(_Change):
+    """What one record did to the log: forget `dropped`, then add `entries`. It unpacks to these.
+
+    Attributes:
+        entries: The log now ends with them. With failover there may be gaps, or none.
+        dropped: Indexes of the tail that is overwritten or stranded, gaps included.
+        starts_over: First forget everything. Only with failover.
+        snapshot: What to start over from, unless the entries are the whole log.
+    """
+
+    starts_over: bool = False
+    snapshot: StoredSnapshot | None = None
 
 
 class LogReader:
     """Takes the committed records of a log's topic or mirror topic, from its first one on.
 
+    After a takeover the log continues in another topic. Given the records of all, in any order
+    between the topics, it follows the whole history with the highest epoch.
+
+    Args:
+        buffer_bytes_max: For the entries of one topic that wait until their history is whole.
+
     Attributes:
-        index: The log so far.
         next_offset: After the last record taken.
-        ignored_records: Those that were refused, or were no append at all.
     """
 
-    def __init__(self) -> None:
-        self.index = LogIndex()
+    def __init__(self, *, buffer_bytes_max: int = BUFFER_BYTES_MAX) -> None:
         self.next_offset = 0
-        self.ignored_records = 0
+        self._history = History(Lineage(), LogIndex())
+        self._topics = defaultdict[str, BufferedReader](partial(BufferedReader, buffer_bytes_max))
 
-    def apply(self, value: bytes | None, offset: int) -> Accepted | None:
+    @property
+    def index(self) -> LogIndex:
+        """The log so far."""
+        return self._history.index
+
+    @property
+    def ignored_records(self) -> int:
+        """How many were refused, or were no record of a log at all."""
+        return sum(topic.rules.ignored_records for topic in self._topics.values())
+
+    @property
+    def epoch(self) -> Epoch:
+        """That of the entries so far; its number is 0 without failover."""
+        return self._history.epoch
+
+    @property
+    def superseded_by(self) -> Epoch | None:
+        """A takeover whose history has not been read yet. The last entries may be stranded."""
+        fences = (topic.rules.history.fenced_by for topic in self._topics.values())
+        return max((epoch for epoch in fences if epoch and epoch > self.epoch), default=None)
+
+    def apply(
+        self, value: bytes | None, offset: int, topic: str = "", *, may_be_ahead: bool = False
+    ) -> Accepted | None:
         """Return what a record did to the log; None if nothing, or if it was taken before.
+
+        Args:
+            value: The record's.
+            offset: The record's.
+            topic: The record's, if there are several.
+            may_be_ahead: Before a restart, the consumer may have handled records of other topics
+                that this reader has not had. A takeover then starts over.
 
         Raises:
             UnknownSchemaError: A later release wrote it. The entries after it cannot be judged.
+            SecondLogError: Two topics hold unrelated logs.
+            ConfigError: The buffer is full.
         """
-        if offset < self.next_offset:
+        reader = self._topics[topic]
+        if offset < reader.rules.next_offset:
             return None
-        end = self.index.last_index + 1 if self.index.last_index in self.index else None
-        try:
-            added = self.index.apply(batch_of(value), offset)
-        except (AppendRefusedError, InvalidChangeError, MalformedEventError):
-            self.ignored_records += 1
-            added = []
+        record = parse(value)
+        held = range(self.index.first_index, self.index.last_index + 1)
+        end = self.index.end if isinstance(record.body, Snapshot) else None
+        entries = reader.apply(record, offset)
         self.next_offset = offset + 1
-        if not added:
-            return None
-        entries = [Entry(**entry) for entry in added]
-        return Accepted(entries, range(0) if end is None else range(entries[0].index, end))
+        history = reader.rules.history
+        accepted = None
+        if history is self._history:
+            if end and end.checksum != self.index.end.checksum:  # it has replaced the entries
+                accepted = self._start_over([], held, topic)
+            elif entries:
+                accepted = Accepted(entries, range(max(entries[0].index, held.start), held.stop))
+        elif self._is_successor(history, topic):
+            shared = _last_shared_index(self.index, history.index)
+            is_unsure = may_be_ahead or self.index.is_empty  # the old topic may have been deleted
+            self._history = history
+            if shared is None or (is_unsure and history.lineage.ancestors):
+                accepted = self._start_over(entries, held, topic)
+            else:
+                accepted = _after(shared, entries, held)
+        if history.trim is not None and history.trim.floor.index > history.index.floor.index:
+            history.forget(history.trim)
+        return accepted
+
+    def _is_successor(self, history: History, topic: str) -> bool:
+        if history.epoch:
+            return history.epoch >= self.epoch
+        if history.index.is_empty or self.epoch.number > 1:
+            return False
+        if self.epoch or not self.index.is_empty:
+            raise SecondLogError(f"{topic} holds a second log: read it with a reader of its own")
+        return True
+
+    def _start_over(self, entries: list[Entry], held: range, topic: str) -> Accepted:
+        snapshot = None
+        if (stored := self._history.snapshot) and self.index.sealed:
+            offsets = tuple(self._history.chunk_offsets)
+            snapshot = StoredSnapshot(
+                stored.index, stored.term, stored.size_bytes, stored.sha256, topic, offsets
+            )
+            entries = [entry for entry in entries if entry.index > stored.index]
+            self.index.forget(self.index.sealed)  # the consumer cannot drop a part of a snapshot
+        accepted = Accepted(entries, held)
+        accepted.starts_over = True
+        accepted.snapshot = snapshot
+        return accepted
+
+
+def _last_shared_index(held: LogIndex, new: LogIndex) -> int | None:
+    """Return up to where two logs are equal; None if the entries of `new` cannot make them so."""
+    if held.is_empty:
+        return new.floor.index if new.floor.term is None else None
+
+    def differs_at(index: int) -> bool:
+        return held.point_up_to(index).checksum != new.point_up_to(index).checksum
+
+    first = max(held.floor.index, new.floor.index)
+    if differs_at(first):
+        return None
+    later = range(first + 1, min(held.last_index, new.last_index) + 1)
+    return first + bisect_left(later, x=True, key=differs_at)
+
+
+def _after(shared_index: int, entries: list[Entry], held: range) -> Accepted | None:
+    added = [entry for entry in entries if entry.index > shared_index]
+    dropped = range(max(shared_index + 1, held.start), held.stop)
+    return Accepted(added, dropped) if added or dropped else None
 
 
 def batch_of(value: bytes | None) -> Record:
@@ -76,3 +191,11 @@ def batch_of(value: bytes | None) -> Record:
         raise MalformedEventError(f"{name} in a service log")
     check_batch(batch)
     return batch
+
+
+def chunk_of(value: bytes | None) -> bytes:
+    """Return the checked piece of a snapshot in a record; raises EventError."""
+    body = parse(value).body
+    if not isinstance(body, Chunk):
+        raise MalformedEventError("the record is no chunk of a snapshot")
+    return body.data
