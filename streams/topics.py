@@ -60,6 +60,7 @@ _DAY: Final = {"cleanup.policy": "compact,delete", "retention.ms": str(24 * _HOU
 # By size, never by time: after a long stop the entries behind the last snapshot must be there. A
 # group writes a snapshot each 32 MiB at the latest.
 _LOG_BYTES: Final = 1 << 30
+_SERVICE_LOG_SEGMENT_BYTES: Final = 64 << 20  # after a trim, Kafka frees only whole segments
 _AWAY: Final = "a region that is away for longer cannot catch up from the log"
 # What the cluster's own `retention.ms` costs, for the topics that still work with it.
 _RETENTION_COSTS: Final = {
@@ -106,14 +107,17 @@ def log_specs(group_count: int, replication_factor: int) -> list[TopicSpec]:
 
 
 def service_log_spec(topic: str, replication_factor: int) -> TopicSpec:
-    """Return the topic of a service's log. It is read from its first record, so nothing expires."""
+    """Return the topic of a service's log. Nothing expires: only a trim deletes records."""
     settings = {
         "cleanup.policy": "delete",
         "retention.ms": "-1",
         "retention.bytes": "-1",
         "max.message.bytes": str(RECORD_BYTES_MAX),
+        "segment.bytes": str(_SERVICE_LOG_SEGMENT_BYTES),
+        **_durable(replication_factor),
     }
-    return TopicSpec(topic, 1, replication_factor, settings | _durable(replication_factor))
+    costs = {"segment.bytes": "a trim frees disk space later"}
+    return TopicSpec(topic, 1, replication_factor, settings, dispensable=costs)
 
 
 def merged_spec(settings: TopicSettings) -> TopicSpec:

@@ -193,6 +193,10 @@ Examples:
 @click.option("--copied", multiple=True, help="Local topic that other regions mirror.")
 @click.option("--follow-acls", is_flag=True, help="Include what `mirror add --follow-acls` needs.")
 @click.option("--merged-topic", is_flag=True, help="Include what `state.merged_topic` needs.")
+@click.option("--service-logs", is_flag=True, help="Include this region's service logs.")
+@click.option(
+    "--trim-logs", is_flag=True, help="Include DELETE on service logs and copies, to trim them."
+)
 @click.option("--user", required=True, help="Kafka user name.")
 @json_option
 def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copying: Any) -> None:
@@ -205,6 +209,8 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
         copying_access,
         node_access,
         producer_access,
+        service_log_access,
+        trimming_access,
     )
 
     if (region is None) != service:
@@ -215,6 +221,10 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
         if region is None
         else node_access(region, merged_topic=merged_topic)
     )
+    if copying.pop("service_logs"):
+        wanted += service_log_access()
+    if copying.pop("trim_logs"):
+        wanted += trimming_access(copying["copies_from"])
     wanted += copying_access(**copying)
     if as_json:
         emit_json({"user": user, "acls": [dataclasses.asdict(one) for one in wanted]})

@@ -67,6 +67,18 @@ def copying_access(
     ]
 
 
+def service_log_access() -> list[Access]:
+    """Return what a node needs for the service logs of its own region."""
+    operations: tuple[Operation, ...] = ("READ", "WRITE", "DESCRIBE_CONFIGS")
+    return [Access("topic", topics.SERVICE_LOGS, operations, is_prefix=True)]
+
+
+def trimming_access(copies_from: Collection[str]) -> list[Access]:
+    """Return what a node needs only to trim service logs, and its copies of these regions' logs."""
+    prefixes = (topics.SERVICE_LOGS, *(f"{source}.{topics.SERVICE_LOGS}" for source in copies_from))
+    return [Access("topic", prefix, ("DELETE",), is_prefix=True) for prefix in prefixes]
+
+
 def producer_access(*, merged_topic: bool = False) -> list[Access]:
     """Return what a `StateProducer`, or `dwcp produce`, needs; and a reader of `dwcp.merged`."""
     return [

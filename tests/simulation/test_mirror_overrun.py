@@ -1,24 +1,21 @@
 """Records that the source deleted before they were copied. In virtual time."""
 
-import asyncio
-import contextlib
 from unittest.mock import patch
 
 import pytest
 from structlog.testing import capture_logs
 
 from connectors.log import TopicSpec
-from connectors.memory import MemoryGroups, MemoryLog
+from connectors.memory import MemoryGroups
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.groups.homes import Home
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.status.readiness import Verdict, topic_verdict
 from streams.mirror.target import upstream
 from tests.harness.simulated.mirror_commands import promote, reverse, row_in, translated, verify
 from tests.harness.simulated.mirror_files import IDENTITY
-from tests.harness.simulated.mirror_regions import SOURCE, Cluster, reading
+from tests.harness.simulated.mirror_regions import SOURCE, Cluster, route
 from tests.harness.waiting import pause_s
 
 PURGED = ("my-app-by-key-repartition", 0)
@@ -59,22 +56,6 @@ def lost(count, gaps, name="t"):
 
 
 WARNING = lost("2 offsets in 1 overrun", "1 to 2")
-
-
-@contextlib.asynccontextmanager
-async def route(regions, kind):
-    if kind == "direct":
-        async with reading(regions.target, "east", regions.east):
-            yield
-    elif kind == "fallback":
-        task = asyncio.create_task(take_from_kafka(regions.target, "east", MemoryLog(regions.east)))
-        yield
-        task.cancel()
-        await asyncio.wait([task])
-    else:
-        options = {"capabilities": frozenset()} if kind == "first release" else {}
-        regions.link(regions.source, regions.target, **options)
-        yield
 
 
 @pytest.mark.parametrize("kind", ["link", "first release", "fallback", "direct"])

@@ -53,6 +53,17 @@ def test_the_command_prints_lines_for_kafka_s_own_tool_and_json() -> None:
     assert len(service.splitlines()) == len(producer_access())
 
 
+@pytest.mark.parametrize(
+    ("flag", "prefixes"), [("--service-logs", []), ("--trim-logs", ["dwcp.wal.", "us.dwcp.wal."])]
+)
+def test_delete_is_listed_only_for_trimming(flag: str, prefixes: list[str]) -> None:
+    words = ["kafka", "acls", "--region", "eu", "--user", "node", "--copies-from", "us", "--json"]
+    acls = json.loads(CliRunner().invoke(main, [*words, flag]).stdout)["acls"]
+
+    assert "dwcp.wal." in [acl["name"] for acl in acls]
+    assert [acl["name"] for acl in acls if "DELETE" in acl["operations"]] == prefixes
+
+
 def test_what_is_missing_is_said_in_a_sentence() -> None:
     assert named(node_access("eu")[-2:]) == (
         "READ on group dwcp-eu; WRITE on transactional-id dwcp-eu-*"

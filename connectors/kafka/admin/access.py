@@ -19,13 +19,14 @@ from connectors.kafka.protocol.group_requests import DescribeGroups
 from connectors.kafka.protocol.topic_ids import NOT_REPORTED, TopicQuestion
 
 Operation = Literal[
-    "READ", "WRITE", "CREATE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"
+    "READ", "WRITE", "CREATE", "DELETE", "ALTER", "DESCRIBE", "DESCRIBE_CONFIGS", "ALTER_CONFIGS"
 ]
 # Codes of org.apache.kafka.common.acl.AclOperation: bits in what the broker answers.
 _CODES: Final[Mapping[Operation, int]] = {
     "READ": 3,
     "WRITE": 4,
     "CREATE": 5,
+    "DELETE": 6,
     "ALTER": 7,
     "DESCRIBE": 8,
     "DESCRIBE_CONFIGS": 10,

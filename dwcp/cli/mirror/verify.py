@@ -14,7 +14,7 @@ from dwcp.cli.client import access_options, named_url, region_url, region_url_op
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess, get_json
 from schemas.errors import ConfigError, NodeError
-from streams.mirror.positions.overruns import application_ids
+from streams.mirror.positions.overruns import is_service_log, may_be_purged
 
 POLL_S: Final = 1.0
 RUN_OFFSETS: Final = 10_000
@@ -155,11 +155,11 @@ async def _without_repeats(
 
 
 def _is_purged(plan: Json, ends: dict[tuple[str, int], Json]) -> bool:
-    """Tell whether nothing can be compared only because Kafka Streams purges these topics."""
+    """Tell whether nothing can be compared only because these topics are purged or trimmed."""
     starts = {tp: end["start_offset"] for tp, end in ends.items()}
     return (
         any(starts.values())
-        and all(application_ids(topic) for topic, _ in starts)
+        and all(may_be_purged(topic) for topic, _ in starts)
         and all(
             r["from_offset"] < starts.get((r["topic"], r["partition"]), 0) for r in plan["ranges"]
         )
@@ -270,6 +270,8 @@ def _summary(result: Json) -> str:
     text = f"{result['records']:,} records are the same"
     if result["different"] or result["known_differences"]:
         text += ", but others differ"
+    elif result["ok"] and not result["records"] and is_service_log(result["topic"]):
+        text = "no records to compare: the log was trimmed"
     elif result["ok"] and not result["records"]:
         text = "no records to compare: Kafka Streams has purged them"
     elif not result["records"]:

@@ -7,7 +7,7 @@ from connectors.log import Log, TopicDescription, TopicPartition
 from connectors.topic_ids import may_be_same
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Cause
-from streams.mirror.positions.overruns import read_loss
+from streams.mirror.positions.overruns import is_service_log, read_loss
 from streams.mirror.positions.records import Position
 from streams.mirror.positions.store import PositionStore, PositionStores
 from streams.mirror.protocol.queries import Json
@@ -90,7 +90,14 @@ async def equal_ranges(
     Raises:
         LogError: Kafka is away, or the mirror topic is gone.
     """
-    if not (ranges := store.offset_map(tp).ranges(RANGES)):
+    if is_service_log(tp[0]):
+        # A range is skipped if its start is gone, and a trim may leave only the last few records.
+        start = (await log_.start_offsets(target, [tp[1]]))[tp[1]]
+        offset_map = store.offset_map(tp).split_at(start)
+        ranges = offset_map.ranges(len(offset_map.spans) + 1)
+    else:
+        ranges = store.offset_map(tp).ranges(RANGES)
+    if not ranges:
         return ranges
     slot = store.duty.slot_of(tp[1])
     position, transaction = store.contents[slot].positions[tp], store.transactions[slot]

@@ -202,6 +202,19 @@ class OffsetMap:
         bounds.append((last.source_end, last.target_end))
         return [(a, b, c, d) for (a, c), (b, d) in pairwise(bounds)]
 
+    def split_at(self, target: int) -> "OffsetMap":
+        """Return a map in which a span begins at this offset of the copy, where that is known."""
+        spans: list[Span] = []
+        for span in self.spans:
+            if span.is_exact and span.target < target < span.target_end:
+                count = target - span.target
+                source = span.source + count
+                spans.append(Span(span.source, source, span.target, count))
+                spans.append(Span(source, span.source_end, target, span.record_count - count))
+            else:
+                spans.append(span)
+        return OffsetMap(spans)
+
     def hole_at(self, position: int, copied_to: int, *, in_copy: bool) -> Hole | None:
         """Return the hole that makes the translation of a position inexact, if there is one.
 

@@ -64,6 +64,10 @@ class TrimCheck:
             )
             partition.note_check(Trimmed(Problem(Cause.NOT_CHECKED, text)))
 
+    def _note_harmless(self, partition: Partition, offset: int) -> None:
+        partition.note_check(Trimmed())
+        self._harmless[partition] = partition.topic.target_id, offset
+
     def _moved_starts(self) -> dict[MirroredTopic, dict[Partition, int]]:
         """Return the source offset at which each mirror partition now begins, if that is news."""
         moved: dict[MirroredTopic, dict[Partition, int]] = defaultdict(dict)
@@ -80,6 +84,14 @@ class TrimCheck:
         return moved
 
     async def _check(self, topic: MirroredTopic, first_offsets: Mapping[Partition, int]) -> None:
+        starts = {partition.target: partition.evidence.start_offset for partition in first_offsets}
+        # This region trims its copy of a service log. An application that runs here, or ran here
+        # before a reversal, purges its topics too.
+        purged = await confirm_purges(self._log, starts)
+        if all(is_purged is True for is_purged in purged.values()):  # even without a link
+            for partition, offset in first_offsets.items():
+                self._note_harmless(partition, offset)
+            return
         retention_ms = topic.retention_ms
         query = {
             "topic": topic.name,
@@ -88,18 +100,14 @@ class TrimCheck:
             if retention_ms is None
             else max(0, wall_ms() - retention_ms + CLOCK_SKEW_MS),
         }
-        starts = {partition.target: partition.evidence.start_offset for partition in first_offsets}
         reply = await self._inspector.queries.ask(topic.rule.source, "retained", query)
-        # An application that runs here, or ran here before a reversal, purges this topic too.
-        purged = await confirm_purges(self._log, starts)
         for (partition, offset), retained in zip(
             first_offsets.items(), reply["offsets"], strict=True
         ):
             is_purged = purged.get(partition.target)
             # The logs differ in size, so once both drop records by size either may be ahead.
             if retained >= offset or (topic.has_size_limit and retained > 0) or is_purged is True:
-                partition.note_check(Trimmed())
-                self._harmless[partition] = topic.target_id, offset
+                self._note_harmless(partition, offset)
                 continue
             if isinstance(is_purged, LogError):
                 raise is_purged

@@ -15,6 +15,7 @@ from streams.mirror.model.retention import (
 )
 from streams.mirror.model.seams import Reversal
 from streams.mirror.model.source_topic import MAX_BYTES, SourceTopic
+from streams.mirror.positions.overruns import is_service_log
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import SAFEGUARDS, Rule
 
@@ -195,4 +196,6 @@ def is_harmless(setting: str, value: str | None, source: SourceTopic, target: Se
     """Tell whether the mirror topic can do without a setting that Kafka refused."""
     if setting == MAX_BYTES:
         return int(target.get(setting, 0)) >= source.max_message_bytes
+    if setting == "segment.bytes" and is_service_log(source.info.name):
+        return True  # DWCP has chosen it, not the user; a trim then frees disk space later
     return setting in SAFEGUARDS or value in (None, target.get(setting))

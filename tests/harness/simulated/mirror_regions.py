@@ -26,6 +26,7 @@ from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.routes.direct import DirectSource
+from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.rules.commands import plan_resume
 from streams.mirror.rules.rule import Rule
 from streams.ownership.assignment import CAPABILITIES, Assignment, Share
@@ -304,6 +305,22 @@ async def reading(node, source, cluster, groups="*"):
         yield
     finally:
         await _end(task)
+
+
+@contextlib.asynccontextmanager
+async def route(regions, kind):
+    if kind == "direct":
+        async with reading(regions.target, "east", regions.east):
+            yield
+    elif kind == "fallback":
+        task = asyncio.create_task(take_from_kafka(regions.target, "east", MemoryLog(regions.east)))
+        yield
+        task.cancel()
+        await asyncio.wait([task])
+    else:
+        options = {"capabilities": frozenset()} if kind == "first release" else {}
+        regions.link(regions.source, regions.target, **options)
+        yield
 
 
 async def _end(task):

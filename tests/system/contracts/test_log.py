@@ -404,3 +404,17 @@ async def test_a_topic_takes_new_settings_and_gives_up_old_ones(log: Log) -> Non
 
 async def test_a_cluster_without_an_authorizer_has_no_acls(log: Log) -> None:
     assert await log.topic_acls() == []
+
+
+async def test_deleting_records_only_moves_the_start_forward(log: Log) -> None:
+    name = await new_topic(log, 2)
+    await log.append(name, 0, values("a", "b", "c"))
+
+    for offset in (2, 2, 1):
+        await log.delete_records(name, 0, offset)
+    for offset in (-1, 4):
+        with pytest.raises(OffsetOutOfRangeError):
+            await log.delete_records(name, 0, offset)
+
+    assert await log.start_offsets(name) == {0: 2, 1: 0}
+    assert [record.value for record in (await log.read(name, 0, 2, 3)).records] == [b"c"]

@@ -25,7 +25,14 @@ from dwcp.node.preparation import prepare_topics
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import ConfigError, NodeError
 from streams import topics
-from streams.security.kafka_access import copying_access, node_access, producer_access
+from streams.mirror.inspection.purges import trim
+from streams.security.kafka_access import (
+    copying_access,
+    node_access,
+    producer_access,
+    service_log_access,
+    trimming_access,
+)
 from streams.topics import TopicSettings, log_specs, topic_specs
 from tests.harness.clusters import new_topic, values
 from tests.harness.compliance import WHOLE
@@ -145,6 +152,23 @@ async def test_the_merged_topic_waits_for_its_right_and_holds_nothing_up(
     finally:
         await node.stop()
     assert node.process.exit_code == 0
+
+
+async def test_a_trim_names_the_right_that_it_lacks(kafka: SecuredKafka, log: KafkaLog) -> None:
+    topic = "dwcp.wal.raft"
+    rights = [*node_access(REGION), *service_log_access()]
+    await create_topics(kafka)
+    await kafka.allow(rights)
+    await log.create_topics([topics.service_log_spec(topic, 1)])
+    await log.append(topic, 0, [NewRecord(None, b"a"), NewRecord(None, b"b")])
+
+    with pytest.raises(KafkaAccessError, match=f"DELETE on topic {topic}"):
+        await trim(log, topic, 1)
+    assert await log.start_offsets(topic) == {0: 0}
+
+    await kafka.allow([*rights, *trimming_access([])])
+    await trim(log, topic, 1)
+    assert await log.start_offsets(topic) == {0: 1}
 
 
 async def is_ready(url: str, access: NodeAccess) -> bool:
