@@ -50,4 +50,5 @@ def idle_status() -> dict[str, Any]:
         "group_sync": [],
         "drills": [],
         "copies": [],
+        "service_logs": [],
     }

@@ -63,6 +63,7 @@ from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.topics.restorer import Restorer
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import CAPABILITIES, Assignment
+from streams.security.residency import INHERITED
 from streams.settings_topic import SettingsView
 
 TUNNEL_WINDOW_BYTES: Final = 1 << 20  # tunnels share the connection that carries heartbeats
@@ -98,6 +99,7 @@ class Mirror:
 
         view = self._view = SettingsView(log_, self._on_rules)
         view.subscribe(RULES, RuleLoader(self.rules, settings.follows_rules_for).load)
+        view.subscribe(INHERITED, partial(settings.residency.inherit, region))
         has_registry = settings.registry is not None
         self.rule_store = RuleStore(region, log_, view, self.rules, has_registry=has_registry)
         self.marks = MarkStore(view, self.rules)

@@ -36,6 +36,7 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
         "state": _state(status),
         "mirror": _mirror(status),
         "consensus": _groups(status.get("groups", ())),
+        "service_logs": (DEGRADED, _service_logs(status.get("service_logs", ()))),
         "forecast": (OK, []),  # a fault of it ends the node
         "placement": (
             DEGRADED,
@@ -85,6 +86,11 @@ def _links(
         if row["state"] == "down" and row["origin"] not in errors.keys() - reached
     ]
     return (DEGRADED if reached else FAILED), texts
+
+
+def _service_logs(rows: Iterable[Json]) -> list[str]:
+    texts = (f"{row['log']}: {text}" for row in rows for text in row["troubles"])
+    return list(dict.fromkeys(texts))
 
 
 def _encoding(links: Iterable[Json]) -> tuple[str, list[str]]:

@@ -23,7 +23,8 @@ VERIFIED: Final = "verified:"
 UNVERIFIED: Final = "unverified:"
 
 MIRROR_SHARES: Final = "mirror-shares"
-CAPABILITIES: Final = frozenset({MIRROR_SHARES})  # what nodes of this release announce
+LOG_FAILOVER: Final = "log-failover"
+CAPABILITIES: Final = frozenset({MIRROR_SHARES, LOG_FAILOVER})  # what this release announces
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
 # By `state.merge_rules`; release 0.3.0 announces none.
 MERGE_RULES: Final = {1: "merge-rules-1", 2: "merge-rules-2"}

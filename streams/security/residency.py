@@ -21,6 +21,8 @@ from streams.topics import LOG, MERGED
 Rules = Mapping[str, Collection[str]]
 """Regions by topic or key-space; none: it never leaves."""
 
+INHERITED: Final = "inherited-residency/"  # of keys in dwcp.settings: `<topic>/<origin>`
+
 _GAP: Final[Record] = {
     "change_id": "",
     "entity_id": "",
@@ -61,6 +63,26 @@ class Residency:
         self.key_spaces = key_spaces or {}
         self.clear_text = clear_text
         self._is_replicated = is_replicated
+        self._inherited: dict[str, dict[str, Collection[str] | None]] = {}
+
+    def inherit(self, own_region: str, key: str, regions: Collection[str] | None) -> None:
+        """Take the rule of another region whose service log this one may continue."""
+        topic, origin = key.split("/")
+        if origin != own_region:
+            self._inherited.setdefault(topic, {})[origin] = regions
+
+    def inherited_refusal(self, topic: str, target: str) -> str:
+        """Return why another origin's rule keeps a service log from a region; empty if none."""
+        for origin, regions in self._inherited.get(topic, {}).items():
+            if regions is not None and target not in regions:
+                return f"residency.topics of {origin}: {topic} {_where(regions)}"
+        return ""
+
+    def allowed_regions(self, topic: str) -> frozenset[str] | None:
+        """Return where this region's own rules let a topic go; None if anywhere."""
+        rules = self.topics.items()
+        limits = [frozenset(regions) for pattern, regions in rules if fnmatchcase(topic, pattern)]
+        return frozenset.intersection(*limits) if limits else None
 
     def refusal(self, topic: str, target: str) -> str:
         """Return why a topic must not be copied to a region; empty if it may."""
@@ -70,7 +92,9 @@ class Residency:
                 return f"residency.topics: {pattern} {_where(regions)}"
         if is_merged(topic):
             return self.state_refusal(target)
-        return self._key_space_refusal(target) if topic.startswith(LOG) else ""
+        if topic.startswith(LOG):
+            return self._key_space_refusal(target)
+        return self.inherited_refusal(topic, target)
 
     def state_refusal(self, target: str) -> str:
         """Return why a region must not have all entities; empty if it may."""

@@ -135,6 +135,11 @@ class History:
         if epoch > (self.fenced_by or self.epoch):
             self.fenced_by = epoch
 
+    def check_unfenced(self) -> None:
+        """Raise NotOriginError if a takeover has ended this epoch."""
+        if self.fenced_by is not None:
+            raise NotOriginError(f"{self.fenced_by} has taken the log over: write there")
+
     def checkpoint(self, *, trims: bool) -> Checkpoint | None:
         """Describe the state at `stamp`; None without a snapshot and a record to cut at."""
         sealed = self.index.sealed
@@ -195,8 +200,7 @@ class History:
         return []
 
     def _check_writer(self, record: Parsed) -> None:
-        if self.fenced_by is not None:
-            raise NotOriginError(f"{self.fenced_by} has taken the log over: write there")
+        self.check_unfenced()
         if not self.epoch:
             if not isinstance(record.body, Append) or "previous_index" in record.body.batch:
                 raise NotOptedInError("previous_index")

@@ -61,6 +61,14 @@ def check_batch(batch: Record) -> None:
         raise InvalidChangeError("leader_term", batch["leader_term"], remedy)
 
 
+def checksum_after(point: Point, entries: list[Record]) -> bytes:
+    """Return the checksum of a log in which these entries follow a place."""
+    checksum = int.from_bytes(point.checksum)
+    for entry in entries:
+        checksum = _chained(entry, checksum)
+    return checksum.to_bytes(8)
+
+
 class LogIndex:
     """Index, term, checksum and Kafka offset of each entry; the data stays in Kafka.
 

@@ -340,10 +340,13 @@ paths:
         - {name: from, in: query, description: First index, schema: {type: integer}}
         - {name: limit, in: query, schema: {type: integer, default: 1000, maximum: 10000}}
         - {name: origin, in: query, description: The region that writes it, schema: {type: string}}
+        - {name: epoch, in: query, description: An earlier epoch of that origin, schema: {type: integer}}
+        - {name: wait_s, in: query, description: How long to wait for an entry, schema: {type: number, maximum: 50}}
       responses:
         "200": {json: [LogPage]}
         "400": {json: [Error], description: "`InvalidChange`"}
         "404": {json: [Error], description: "`NotFound`"}
+        "410": {json: [EntriesGoneError, Error]}
     post:
       summary: Append entries, and wait for none, one, a majority or all of the target regions
       parameters: [{name: log, in: path, required: true, schema: {type: string}}]
@@ -351,11 +354,57 @@ paths:
       responses:
         "200": {json: [Appended, AppendDryRun]}
         "400": {json: [Error], description: "`InvalidChange`"}
-        "409": {json: [LogMismatchError]}
+        "409": {json: [LogMismatchError, UnconfirmedError, Error]}
         "503": {json: [UnconfirmedError, Error]}
+  /logs/{log}/snapshot:
+    get:
+      summary: The newest snapshot of a log
+      parameters:
+        - {name: log, in: path, required: true, schema: {type: string}}
+        - {name: origin, in: query, description: The region that writes it, schema: {type: string}}
+        - {name: epoch, in: query, description: An earlier epoch of that origin, schema: {type: integer}}
+      responses:
+        "200":
+          description: Its bytes
+          headers:
+            DWCP-Snapshot-Index: {schema: {type: integer}}
+            DWCP-Snapshot-Term: {schema: {type: integer}}
+            DWCP-Snapshot-SHA256: {schema: {type: string}}
+            DWCP-Log-Epoch: {schema: {type: integer}}
+          content: {application/octet-stream: {schema: {type: string, format: binary}}}
+        "404": {json: [Error], description: "`NotFound`"}
+        "410": {json: [Error], description: "`RecordsDeleted`"}
+    put:
+      summary: Store a snapshot of up to 1 GiB in a log with failover
+      parameters:
+        - {name: log, in: path, required: true, schema: {type: string}}
+        - {name: index, in: query, required: true, description: Of the last entry that it includes, schema: {type: integer}}
+        - {name: term, in: query, required: true, description: Of that entry, schema: {type: integer}}
+        - {name: epoch, in: query, description: Refuse it in any other epoch, schema: {type: integer}}
+        - {name: trim, in: query, description: Delete the entries up to it in all regions, schema: {type: boolean}}
+        - {name: wait, in: query, schema: {type: string, enum: [none, one, majority, all]}}
+        - {name: wait_s, in: query, schema: {type: number, default: 10, maximum: 50}}
+      requestBody: {content: {application/octet-stream: {schema: {type: string, format: binary}}}}
+      responses:
+        "200": {json: [SnapshotStored]}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "409": {json: [LogMismatchError, UnconfirmedError, Error]}
+        "503": {json: [UnconfirmedError, Error]}
+  /logs/{log}/promote:
+    post:
+      summary: Make this region the origin of a log with failover
+      parameters:
+        - {name: log, in: path, required: true, schema: {type: string}}
+        - {name: dry_run, in: query, description: Only check, schema: {type: boolean}}
+      requestBody: {content: {application/json: {schema: {type: object}, example: {force: false}}}}
+      responses:
+        "200": {json: [Promoted, PromoteDryRun]}
+        "404": {json: [Error], description: "`NotFound`"}
+        "409": {json: [LogMismatchError, Error]}
+        "503": {json: [Error], description: "`RegionUnreachable`: promote again"}
   /logs/{log}/regions:
     get:
-      summary: What each target region holds of a log that is written here
+      summary: What each other region holds of a log that is written here or has failover
       parameters: [{name: log, in: path, required: true, schema: {type: string}}]
       responses:
         "200": {json: [LogReplicas]}

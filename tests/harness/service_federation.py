@@ -14,8 +14,10 @@ from dwcp.node.region_queries import RegionQueries
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.settings import MirrorSettings
+from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.resources.io.lending import Lending
-from streams.service_logs.io.replicator import Replicator
+from streams.service_logs.io.regions import Directory
+from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.tunnels import Tunnels, TunnelTable
 from streams.web import resources
 from streams.web.own_keys import OwnKeys
@@ -40,7 +42,8 @@ class ServiceRegion(MemoryRegion):
         self.mirror = Mirror(MirrorSettings(name, others, 4), self.log)
         self.tunnels = Tunnels(name, lambda _: True, lambda region, _: [region])
         self.queries = RegionQueries(self.tunnels)
-        self.replicator = Replicator(name, self.log, self.mirror, self.queries, lambda: others)
+        self.logs = ServiceLogs(self.mirror, self.tunnels, self.queries, Directory(lambda: others))
+        self.logs.assign(Assignment(frozenset(), capabilities=CAPABILITIES))
 
     def spawn(self, work):
         task = asyncio.create_task(work)
@@ -49,7 +52,7 @@ class ServiceRegion(MemoryRegion):
 
     async def start(self):
         self.spawn(self.mirror.run())
-        self.spawn(self.replicator.run())
+        self.spawn(self.logs.run())
         _, self.leader = await self._node(WebNode(self, name="leader"), Queries())
         self.url, self.client = await self._node(WebNode(self, is_folding=False), self.queries)
 
@@ -62,7 +65,7 @@ class ServiceRegion(MemoryRegion):
             self.name, OwnKeys(node.keys), node.entities.document, node.producer, queries
         )
         resources.add_routes(node.app, lending, lambda: NAMES)
-        ServiceLogRoutes(self.replicator).add_to(node.app)
+        ServiceLogRoutes(self.logs).add_to(node.app)
         node.app.router.add_get("/federation", self._federation)
         await self._stack.enter_async_context(node)
         node.spawn(lending.run())

@@ -34,6 +34,7 @@ def modules_on(config: RegionConfig) -> dict[str, bool]:
         "state": config.state.enabled,
         "mirror": config.mirror.enabled,
         "consensus": config.consensus.enabled,
+        "service_logs": has_links and config.mirror.enabled,
         "forecast": config.forecast.enabled,
         "placement": config.placement.enabled,
     }

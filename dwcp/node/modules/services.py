@@ -8,12 +8,14 @@ from dwcp.node.tasks import add_task
 from streams.clear_text.io.search import RemainsSearch
 from streams.mirror.mirror import Mirror
 from streams.resources.io.lending import Lending
-from streams.service_logs.io.replicator import Replicator
+from streams.service_logs.io.regions import Directory
+from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
 from streams.web import remains, resources
 from streams.web.consensus import KeyRoutes
 from streams.web.own_keys import OwnKeys
 from streams.web.service_logs import ServiceLogRoutes
+from streams.worker.app import follow_assignment
 
 
 class ServicesModule(Module):
@@ -32,6 +34,7 @@ class ServicesModule(Module):
         self._exchange = exchange
         self._keys = keys
         self._mirror = mirror
+        self._logs: ServiceLogs | None = None
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
@@ -47,11 +50,15 @@ class ServicesModule(Module):
         remains.add_routes(server.web, search.search, self._others)
         if self._mirror is not None:
             accepts = node.config.consensus.accept_logs
-            replicator = Replicator(
-                region, node.log, mirror, queries, self._others, accepts=accepts
-            )
-            ServiceLogRoutes(replicator).add_to(server.web)
-            add_task(server.app, replicator.run, node.fail)
+            directory = Directory(self._others, exchange.evicted)
+            self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
+            ServiceLogRoutes(self._logs).add_to(server.web)
+            follow_assignment(server.app, self._logs.assign)
+            add_task(server.app, self._logs.run, node.fail)
+
+    def status(self) -> Json:
+        """See `Module`."""
+        return {"service_logs": self._logs.status()} if self._logs else {}
 
     def troubles(self) -> Json:
         """See `Module`."""

@@ -8,10 +8,12 @@ from aiohttp import web
 
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.preparation import prepare_topics
+from dwcp.node.tasks import add_task
 from streams import topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
-from streams.service_logs.io.replicator import Replicator
+from streams.service_logs.io.regions import Directory
+from streams.service_logs.io.service import ServiceLogs
 from streams.web import keys, remains
 from streams.web.modules import add_stateless_routes
 from streams.web.server.access import Handler
@@ -38,8 +40,9 @@ class StatelessModule(Module):
         node = self._node
         subscribe_without_reading(server.app, topics.MIRROR)
         server.web.router.add_post("/state", partial(self._post_state, server))
-        replicator = Replicator(node.config.region, node.log, self._mirror, Queries(), list)
-        ServiceLogRoutes(replicator).add_to(server.web)
+        logs = ServiceLogs(self._mirror, None, Queries(), Directory())
+        ServiceLogRoutes(logs).add_to(server.web)
+        add_task(server.app, logs.run, node.fail)
         add_stateless_routes(server.web, node.config.region, server.console.status)
         keys.add_routes(server.web, None, node.log, node.config.state.retention_hours)
         remains.add_routes(server.web, self._search, list)

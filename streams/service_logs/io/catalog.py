@@ -1,21 +1,35 @@
-"""Finds and creates the service logs in this region's Kafka."""
+"""Finds, creates and describes the service logs in this region's Kafka."""
 
+import asyncio
+import contextlib
+import math
 import re
 from collections.abc import Callable
 from typing import Final
+from weakref import WeakValueDictionary
 
 from connectors.log import Log
-from schemas.errors import DwcpError, InvalidChangeError
-from streams.service_logs.io.stored_log import StoredLog
+from schemas.errors import InvalidChangeError, LogError
+from streams.security.residency import Residency
+from streams.service_logs.epochs import Epoch
+from streams.service_logs.errors import LogNotFoundError
+from streams.service_logs.history import History
+from streams.service_logs.io.changes import Changes, now_s
+from streams.service_logs.io.settings import LogSettings
+from streams.service_logs.io.stored_log import IDLE_S, StoredLog
+from streams.service_logs.summary import (
+    LogEpoch,
+    LogSummary,
+    StrandedTail,
+    snapshot_of,
+    stranded_tail,
+)
 from streams.topics import SERVICE_LOGS, service_log_spec
 
 LOGS_MAX: Final = 256  # of one origin
+FRESH_S: Final = 1.0  # how old a list of topics may be for a read
 _NAME: Final = r"[A-Za-z0-9_-]{1,100}"
 _TOPIC: Final = re.compile(rf"(?:([a-z0-9-]+)\.)?{re.escape(SERVICE_LOGS)}({_NAME})")
-
-
-class LogNotFoundError(DwcpError):
-    """This region holds no such log."""
 
 
 def topic_of(name: str) -> str:
@@ -26,44 +40,175 @@ def topic_of(name: str) -> str:
 
 
 class LogCatalog:
-    """The logs that were written in a region or mirrored to it."""
+    """The logs that were written in a region or mirrored to it, as of the last listing."""
 
-    def __init__(self, region: str, log_: Log, replication_factor: Callable[[], int]) -> None:
+    def __init__(
+        self, region: str, log_: Log, residency: Residency, replication_factor: Callable[[], int]
+    ) -> None:
         self.region = region
-        self._log = log_
+        self.log = log_
+        self.residency = residency
+        self.settings = LogSettings(region, log_, residency, lambda n: self.changes(n).notify())
         self._replication_factor = replication_factor
-        self._logs: dict[tuple[str, str], StoredLog] = {}
+        self._logs: dict[str, dict[str, StoredLog]] = {}  # by name and origin
+        self._changes: WeakValueDictionary[str, Changes] = WeakValueDictionary()
+        self._listing = asyncio.Lock()
+        self._listed_s = -math.inf
 
-    async def logs(self) -> dict[tuple[str, str], StoredLog]:
-        """Return the logs by origin and name."""
-        matches = filter(None, map(_TOPIC.fullmatch, await self._log.list_topics()))
-        topics = {(match[1] or self.region, match[2]): match[0] for match in matches}
-        self._logs = {
-            key: self._logs.get(key) or StoredLog(self._log, topic) for key, topic in topics.items()
-        }
-        return self._logs
+    def all(self) -> list[StoredLog]:
+        """Return all topics of logs."""
+        return [stored for origins in self._logs.values() for stored in origins.values()]
 
-    async def find(self, name: str, origin: str = "") -> tuple[str, StoredLog]:
-        """Return a log and its origin: the one named, else this region, else the only one."""
-        logs = await self.logs()
-        origins = sorted(key[0] for key in logs if key[1] == name and origin in ("", key[0]))
-        if not origins:
+    def named(self, name: str) -> dict[str, StoredLog]:
+        """Return the topics of a name, by origin."""
+        return dict(self._logs.get(name, ()))
+
+    def own(self, name: str) -> StoredLog | None:
+        """Return this region's topic of a name, if it has one."""
+        return self.named(name).get(self.region)
+
+    def changes(self, name: str) -> Changes:
+        """Return what signals any change of a log's topics, settings or confirmations."""
+        return self._changes.get(name) or self._changes.setdefault(name, Changes())
+
+    async def list_topics(self, age_s_max: float = 0.0) -> None:
+        """Ask Kafka for its topics, unless a listing began that recently; raises LogError."""
+        oldest_s = now_s() - age_s_max
+        async with self._listing:
+            if self._listed_s > oldest_s:
+                return
+            began_s = now_s()
+            topics = set(await self.log.list_topics())
+            for match in filter(None, map(_TOPIC.fullmatch, sorted(topics))):
+                self._add(match[0], match[1] or self.region, match[2])
+            for stored in self.all():
+                if stored.topic not in topics:
+                    await self._remove(stored)
+            self._listed_s = began_s
+
+    async def create(self, name: str) -> StoredLog:
+        """Return this region's topic of a name, read to its end; it is created if needed."""
+        topic = topic_of(name)
+        async with self._listing:
+            if self.own(name) is None:
+                if sum(stored.origin == self.region for stored in self.all()) >= LOGS_MAX:
+                    remedy = f"a region has at most {LOGS_MAX} logs: delete the topic of an old one"
+                    raise InvalidChangeError("log", name, remedy)
+                await self.log.create_topics([service_log_spec(topic, self._replication_factor())])
+            stored = self._add(topic, self.region, name)
+        await stored.refresh()
+        return stored
+
+    async def refresh(self, name: str) -> None:
+        """Read all topics of a name to their ends."""
+        for stored in self.named(name).values():
+            await stored.refresh()
+
+    async def find(self, name: str, origin: str = "") -> StoredLog:
+        """Return a topic that is read to its end.
+
+        It is the origin's if one is named; else that of the latest epoch, this region's, or the
+        only one.
+        """
+        with contextlib.suppress(LogError):  # a read needs only its own topic
+            await self.settings.catch_up()
+        epoch = self.settings.membership(name).epoch
+        known = self.named(name)
+        is_known = (origin or epoch.origin) in ("", *known)
+        is_followed = any(stored.is_following for stored in known.values())
+        await self.list_topics(FRESH_S if is_known and is_followed else 0)
+        stored = await self._select(name, origin)
+        if stored is None:
             raise LogNotFoundError(
                 f"{self.region} holds no log {name!r} of {origin or 'any region'}: "
                 "it has not arrived yet, or no append has named this region"
             )
-        if self.region not in origins and len(origins) > 1:
-            raise InvalidChangeError("origin", origin, f"choose one of {', '.join(origins)}")
-        origin = self.region if self.region in origins else origins[0]
-        return origin, logs[origin, name]
+        if stored.history.index.is_empty and stored.reader.latest is not stored.history:
+            if stored.start_offset:
+                stored.check_whole()
+            raise LogNotFoundError(f"{name!r} is still arriving in {self.region}")
+        return stored
 
-    async def create(self, name: str) -> StoredLog:
-        """Return this region's log of a name, creating its topic if needed."""
-        topic, logs = topic_of(name), await self.logs()
-        if (self.region, name) in logs:
-            return logs[self.region, name]
-        if sum(origin == self.region for origin, _ in logs) >= LOGS_MAX:
-            remedy = f"a region has at most {LOGS_MAX} logs: delete the topic of an old one"
-            raise InvalidChangeError("log", name, remedy)
-        await self._log.create_topics([service_log_spec(topic, self._replication_factor())])
-        return self._logs.setdefault((self.region, name), StoredLog(self._log, topic))
+    def epoch_of(self, stored: StoredLog) -> Epoch:
+        """Return the epoch of a topic's history; none if it is a log without failover."""
+        return self.settings.membership(stored.name).epoch_of(stored.origin, stored.history)
+
+    def latest(self, name: str) -> StoredLog | None:
+        """Return the topic that has the latest epoch, if any has one."""
+        with_epochs = filter(self.epoch_of, self.named(name).values())
+        return max(with_epochs, key=self.epoch_of, default=None)
+
+    def successor(self, name: str, history: History) -> Epoch | None:
+        """Return the takeover that has ended a history, if one is known."""
+        latest = max(self.settings.membership(name).epoch, history.fenced_by or history.epoch)
+        return latest if history.epoch and latest > history.epoch else None
+
+    def summary(self, stored: StoredLog, history: History | None = None) -> LogSummary:
+        """Describe a topic's history, or an earlier one."""
+        history = history or stored.history
+        end = history.index.end
+        later = self.successor(stored.name, history)
+        return LogSummary(
+            log=stored.name,
+            origin=stored.origin,
+            topic=stored.topic,
+            first_index=history.index.first_index,
+            last_index=end.index,
+            last_term=end.term,
+            checksum=end.checksum.hex(),
+            ignored_records=stored.reader.ignored_records,
+            leader_term=history.index.leader_term,
+            failover=bool(history.epoch),
+            epoch=history.epoch.number,
+            snapshot=snapshot_of(history),
+            superseded_by=LogEpoch(epoch=later.number, origin=later.origin) if later else None,
+            stranded=self._stranded(stored.name),
+        )
+
+    async def stop_idle_readers(self) -> None:
+        """Run until cancelled."""
+        while True:
+            await asyncio.sleep(IDLE_S / 2)
+            for stored in self.all():
+                await stored.stop_if_idle()
+
+    async def close(self) -> None:
+        """Stop all readers."""
+        await asyncio.gather(*(stored.stop() for stored in self.all()))
+
+    async def _select(self, name: str, origin: str) -> StoredLog | None:
+        topics = self.named(name)
+        has_failover = bool(self.settings.membership(name).epoch)
+        if not origin and not has_failover and self.region in topics:
+            origin = self.region
+        if origin:
+            if origin in topics:
+                await topics[origin].refresh()
+            return topics.get(origin)
+        await self.refresh(name)
+        latest = self.latest(name)
+        if latest is None and len(topics) > 1 and not has_failover:
+            raise InvalidChangeError("origin", origin, f"choose one of {', '.join(sorted(topics))}")
+        return latest or next(iter(topics.values()), None)
+
+    def _stranded(self, name: str) -> StrandedTail | None:
+        own = self.own(name)
+        latest = self.latest(name)
+        if own is None or latest is None:
+            return None
+        histories = filter(None, (own.history, own.reader.earlier))
+        return stranded_tail(histories, latest.history.lineage)
+
+    def _add(self, topic: str, origin: str, name: str) -> StoredLog:
+        origins = self._logs.setdefault(name, {})
+        if origin not in origins:
+            origins[origin] = StoredLog(self.log, topic, origin, name, self.changes(name))
+            origins[origin].changes.notify()
+        return origins[origin]
+
+    async def _remove(self, stored: StoredLog) -> None:
+        del self._logs[stored.name][stored.origin]
+        if not self._logs[stored.name]:
+            del self._logs[stored.name]
+        stored.changes.notify()
+        await stored.stop()

@@ -1,124 +1,264 @@
-"""One service log in this region's Kafka: the original topic, or a mirror topic."""
+"""One topic of a service log in this region's Kafka: the original, or a mirror topic.
+
+A standing reader follows the topic while it is in use. A writer learns the verdict on its record
+from that reader, so an append costs one produce and one fetch request.
+"""
 
 import asyncio
 import contextlib
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
-from connectors.log import Log, NewRecord
-from connectors.records import records_until
-from schemas.errors import OutcomeUnknownError, RecordTooLargeError
-from schemas.registry import Record, encode_event
-from streams.service_logs.index import LogIndex
-from streams.service_logs.reader import EVENT, LogReader, batch_of
+from connectors.errors import LogDivergedError, TopicIdChangedError
+from connectors.log import Log, LogRecord, NewRecord
+from schemas.errors import (
+    DwcpError,
+    LogError,
+    LogUnavailableError,
+    OffsetOutOfRangeError,
+    OutcomeUnknownError,
+)
+from streams.mirror.inspection.purges import trim
+from streams.service_logs.errors import RecordsDeletedError
+from streams.service_logs.history import Cut, History
+from streams.service_logs.io.changes import Changes, now_s
+from streams.service_logs.records import Body, Stamp, encode, parse
+from streams.service_logs.topic_reader import Gap, TopicReader
 
-APPEND_BYTES_MAX: Final = 1_000_000
-PAGE_BYTES: Final = 1 << 20
+IDLE_S: Final = 60.0
+STALL_S: Final = 20.0
+RETRY_S: Final = 0.1
+RECENT_RECORDS: Final = 16
+RECENT_BYTES_MAX: Final = 16_384  # of each
 
 
 class StoredLog:
-    """Indexes a topic when asked, so an unused log costs nothing."""
+    """Indexes a topic once it is woken, and keeps the index while it is idle.
 
-    def __init__(self, log_: Log, topic: str) -> None:
-        self._log = log_
-        self._topic = topic
-        self._lock = asyncio.Lock()
-        self._reset("")
+    Attributes:
+        writing: Held from a writer's check until its verdict.
+        error: Why the reader has stopped.
+        recent: The last small values by offset, for those who follow the log over HTTP.
+        lacks_start: The topic has lost records that this log needs.
+        trim_error: Why the last trim failed.
+    """
+
+    def __init__(self, log_: Log, topic: str, origin: str, name: str, changes: Changes) -> None:
+        self.log = log_
+        self.topic = topic
+        self.origin = origin
+        self.name = name
+        self.changes = changes
+        self.writing = asyncio.Lock()
+        self.error: BaseException | None = None
+        self.is_following = False
+        self.is_loaded = False
+        self.trim_error = ""
+        self.last_record_s = 0.0
+        self._task: asyncio.Task[None] | None = None
+        self._used_s = 0.0
+        self._refusals: dict[int, DwcpError] | None = None  # by offset, while a writer waits
+        self._trimming = asyncio.Lock()
+        self._reset(None, 0)
 
     @property
-    def index(self) -> LogIndex:
-        """The log as of the last call."""
-        return self._reader.index
+    def history(self) -> History:
+        """The newest whole history, as far as the topic has been read."""
+        return self.reader.history
+
+    @property
+    def is_trim_due(self) -> bool:
+        """Whether the service has asked for a trim that is not done."""
+        return self.history.trim not in (None, self._trimmed)
+
+    def wake(self) -> None:
+        """Follow the topic for `IDLE_S` from now."""
+        self._used_s = now_s()
+        if self._task is None:
+            self._task = asyncio.create_task(self._follow())
+            self._task.add_done_callback(self._on_stopped)
+
+    async def stop_if_idle(self) -> None:
+        """Give up the reader's connection if nobody has needed it lately."""
+        if now_s() - self._used_s > IDLE_S:
+            await self.stop()
+
+    async def stop(self) -> None:
+        """Stop following until the next `wake`."""
+        if self._task is not None:
+            self.is_following = False
+            self._task.cancel()
+            await asyncio.wait([self._task])
 
     async def refresh(self) -> None:
-        """Index all records that are committed now; raises LogError."""
-        async with self._lock:
-            await self._catch_up()
+        """Index all records that are committed now; raises LogError or UnknownSchemaError."""
+        read_to = self.reader.next_offset
+        end = (await self.log.end_offsets(self.topic, [0]))[0]
+        if end < read_to:
+            await self.stop()  # so that the topic is checked again
+        await self._read_until(end)
 
-    async def append(self, batch: Record) -> int:
-        """Make a checked batch durable, and return how many of its entries were new.
+    def check_whole(self) -> None:
+        """Raise RecordsDeletedError if the records at the topic's end cannot be judged."""
+        if isinstance(self.reader.latest, Gap):
+            raise self.records_deleted()
+
+    def records_deleted(self) -> RecordsDeletedError:
+        """Return the error for a topic that has lost records."""
+        return RecordsDeletedError(
+            f"{self.topic} has lost records that no snapshot replaces. Delete a mirror topic to "
+            "have it copied again. At the origin, promote a log with failover to restore it from "
+            "a copy, or else continue under a new name"
+        )
+
+    async def write(self, history: History | None, bodies: Sequence[Body]) -> list[int]:
+        """As `write_values`, for records of a history; a `Begin` or `Fence` needs none."""
+        if history not in (None, self.history, self.reader.latest):
+            raise LogUnavailableError(f"{self.topic} has changed meanwhile: try again")
+        epoch, position = history.stamp if history else Stamp(0, 0)
+        values = [encode(body, Stamp(epoch, at)) for at, body in enumerate(bodies, position)]
+        return await self.write_values(values)
+
+    async def write_values(self, values: Sequence[bytes]) -> list[int]:
+        """Append records, wait for their verdicts and return their offsets. Hold `writing`.
 
         Raises:
-            AppendRefusedError: It does not fit the log.
-            LogError: It may or may not be stored; sending it again is safe.
+            AppendRefusedError: All readers ignore one of them.
+            LogError: They may or may not be stored.
         """
-        async with self._lock:
-            await self._catch_up()
-            entries = self.index.new_entries(batch)
-            if not entries:
-                return 0
-            # Pin the predecessor: another node may replace it before our record arrives.
-            previous_term = self.index.term(entries[0]["index"] - 1)
-            if previous_term is None:
-                previous_term = batch["previous_term"]
-            value = encode_event(
-                EVENT, batch | {"entries": entries, "previous_term": previous_term}
-            )
-            if len(value) > APPEND_BYTES_MAX:
-                raise RecordTooLargeError(
-                    f"{len(value):,} bytes of entries: append at most {APPEND_BYTES_MAX:,} at once"
+        reader = self.reader
+        read_to = reader.next_offset
+        refusals = self._refusals = {}
+        try:
+            records = [NewRecord(self.name.encode(), value) for value in values]
+            offsets = await self.log.append(self.topic, 0, records)
+            try:
+                await self._read_until(offsets[-1] + 1)
+            except LogError as error:
+                raise OutcomeUnknownError(f"written, but not read back: {error}") from error
+        finally:
+            self._refusals = None
+        if reader is not self.reader or offsets[0] < read_to or isinstance(reader.latest, Gap):
+            raise OutcomeUnknownError(f"{self.topic} has lost records meanwhile: send it again")
+        if refused_offsets := refusals.keys() & offsets:
+            raise refusals[min(refused_offsets)]
+        return offsets
+
+    async def trim(self) -> None:
+        """Delete what the service has asked to delete, or set `trim_error`."""
+        async with self._trimming:
+            history = self.history
+            if (cut := history.trim) is None or self._topic_id is None or not self.is_trim_due:
+                return
+            try:
+                await trim(self.log, self.topic, cut.offset, topic_id=self._topic_id)
+            except LogError as error:
+                self.trim_error = f"{self.topic} is not trimmed: {error}"
+                return
+            self.trim_error = ""
+            self._trimmed = cut
+            history.forget(cut)
+
+    async def note_start(self, start_offset: int) -> None:
+        """Follow a deletion of records, by a trim or by anybody else."""
+        if start_offset <= self.start_offset:
+            return
+        await self.refresh()
+        self.start_offset = start_offset
+        history = self.history
+        if self.reader.earlier and start_offset > self.reader.earlier.first_needed_offset:
+            self.reader.earlier = None
+        if start_offset > history.first_needed_offset:
+            self.lacks_start = True
+            if history.epoch:  # it must neither confirm nor offer what it no longer holds
+                self._topic_id = None
+                await self.stop()
+                await self.refresh()
+            return
+        for cut in filter(None, (history.trim, history.cut)):
+            if history.index.first_written_from(start_offset) != history.index.first_index:
+                history.forget(cut)
+
+    async def _read_until(self, end: int) -> None:
+        while not self.is_following or self.reader.next_offset < end:
+            self.wake()
+            if not await self._has_advanced():
+                raise LogUnavailableError(
+                    f"{self.topic} cannot be read beyond offset {self.reader.next_offset}: "
+                    "Kafka does not answer, or a transaction is open there"
                 )
-            await self._log.append(self._topic, 0, [NewRecord(batch["log"].encode(), value)])
-            await self._catch_up()
-            if self.index.new_entries(batch):
-                raise OutcomeUnknownError("another append came in between: send the entries again")
-            return len(entries)
+            if self._task is None and self.error is not None:
+                raise self.error
+        self.wake()
 
-    async def read(self, from_index: int, limit: int) -> dict[str, Any]:
-        """Return the summary with up to `limit` entries, of about `PAGE_BYTES` at most."""
-        async with self._lock:
-            await self._catch_up()
-            first = max(from_index, self.index.first_index)
-            wanted = range(first, min(first + limit, self.index.last_index + 1))
-            entries = await self._entries(wanted) if wanted else []
-            return self.to_json() | {
-                "entries": entries,
-                "previous_term": self.index.term(first - 1),
-                "next_index": first + len(entries),
-            }
+    async def _has_advanced(self) -> bool:
+        def state() -> tuple[object, ...]:
+            return self._task, self.is_following, self.reader.next_offset
 
-    def to_json(self) -> dict[str, Any]:
-        """Return the bounds of the log, and a checksum that is equal for equal logs."""
-        index = self.index
-        return {
-            "topic": self._topic,
-            "first_index": index.first_index,
-            "last_index": index.last_index,
-            "last_term": index.term(index.last_index),
-            "checksum": f"{index.checksum(index.last_index) or 0:016x}",
-            "ignored_records": self._reader.ignored_records,
-        }
+        before = state()
+        return await self.changes.wait_until(lambda: state() != before, STALL_S)
 
-    async def _entries(self, wanted: range) -> list[Record]:
-        entries: list[Record] = []
-        size_bytes = 0
-        offsets = {self.index.offset(index) for index in wanted}
-        tail = self._log.tail(self._topic, {0: min(offsets)})
-        async with contextlib.aclosing(tail):
+    async def _follow(self) -> None:
+        while True:
+            end = await self._check_topic()
+            self.is_following = True
+            self._note_progress(end)
+            try:
+                await self._tail(end)
+            except (OffsetOutOfRangeError, LogDivergedError, TopicIdChangedError):
+                self.is_following = False
+                self._topic_id = None
+                await asyncio.sleep(RETRY_S)
+
+    async def _check_topic(self) -> int:
+        """Begin again unless the topic continues what was read; returns its end offset."""
+        topic_id = (await self.log.topic_ids([self.topic]))[self.topic]
+        start = (await self.log.start_offsets(self.topic, [0]))[0]
+        end = (await self.log.end_offsets(self.topic, [0]))[0]
+        if topic_id != self._topic_id or not start <= self.reader.next_offset <= end:
+            self._reset(topic_id, start)
+        return end
+
+    async def _tail(self, loaded_offset: int) -> None:
+        """Read until the reader wants earlier records again."""
+        reader = self.reader
+        async with contextlib.aclosing(self.log.tail(self.topic, {0: reader.next_offset})) as tail:
             async for ranges in tail:
-                for record in (r for part in ranges for r in part.records if r.offset in offsets):
-                    size_bytes += record.size_bytes
-                    entries += [
-                        entry
-                        for entry in batch_of(record.value)["entries"]
-                        if entry["index"] in wanted
-                        and self.index.offset(entry["index"]) == record.offset
-                    ]
-                if size_bytes >= PAGE_BYTES or ranges[-1].to_offset > max(offsets):
-                    break
-        return entries
+                for record in (record for part in ranges for record in part.records):
+                    self._take(record)
+                    if reader.next_offset <= record.offset:
+                        return
+                reader.next_offset = ranges[-1].to_offset
+                self._used_s = self.last_record_s = now_s()
+                self._note_progress(loaded_offset)
+                await asyncio.sleep(0)  # a long topic must not hold up the node
 
-    def _reset(self, topic_id: str) -> None:
-        self._reader = LogReader()
+    def _take(self, record: LogRecord) -> None:
+        self.reader.apply(parse(record.value), record.offset)
+        if self.reader.refusal is not None and self._refusals is not None:
+            self._refusals[record.offset] = self.reader.refusal
+        if record.value and len(record.value) <= RECENT_BYTES_MAX:
+            self.recent[record.offset] = record.value
+            if len(self.recent) > RECENT_RECORDS:
+                del self.recent[next(iter(self.recent))]
+
+    def _note_progress(self, loaded_offset: int) -> None:
+        if self.reader.next_offset >= loaded_offset:
+            self.is_loaded = True
+            self.error = None
+        self.changes.notify()
+
+    def _on_stopped(self, task: asyncio.Task[None]) -> None:
+        self._task = None
+        self.is_following = False
+        self.error = None if task.cancelled() else task.exception()
+        self.changes.notify()
+
+    def _reset(self, topic_id: str | None, start_offset: int) -> None:
+        self.reader = TopicReader(start_offset)
+        self.start_offset = start_offset
+        self.recent: dict[int, bytes] = {}
+        self.is_loaded = False
+        self.lacks_start = False
         self._topic_id = topic_id
-        self._position = 0
-
-    async def _catch_up(self) -> None:
-        topic_id = (await self._log.topic_ids([self._topic]))[self._topic]
-        ends = await self._log.end_offsets(self._topic)
-        if topic_id != self._topic_id or ends[0] < self._position:
-            self._reset(topic_id)
-        # Always from offset 0: without its first records a topic could yield other entries.
-        async for _, record in records_until(self._log, self._topic, {0: self._position}, ends):
-            self._reader.apply(record.value, record.offset)
-            self._position = record.offset + 1
-        self._position = ends[0]
+        self._trimmed: Cut | None = None

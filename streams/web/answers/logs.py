@@ -2,6 +2,7 @@
 
 from typing_extensions import TypedDict
 
+from streams.service_logs.summary import LogSummary
 from streams.web.answers.common import Error
 
 
@@ -18,15 +19,6 @@ class Logs(TypedDict):
     logs: list[LogName]
 
 
-class _Summary(TypedDict):
-    topic: str
-    first_index: int
-    last_index: int
-    last_term: int | None
-    checksum: str
-    ignored_records: int
-
-
 class LogEntry(TypedDict):
     """An entry; `data` is base64."""
 
@@ -35,15 +27,18 @@ class LogEntry(TypedDict):
     data: str
 
 
-class LogPage(LogName, _Summary):
-    """Consecutive entries. More follow while `next_index` is at most `last_index`."""
+class LogPage(LogSummary):
+    """Entries in order. More follow while `next_index` is at most `last_index`."""
 
     entries: list[LogEntry]
     previous_term: int | None
+    previous_checksum: str | None
+    """The `next_checksum` of the page before, unless its entries were overwritten"""
     next_index: int
+    next_checksum: str | None
 
 
-class Appended(LogName, _Summary):
+class Appended(LogSummary):
     """The entries are stored here; `appended` counts those that were new."""
 
     appended: int
@@ -60,12 +55,44 @@ class AppendDryRun(TypedDict):
     dry_run: bool
 
 
-class LogMismatchError(Error, _Summary):
-    """`StaleTerm`, `IndexGap` or `EntryMismatch`: nothing is stored."""
+class SnapshotStored(Appended):
+    """The snapshot is stored here."""
+
+    trim_error: str
+    """Why this region has not trimmed; empty if it has, or was not asked to"""
+
+
+class _Takeover(TypedDict):
+    taken_from: str
+    unreachable: dict[str, str]
+    """The regions that take no part, each with the reason"""
+
+
+class Promoted(LogSummary, _Takeover):
+    """This region is the log's origin."""
+
+
+class PromoteDryRun(_Takeover):
+    """A takeover would succeed."""
+
+    log: str
+    epoch: int
+    last_index: int
+    dry_run: bool
+
+
+class EntriesGoneError(Error, LogSummary):
+    """`EntriesGone`: load the snapshot, and read on after its index."""
+
+    snapshot_index: int
+
+
+class LogMismatchError(Error, LogSummary):
+    """The call does not fit this log: `StaleTerm`, `IndexGap`, `NotOrigin` and others."""
 
 
 class UnconfirmedError(Error, Appended):
-    """`NotYet`: stored here, but confirmed by too few regions."""
+    """`NotYet` or `NotOrigin`: stored here, but confirmed by too few regions."""
 
 
 class LogReplica(TypedDict):
@@ -76,7 +103,7 @@ class LogReplica(TypedDict):
     reason: str
 
 
-class LogReplicas(LogName, _Summary):
+class LogReplicas(LogSummary):
     """A log at its origin, and in each target region."""
 
     regions: dict[str, LogReplica]

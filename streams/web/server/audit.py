@@ -26,7 +26,8 @@ from streams.web.server.demands import DRY_RUN_ROUTES
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 _DATA: Final = re.compile(
-    r"/state|/login|/federation/(grant|release)|/(kv|logs|sessions|demo)/.+", re.DOTALL
+    r"/state|/login|/federation/(grant|release)|/(kv|sessions|demo)/.+|/logs/[^/]+(/snapshot)?",
+    re.DOTALL,
 )
 _BAD: Final = 400
 

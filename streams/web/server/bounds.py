@@ -1,15 +1,22 @@
 """How much is served at once, and how long a body may take."""
 
 import asyncio
+import contextlib
 from collections import Counter
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
 from aiohttp import web
 
+from schemas.partitioning import key_space_of
 from streams.web.server.access import READING, Handler, json_error
 
 BODY_S: Final = 30.0
+LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
+_WAITING_BYTES_MAX: Final = 1 << 20  # a larger body keeps its place, which bounds memory
+_RENEWAL_BYTES_MAX: Final = 4_096
+_PLACE: Final = ContextVar[contextlib.ExitStack]("place")
 _LONG_LIVED: Final = frozenset({"/watch"})  # has a limit of its own, as who waits for a key
 _PROBES: Final = frozenset({"/", "/ready"})  # a refusal would get a busy node restarted
 
@@ -30,11 +37,17 @@ class WebLimits:
 
 
 class Bounds:
-    """A middleware that answers 429 at the limit; for requests that have the right."""
+    """A middleware that answers 429 at the limit; for requests that have the right.
+
+    Small writes of keys are counted by key-space, so that one whose group is stuck costs no other
+    its locks. Requests about a service log queue instead, by route. The number of connections
+    bounds both.
+    """
 
     def __init__(self, limits: WebLimits) -> None:
         self._limits = {True: limits.reads_max, False: limits.writes_max}
-        self._busy: Counter[bool] = Counter()
+        self._busy: Counter[tuple[bool, str | None]] = Counter()
+        self._queues: dict[object, asyncio.Semaphore] = {}  # by route
 
     def add_to(self, app: web.Application) -> None:
         """Put it before all that the application has."""
@@ -51,17 +64,62 @@ class Bounds:
             return await handler(request)
         is_reading = request.method in READING
         limit = self._limits[is_reading]
-        if self._busy[is_reading] >= limit:
+        if "log" in request.match_info:
+            return await self._queued(request, handler, limit)
+        kind = is_reading, _key_space(request)
+        if self._busy[kind] >= limit:
             response = json_error(
                 429, "TooManyRequests", f"{limit} requests are in progress: try later"
             )
             response.headers["Retry-After"] = "1"
             return response
-        self._busy[is_reading] += 1
+        self._busy[kind] += 1
         try:
             return await _refused_body(request) or await handler(request)
         finally:
-            self._busy[is_reading] -= 1
+            self._busy[kind] -= 1
+            if not self._busy[kind]:
+                del self._busy[kind]
+
+    async def _queued(
+        self, request: web.Request, handler: Handler, limit: int
+    ) -> web.StreamResponse:
+        route = request.match_info.route
+        if route not in self._queues:
+            self._queues[route] = asyncio.Semaphore(limit)
+        await self._queues[route].acquire()
+        with contextlib.ExitStack() as place:
+            place.callback(self._queues[route].release)
+            if request.method != "PUT":  # a snapshot is streamed
+                request = with_large_body(request)
+                if (refusal := await _refused_body(request)) is not None:
+                    return refusal
+                if len(await request.read()) > _WAITING_BYTES_MAX:
+                    return await handler(request)
+            _PLACE.set(place)
+            return await handler(request)
+
+
+def leave_queue() -> None:
+    """Let the next request about a service log in, because this one only waits from now on."""
+    if place := _PLACE.get(None):
+        place.close()
+
+
+def with_large_body(request: web.Request) -> web.Request:
+    """Return a request that may be as large as an append to a service log."""
+    size_bytes = request.content_length
+    is_small = size_bytes is not None and size_bytes < request.client_max_size
+    if is_small or request.client_max_size == LOG_BODY_BYTES_MAX:
+        return request
+    return request.clone(client_max_size=LOG_BODY_BYTES_MAX)
+
+
+def _key_space(request: web.Request) -> str | None:
+    is_small = 0 < (request.content_length or 0) <= _RENEWAL_BYTES_MAX
+    if request.path.startswith("/kv/") and is_small and "Content-Encoding" not in request.headers:
+        return key_space_of(request.path.removeprefix("/kv/"))
+    return None
 
 
 async def _refused_body(request: web.Request) -> web.Response | None:

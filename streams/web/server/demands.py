@@ -17,6 +17,7 @@ from streams.web.server.access import READING, Handler
 DRY_RUN_ROUTES: Final = (
     "/state",
     "/logs/{log}",
+    "/logs/{log}/promote",
     "/links/shape",
     "/placements",
     "/mirror/failover",

@@ -7,6 +7,8 @@ import pytest
 
 from connectors.records import records_until
 from streams.service_logs.errors import AppendRefusedError
+from streams.service_logs.io import appends
+from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.reader import LogReader, batch_of
 from tests.harness import log_vectors
@@ -37,15 +39,15 @@ class RacingLog:
         return getattr(self._log, name)
 
     async def append(self, topic, partition, records):
-        stored = asyncio.Event()
+        stored = asyncio.Future()
         self._waiting.append((records[0], stored))
         if len(self._waiting) == 2:
-            waiting, self._waiting = self._waiting, []
-            pair = sorted((record for record, _ in waiting), key=self._place)
-            await self._log.append(topic, partition, pair)
-            for _, event in waiting:
-                event.set()
-        await stored.wait()
+            waiting = sorted(self._waiting, key=lambda pair: self._place(pair[0]))
+            self._waiting = []
+            offsets = await self._log.append(topic, partition, [record for record, _ in waiting])
+            for (_, future), offset in zip(waiting, offsets, strict=True):
+                future.set_result([offset])
+        return await stored
 
     @staticmethod
     def _place(record):
@@ -59,14 +61,15 @@ async def test_a_consumer_keeps_no_entry_of_a_deposed_leader(world, region, topi
     name = f"deposed-{region}"
     await world.east.client.append_log(name, [(1, 0, b"")], regions=[])
     racing = RacingLog(world.east.log)
-    nodes = [StoredLog(racing, f"dwcp.wal.{name}") for _ in range(2)]
+    nodes = [StoredLog(racing, f"dwcp.wal.{name}", "east", name, Changes()) for _ in range(2)]
 
     async def append(node, index, term):
         with contextlib.suppress(AppendRefusedError):
-            await node.append(batch_of(batch(index, [term])))
+            await appends.append(node, batch_of(batch(index, [term])))
 
     for index in range(1, 21):
         await asyncio.gather(*(append(nodes[n], index, 2 * index + n) for n in range(2)))
+    await asyncio.gather(*(node.stop() for node in nodes))
     await world.east.client.append_log(
         name, [(99, 21, b"")], regions=["west"], wait="all", wait_s=50
     )

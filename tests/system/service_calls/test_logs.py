@@ -106,11 +106,11 @@ async def test_a_target_that_was_cut_off_gets_the_log_without_another_append(wor
 
 
 async def test_a_region_may_decline_logs(world, monkeypatch):
-    monkeypatch.setattr(world.west.replicator, "_accepts", False)
+    monkeypatch.setattr(world.west.logs.target, "_accepts", False)
 
-    reply = await world.east.replicator.ask("declined", "west", 1, subscribe=True)
+    call = world.east.client.append_log("declined", entries(1, "1"), wait="all", wait_s=1)
 
-    assert (reply["has_rule"], "accept_logs" in reply["reason"]) == (False, True)
+    assert "accept_logs" in (await refusal(call)).details["pending"]["west"]
 
 
 @pytest.mark.parametrize(

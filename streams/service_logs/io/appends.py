@@ -1,0 +1,169 @@
+"""Writes entries and snapshots to the topic of a log's origin."""
+
+import contextlib
+import hashlib
+import secrets
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from typing import Final
+
+from schemas.errors import OutcomeUnknownError, RecordTooLargeError
+from schemas.registry import Record, encode_event
+from streams.service_logs import records
+from streams.service_logs.errors import (
+    AppendRefusedError,
+    EntryMismatchError,
+    NotOptedInError,
+    NotOriginError,
+)
+from streams.service_logs.history import History
+from streams.service_logs.index import LogIndex
+from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.records import BATCH_BYTES_MAX, PIECE_BYTES, Append, Body, Chunk, Snapshot
+
+PLAIN_BYTES_MAX: Final = 1_000_000  # of an append without failover, which has to fit one record
+SNAPSHOT_BYTES_MAX: Final = 1 << 30
+
+
+async def append(stored: StoredLog, batch: Record) -> int:
+    """Make a checked batch durable, and return how many of its entries were new.
+
+    Raises:
+        AppendRefusedError: It does not fit the log.
+        LogError: It may or may not be stored; sending it again is safe.
+    """
+    async with stored.writing:
+        entries = await _new_entries(stored, batch)
+        if not entries:
+            return 0
+        history = stored.history
+        pinned = _pinned(history.index, batch, entries)
+        if history.epoch:
+            await stored.write(history, bodies_of(pinned))
+        else:
+            await stored.write_values([_plain_value(pinned)])
+        if history.index.new_entries(batch):
+            raise OutcomeUnknownError("another append came in between: send the entries again")
+        return len(entries)
+
+
+async def check_epoch(stored: StoredLog, expected: int | None) -> None:
+    """Refuse a writer that has slept through a takeover and a failback."""
+    if expected in (None, stored.history.epoch.number):
+        return
+    await stored.refresh()
+    if (number := stored.history.epoch.number) != expected:
+        raise NotOriginError(f"the log is in epoch {number}, not {expected}: restore from it first")
+
+
+def bodies_of(batch: Record) -> Sequence[Body]:
+    """Return the records that carry a batch in a log with failover."""
+    encoded = records.encode_batch(batch)
+    if len(encoded) > BATCH_BYTES_MAX:
+        text = f"{len(encoded):,} bytes of entries: append at most {BATCH_BYTES_MAX:,} at once"
+        raise RecordTooLargeError(text)
+    if len(encoded) <= PIECE_BYTES:
+        return [Append(batch)]
+    return records.split(encoded, secrets.randbits(63))
+
+
+def check_snapshot_size(size_bytes: int) -> None:
+    """Raise RecordTooLargeError if a snapshot cannot be that large."""
+    if size_bytes > SNAPSHOT_BYTES_MAX:
+        raise RecordTooLargeError(f"a snapshot has at most {SNAPSHOT_BYTES_MAX:,} bytes")
+
+
+async def store_snapshot(
+    stored: StoredLog, index: int, term: int, data: AsyncIterable[bytes]
+) -> None:
+    """Make a snapshot durable, one chunk at a time, while appends go on. Raises as `append`."""
+    await stored.refresh()
+    history = stored.history
+    history.index.keeps_entries(index, term)  # a refusal comes before the upload
+    # A retry must not queue the same bytes on the links again.
+    existing = history.snapshot if history.snapshot and history.snapshot.index == index else None
+    upload = secrets.randbits(63)
+    digest = hashlib.sha256()
+    size_bytes = 0
+    async for piece in _pieces(data):
+        chunk = Chunk.of(upload, size_bytes // PIECE_BYTES, piece)
+        size_bytes += len(piece)
+        check_snapshot_size(size_bytes)
+        digest.update(piece)
+        if existing is None:
+            await write(stored, history, chunk)
+    if existing is None:
+        await write(stored, history, Snapshot(upload, index, term, size_bytes, digest.hexdigest()))
+    elif existing.sha256 != digest.hexdigest():
+        raise EntryMismatchError(f"the snapshot at {index} is stored with other bytes")
+
+
+async def write_checkpoint(stored: StoredLog, *, trims: bool) -> str:
+    """Let readers start at the snapshot, and trim if asked. Returns why nothing was trimmed."""
+    async with stored.writing:
+        history = stored.history
+        checkpoint = history.checkpoint(trims=trims)
+        if checkpoint is None:
+            text = "entries above the snapshot are older than the opt-in: a later snapshot trims"
+            return text if trims else ""
+        written = history.trim if trims else history.cut
+        if written is None or written.floor != checkpoint.floor:
+            await stored.write(history, [checkpoint])
+    await stored.trim()
+    return stored.trim_error
+
+
+async def write(stored: StoredLog, history: History | None, body: Body) -> int:
+    """Write one record between the node's appends, and return its offset."""
+    async with stored.writing:
+        (offset,) = await stored.write(history, [body])
+        return offset
+
+
+async def _new_entries(stored: StoredLog, batch: Record) -> list[Record]:
+    """A record is judged again in the topic, so only an answer without one needs the very end."""
+    with contextlib.suppress(AppendRefusedError):
+        if stored.is_following and (entries := _judge(stored.history, batch)):
+            return entries
+    await stored.refresh()
+    return _judge(stored.history, batch)
+
+
+def _judge(history: History, batch: Record) -> list[Record]:
+    history.check_unfenced()
+    if "previous_index" in batch and not history.epoch:
+        raise NotOptedInError("previous_index")
+    history.index.check_sealed(batch)
+    return history.index.new_entries(batch)
+
+
+def _pinned(index: LogIndex, batch: Record, entries: list[Record]) -> Record:
+    """Name the predecessor: another node may replace it before our record arrives."""
+    pinned = batch | {"entries": entries}
+    if held := batch["entries"][: -len(entries)]:
+        pinned["previous_term"] = held[-1]["term"]
+        if "previous_index" in batch:
+            pinned["previous_index"] = held[-1]["index"]
+    elif batch["previous_term"] is None:
+        pinned["previous_term"] = index.term(batch.get("previous_index", entries[0]["index"] - 1))
+    return pinned
+
+
+def _plain_value(batch: Record) -> bytes:
+    value = encode_event(records.BATCH, batch)
+    if len(value) > PLAIN_BYTES_MAX:
+        raise RecordTooLargeError(
+            f"{len(value):,} bytes of entries: append at most {PLAIN_BYTES_MAX:,} at once, "
+            f'or {BATCH_BYTES_MAX:,} with "failover": true'
+        )
+    return value
+
+
+async def _pieces(data: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
+    """Yield pieces of `PIECE_BYTES`, and a last one that may be empty."""
+    buffered = bytearray()
+    async for received in data:
+        buffered += received
+        while len(buffered) >= PIECE_BYTES:
+            yield bytes(buffered[:PIECE_BYTES])
+            del buffered[:PIECE_BYTES]
+    yield bytes(buffered)

@@ -1,0 +1,129 @@
+"""A region's part in a log with failover: it stores epochs, and says what it holds.
+
+A takeover stores its epoch and then reads the copy. A confirmation reads the copy and then the
+epoch. So on whichever nodes they run, the takeover sees the entry or the confirmation sees the
+epoch.
+"""
+
+import asyncio
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Final
+
+from pydantic import ValidationError
+
+from schemas.errors import LogError, MalformedMessageError
+from streams.mirror.protocol.queries import Queries
+from streams.service_logs.history import History
+from streams.service_logs.io import appends
+from streams.service_logs.io.catalog import LogCatalog, topic_of
+from streams.service_logs.io.regions import QUERY, Directory
+from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.membership import Copy, Holding, Membership, Survey
+from streams.service_logs.progress import Notice, Progress
+from streams.service_logs.records import Fence
+
+ANSWER_S: Final = 15.0
+
+
+class Member:
+    """`is_supported` says whether all nodes of the region can read logs with failover."""
+
+    def __init__(self, catalog: LogCatalog, queries: Queries, directory: Directory) -> None:
+        self.catalog = catalog
+        self.queries = queries
+        self.directory = directory
+        self.is_supported = False
+        self._settings = catalog.settings
+
+    async def survey(
+        self, name: str, regions: Collection[str], told: Membership, *, is_stored_here: bool = True
+    ) -> Survey:
+        """Have these regions and all members store `told`, and say what they hold."""
+        home = self.catalog.region
+        own = await self.holding(name, told if is_stored_here else Membership(), home)
+        survey = Survey(holdings={home: own}, unreachable={})
+        asked = {home, *self.directory.evicted()}
+        while missing := sorted({*regions, *survey.membership.members} - asked):
+            asked.update(missing)
+            holdings = dict(survey.holdings)
+            unreachable = dict(survey.unreachable)
+            answers = await asyncio.gather(*(self._ask(name, region, told) for region in missing))
+            for region, answer in zip(missing, answers, strict=True):
+                if isinstance(answer, Holding):
+                    holdings[region] = answer
+                else:
+                    unreachable[region] = str(answer)
+            survey = Survey(holdings=holdings, unreachable=unreachable)
+        return survey
+
+    async def holding(self, name: str, told: Membership, sender: str) -> Holding:
+        """Store a membership, and only then look at the log's topics; raises LogError."""
+        catalog = self.catalog
+        await self._settings.catch_up()
+        await self._settings.merge(name, told, sender)
+        await catalog.list_topics()
+        await catalog.refresh(name)
+        await self.fence(name)
+        own = catalog.own(name)
+        is_written_here = own is not None and not own.history.index.is_empty
+        return Holding(
+            is_supported=self.is_supported,
+            has_plain_log=own is not None and is_written_here and not catalog.epoch_of(own),
+            membership=self._settings.membership(name),
+            copies=tuple(map(self._copy, filter(catalog.epoch_of, catalog.named(name).values()))),
+        )
+
+    async def fence(self, name: str) -> None:
+        """End a superseded epoch in this region's topic, where stock producers write too."""
+        own = self.catalog.own(name)
+        if own is None or not isinstance(history := own.reader.latest, History):
+            return
+        if history.fenced_by is None and (later := self.catalog.successor(name, history)):
+            await appends.write(own, None, Fence(later))
+
+    async def confirmation(self, stored: StoredLog) -> Progress | None:
+        """Return how far a copy reaches, unless a takeover has ended its epoch."""
+        progress = Progress.of(stored.history)
+        epoch = self.catalog.epoch_of(stored)
+        if not epoch:
+            return progress
+        await self._settings.catch_up()
+        return progress if epoch >= self._settings.membership(stored.name).epoch else None
+
+    def notice(self, name: str) -> Notice:
+        """Return what the other end of a watch has to know."""
+        epochs = frozenset(stored.history.epoch for stored in self.catalog.named(name).values())
+        return Notice(log=name, membership=self._settings.membership(name), epochs=epochs)
+
+    async def take_notice(self, message: bytes, sender: str) -> Notice:
+        """Store what the other end of a watch knows; raises DwcpError."""
+        try:
+            notice = Notice.model_validate_json(message)
+        except ValidationError as error:
+            raise MalformedMessageError(f"a notice about a service log: {error}") from error
+        topic_of(notice.log)
+        await self._settings.merge(notice.log, notice.membership, sender)
+        return notice
+
+    async def _ask(self, name: str, region: str, told: Membership) -> Holding | LogError:
+        membership = told.model_dump(mode="json")
+        query = {"log": name, "index": 0, "subscribe": False, "membership": membership}
+        try:
+            reply = await self.queries.ask(region, QUERY, query, ANSWER_S)
+        except LogError as error:
+            return error
+        if "holding" not in reply:
+            return Holding(is_supported=False, has_plain_log=False, membership=Membership())
+        return Holding.model_validate(reply["holding"])
+
+    def _copy(self, stored: StoredLog) -> Copy:
+        history = stored.history
+        return Copy(
+            region=self.catalog.region,
+            lineage=replace(history.lineage, epoch=self.catalog.epoch_of(stored)),
+            position=history.position,
+            last_index=history.index.last_index,
+            checksum=history.index.end.checksum.hex(),
+            snapshot_index=history.snapshot.index if history.snapshot else None,
+        )

@@ -1,0 +1,27 @@
+"""How service logs reach other regions."""
+
+from collections.abc import Callable, Collection
+from typing import Any, Final, NamedTuple, Protocol
+
+from streams.mirror.routes.tunnel import Tunnel
+
+# One kind serves all releases: an older node ignores the keys that it does not know.
+QUERY: Final = "service-log"
+WATCH: Final = "service-log-watch"
+TRANSFER: Final = "service-log-transfer"
+
+
+class Directory(NamedTuple):
+    """Lists the other regions. A distant one may be in neither list while it is cut off."""
+
+    others: Callable[[], Collection[str]] = list
+    evicted: Callable[[], Collection[str]] = list
+
+
+class Tunnels(Protocol):
+    """Opens tunnels, and answers those of other regions from `services`."""
+
+    services: dict[str, Any]
+
+    def open(self, region: str, service: str) -> Tunnel:
+        """Open a tunnel; raises LinkClosedError if there is no route."""

@@ -1,0 +1,65 @@
+"""The service logs of one node: wires their parts together, and runs them."""
+
+import asyncio
+from functools import partial
+
+from streams.mirror.mirror import Mirror
+from streams.mirror.protocol.queries import Queries
+from streams.ownership.assignment import LOG_FAILOVER, Assignment
+from streams.service_logs.io import transfer
+from streams.service_logs.io.catalog import LogCatalog
+from streams.service_logs.io.member import Member
+from streams.service_logs.io.origin import Origin
+from streams.service_logs.io.regions import QUERY, TRANSFER, WATCH, Directory, Tunnels
+from streams.service_logs.io.replicas import Replicas
+from streams.service_logs.io.status import StatusRows
+from streams.service_logs.io.takeover import Takeover
+from streams.service_logs.io.target import Target
+from streams.service_logs.io.upkeep import Upkeep
+
+
+class ServiceLogs:
+    """A node without links has no `tunnels`; it only answers requests."""
+
+    def __init__(
+        self,
+        mirror: Mirror,
+        tunnels: Tunnels | None,
+        queries: Queries,
+        directory: Directory,
+        *,
+        accepts: bool = True,
+    ) -> None:
+        settings = mirror.settings
+        self.catalog = LogCatalog(
+            settings.region, mirror.log, settings.residency, lambda: mirror.replication_factor
+        )
+        self.member = Member(self.catalog, queries, directory)
+        self.replicas = Replicas(self.member)
+        self.origin = Origin(self.member, self.replicas)
+        self.takeover = Takeover(self.member, tunnels)
+        self.target = Target(self.member, mirror, accepts=accepts)
+        self._upkeep = Upkeep(self.member)
+        self.status = StatusRows(self.catalog, self.replicas, self._upkeep).rows
+        self._tunnels = tunnels
+        queries.handlers[QUERY] = self.target.answer
+        if tunnels is not None:
+            tunnels.services[WATCH] = self.target.serve_watch
+            tunnels.services[TRANSFER] = partial(transfer.serve, self.catalog)
+
+    def assign(self, assignment: Assignment) -> None:
+        """Follow a rebalance of the region's consumer group."""
+        self.member.is_supported = LOG_FAILOVER in assignment.capabilities
+        self._upkeep.wakeup.set()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                if self._tunnels is not None:
+                    tasks.create_task(self.catalog.settings.view.follow())
+                    tasks.create_task(self.replicas.run(self._tunnels))
+                    tasks.create_task(self._upkeep.run())
+                await self.catalog.stop_idle_readers()
+        finally:
+            await self.catalog.close()

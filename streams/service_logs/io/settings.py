@@ -1,0 +1,117 @@
+"""What a region stores about its logs in `dwcp.settings`.
+
+Each fact has a key of its own, so nodes that write at once cannot undo each other.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from connectors.log import Log
+from streams.security.residency import INHERITED, Residency
+from streams.service_logs.epochs import Epoch
+from streams.service_logs.membership import Membership
+from streams.settings_topic import SettingsView
+from streams.topics import SERVICE_LOGS
+
+TARGETS: Final = "service-log/"  # `<log>/<region>`: whether it has added its mirror rule
+EPOCHS: Final = "service-log-epoch/"  # `<log>/<number>/<origin>`
+MEMBERS: Final = "service-log-member/"  # `<log>/<region>`
+EXPLICIT: Final = "service-log-explicit/"  # `<log>`: only appends over HTTP choose its targets
+CATCH_UP_S: Final = 15.0
+_NO_FAILOVER: Final = Membership.model_construct()
+
+
+class LogSettings:
+    """Follows the settings while `view` does; `on_change` is told the name of a log."""
+
+    def __init__(
+        self, region: str, log_: Log, residency: Residency, on_change: Callable[[str], None]
+    ) -> None:
+        self.view = SettingsView(log_)
+        self.explicit = self.view.table(EXPLICIT)
+        self.memberships: dict[str, Membership] = {}
+        self._region = region
+        self._residency = residency
+        self._on_change = on_change
+        self._subscribed: defaultdict[str, dict[str, bool]] = defaultdict(dict)
+        self.view.subscribe(TARGETS, self._on_target)
+        self.view.subscribe(EPOCHS, self._on_epoch)
+        self.view.subscribe(MEMBERS, self._on_member)
+        self.view.subscribe(INHERITED, self._on_residency)
+
+    async def catch_up(self) -> None:
+        """Read all that any node has stored by now; raises LogError."""
+        await self.view.catch_up(CATCH_UP_S)
+
+    def membership(self, name: str) -> Membership:
+        """Return that of a log; without failover it has no epoch."""
+        return self.memberships.get(name, _NO_FAILOVER)
+
+    def as_origin(self, name: str, epoch: Epoch, members: Iterable[str]) -> Membership:
+        """Return what the regions of a log have to store before this one writes it."""
+        residency = {self._region: self._own_limit(name)}
+        added = Membership(epoch=epoch, members=frozenset(members), residency=residency)
+        return self.membership(name).merge(added)
+
+    def targets(self, name: str) -> set[str]:
+        """Return the regions that get a log of this one."""
+        return {*self._subscribed.get(name, ()), *self.membership(name).members} - {self._region}
+
+    def is_subscribed(self, name: str, region: str) -> bool:
+        """Tell whether a target has once added its mirror rule."""
+        return self._subscribed.get(name, {}).get(region, False)
+
+    async def add_targets(self, name: str, regions: Iterable[str]) -> None:
+        """Record that these regions are to get a log."""
+        added = sorted(set(regions) - self.targets(name))
+        await self.view.save({f"{TARGETS}{name}/{region}": False for region in added})
+
+    async def note_subscribed(self, name: str, region: str) -> None:
+        """Record that a target has its rule, so that its operator may remove it for good."""
+        await self.view.save({f"{TARGETS}{name}/{region}": True})
+
+    async def make_explicit(self, names: Iterable[str]) -> None:
+        """Keep logs from getting all regions as targets, as one written through Kafka does."""
+        await self.view.save({EXPLICIT + name: True for name in names if name not in self.explicit})
+
+    async def merge(self, name: str, told: Membership, sender: str) -> None:
+        """Store what is new in a membership. Only a region itself changes its residency rule."""
+        known = self.membership(name)
+        facts: dict[str, object] = {}
+        for origin, limit in told.residency.items():
+            is_changed = origin == sender and limit != known.residency.get(origin)
+            if is_changed or origin not in known.residency:
+                key = f"{INHERITED}{SERVICE_LOGS}{name}/{origin}"
+                facts[key] = None if limit is None else sorted(limit)
+        for region in sorted(told.members - known.members):
+            facts[f"{MEMBERS}{name}/{region}"] = True
+        if told.epoch > known.epoch:
+            facts[f"{EPOCHS}{name}/{told.epoch.number}/{told.epoch.origin}"] = True
+        await self.view.save(facts)
+
+    def _own_limit(self, name: str) -> frozenset[str] | None:
+        allowed = self._residency.allowed_regions(SERVICE_LOGS + name)
+        return None if allowed is None else allowed | {self._region}
+
+    def _on_target(self, key: str, is_subscribed: Any) -> None:
+        name, region = key.split("/")
+        self._subscribed[name][region] = bool(is_subscribed)
+
+    def _on_epoch(self, key: str, _: Any) -> None:
+        name, number, origin = key.split("/")
+        self._learn(name, Membership(epoch=Epoch(int(number), origin)))
+
+    def _on_member(self, key: str, _: Any) -> None:
+        name, region = key.split("/")
+        self._learn(name, Membership(members=frozenset([region])))
+
+    def _on_residency(self, key: str, regions: Any) -> None:
+        self._residency.inherit(self._region, key, regions)
+        name, origin = key.removeprefix(SERVICE_LOGS).split("/")
+        limit = self._own_limit(name) if origin == self._region else regions
+        self._learn(name, Membership(residency={origin: limit}))
+
+    def _learn(self, name: str, fact: Membership) -> None:
+        self.memberships[name] = self.membership(name).merge(fact)
+        self._on_change(name)

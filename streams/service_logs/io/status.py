@@ -1,0 +1,116 @@
+"""The rows of a node's status for its logs, from what it has already read."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from schemas.errors import LogError
+from streams.service_logs.errors import StaleTermError
+from streams.service_logs.io.catalog import LogCatalog
+from streams.service_logs.io.changes import now_s
+from streams.service_logs.io.replicas import Replicas
+from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.io.upkeep import Upkeep
+from streams.service_logs.summary import LogStatus, topic_troubles
+from streams.service_logs.topic_reader import Gap
+
+REFUSAL_SHOWN_S: Final = 300.0
+
+
+class StatusRows:
+    """One row for each log with failover, and for each origin of another log."""
+
+    def __init__(self, catalog: LogCatalog, replicas: Replicas, upkeep: Upkeep) -> None:
+        self._catalog = catalog
+        self._replicas = replicas
+        self._upkeep = upkeep
+
+    def rows(self) -> list[LogStatus]:
+        """Return them by name and origin."""
+        rows = []
+        for name in sorted({stored.name for stored in self._catalog.all()}):
+            logs = self._logs(name)
+            origins = " and ".join(sorted(logs))
+            for _, topics in sorted(logs.items()):
+                row = self._row(topics)
+                if len(logs) > 1:
+                    text = f"{origins} each write a log of this name: delete or rename one"
+                    row["troubles"].append(text)
+                rows.append(row)
+        return rows
+
+    def _logs(self, name: str) -> dict[str, list[StoredLog]]:
+        """Group the topics of a name by log, the one that readers get first."""
+        catalog = self._catalog
+        has_failover = bool(catalog.settings.membership(name).epoch)
+        logs = {}
+        of_epochs = []
+        for origin, stored in catalog.named(name).items():
+            if catalog.epoch_of(stored) or (has_failover and stored.history.index.is_empty):
+                of_epochs.append(stored)
+            else:
+                logs[origin] = [stored]
+        if of_epochs:
+            of_epochs.sort(key=catalog.epoch_of, reverse=True)
+            logs[of_epochs[0].origin] = of_epochs
+        return logs
+
+    def _row(self, topics: list[StoredLog]) -> LogStatus:
+        stored = topics[0]
+        summary = self._catalog.summary(stored)
+        is_arriving = stored.history.index.is_empty and stored.reader.latest is not stored.history
+        is_known = stored.is_loaded and not is_arriving
+        replicas = self._replicas.of(stored) if is_known else []
+        troubles = [text for topic in topics for text in self._topic_troubles(topic)]
+        troubles += self._log_troubles(stored)
+        troubles += [f"{each.region}: {each.trouble}" for each in replicas if each.trouble]
+        epochs = {topic.history.epoch for topic in topics}
+        epochs.update(*(replica.epochs or () for replica in replicas))
+        for epoch in sorted(filter(stored.history.lineage.conflicts_with, epochs)):
+            troubles.append(
+                f"two takeovers conflict: {stored.history.epoch} lacks the entries of {epoch}. "
+                f"Read them in {epoch.origin}, then promote with force"
+            )
+        return LogStatus(
+            log=stored.name,
+            origin=stored.origin,
+            topic=stored.topic,
+            failover=summary["failover"],
+            epoch=summary["epoch"] if is_known else None,
+            last_index=summary["last_index"] if is_known else None,
+            snapshot=summary["snapshot"],
+            superseded_by=summary["superseded_by"],
+            stranded=summary["stranded"],
+            ignored_records=summary["ignored_records"] if is_known else None,
+            troubles=troubles,
+            regions={replica.region: replica.lag() for replica in replicas},
+        )
+
+    def _log_troubles(self, stored: StoredLog) -> Iterator[str]:
+        catalog = self._catalog
+        if later := catalog.successor(stored.name, stored.history):
+            yield f"the history of {later} is not here yet; if that takeover failed, promote again"
+        elif stored.origin == catalog.region and not catalog.settings.targets(stored.name):
+            yield f'it has no targets: name them by POST /logs/{stored.name} {{"regions": [...]}}'
+
+    def _topic_troubles(self, stored: StoredLog) -> Iterator[str]:
+        is_own = stored.origin == self._catalog.region
+        is_in_gap = stored.is_loaded and isinstance(stored.reader.latest, Gap)
+        is_damaged = is_own or (stored.start_offset and stored.history.index.is_empty)
+        if stored.error is not None:
+            yield f"{stored.topic} cannot be read: {stored.error}"
+        elif stored.lacks_start or (is_in_gap and is_damaged):
+            yield str(stored.records_deleted())
+        elif is_in_gap:
+            yield f"{stored.topic} lacks records that its origin trimmed, and waits for a snapshot"
+        if stored.trim_error:
+            yield stored.trim_error
+        # Kafka has acknowledged the record, so this is all that its producer ever hears.
+        refusal = stored.reader.refusal
+        is_shown = is_own and refusal and not isinstance(refusal, StaleTermError)
+        if is_shown and now_s() - stored.last_record_s < REFUSAL_SHOWN_S:
+            yield f"the last record of {stored.topic} was ignored: {refusal}"
+        topic = self._upkeep.topics.get(stored.topic)
+        if isinstance(topic, LogError):
+            yield f"the retention of {stored.topic} is unknown: {topic}"
+        elif topic is not None:
+            yield from topic_troubles(topic.info)

@@ -1,0 +1,166 @@
+"""Makes this region the origin of a log.
+
+1. Survey the log's regions. A refusal here has changed nothing.
+2. Store a new epoch in each region that answers. It then confirms nothing of earlier epochs.
+3. Write the best of their copies into this region's topic, between `Begin` and `Open`.
+
+After a failure in step 2 or 3 the log has no origin. The same call, in any region, starts over.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+from schemas.errors import MalformedMessageError
+from streams.service_logs.epochs import Ancestor, Epoch
+from streams.service_logs.errors import (
+    FailoverUnsupportedError,
+    ForceNeededError,
+    LogNotFoundError,
+    NotOptedInError,
+    NotOriginError,
+    RegionUnreachableError,
+    SecondLogError,
+    TakeoverLostError,
+)
+from streams.service_logs.history import History
+from streams.service_logs.io import appends, transfer
+from streams.service_logs.io.catalog import topic_of
+from streams.service_logs.io.member import Member
+from streams.service_logs.io.regions import Tunnels
+from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.membership import Copy, Membership, Survey
+from streams.service_logs.records import Begin, Open
+
+
+class Promotion(NamedTuple):
+    """The epoch of a takeover, the copy that it takes, and why regions took no part."""
+
+    epoch: Epoch
+    copy: Copy
+    unreachable: Mapping[str, str]
+
+
+class Takeover:
+    """A node that has no links has no `tunnels`."""
+
+    def __init__(self, member: Member, tunnels: Tunnels | None) -> None:
+        self._member = member
+        self._tunnels = tunnels
+        self._catalog = member.catalog
+        self._settings = member.catalog.settings
+        self._region = member.catalog.region
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    async def promote(self, name: str, *, is_forced: bool, is_dry_run: bool) -> Promotion:
+        """Take a log over. A retry waits for the call that it repeats, and changes nothing."""
+        topic_of(name)
+        async with self._locks.setdefault(name, asyncio.Lock()):
+            await self._settings.catch_up()
+            # A region that has lost its Kafka does not know the members.
+            regions = self._settings.membership(name).members or self._member.directory.others()
+            survey = await self._member.survey(name, regions, Membership())
+            plan = self._plan(name, survey, is_forced=is_forced)
+            if is_dry_run or plan.epoch == plan.copy.lineage.epoch:
+                return plan
+            await self._settings.merge(name, survey.membership, self._region)
+            stored = await self._catalog.create(name)
+            return await self._carry_out(stored, plan, is_forced=is_forced)
+
+    def _plan(self, name: str, survey: Survey, *, is_forced: bool) -> Promotion:
+        best = self._best(name, survey)
+        epoch = best.lineage.epoch
+        own = self._catalog.own(name)
+        is_done = (
+            own is not None
+            and own.reader.latest is own.history
+            and own.history.epoch == epoch >= survey.membership.epoch
+            and own.history.position >= best.position
+            and not survey.conflicts(best)
+        )
+        if not is_forced:
+            ancestors = best.lineage.ancestors
+            replaced = ancestors[-1].epoch if is_done and ancestors else epoch
+            survey.check_lossless(best, replaced.origin)
+        if not is_done:
+            epoch = Epoch(max(epoch, survey.membership.epoch).number + 1, self._region)
+        return Promotion(epoch, best, survey.unreachable)
+
+    def _best(self, name: str, survey: Survey) -> Copy:
+        best = survey.best(self._region)
+        if best is None:
+            if not survey.membership.epoch and self._catalog.named(name):
+                raise NotOptedInError("a takeover")
+            raise LogNotFoundError(f"no region that answers holds a log {name!r} with failover")
+        members = survey.membership.members
+        if self._region not in members:
+            raise NotOriginError(
+                f'{self._region} is no target of {name!r}: name it in "regions" at the origin'
+            )
+        if refusal := self._catalog.residency.inherited_refusal(topic_of(name), self._region):
+            raise NotOriginError(refusal)
+        if survey.holdings[self._region].has_plain_log:
+            raise SecondLogError(
+                f"{topic_of(name)} holds another log of this name: save it, and delete the topic"
+            )
+        if not survey.holdings[self._region].is_supported:
+            raise FailoverUnsupportedError(f"upgrade all nodes of {self._region} to 0.5.0 first")
+        return best
+
+    async def _carry_out(self, stored: StoredLog, plan: Promotion, *, is_forced: bool) -> Promotion:
+        name = stored.name
+        told = self._settings.as_origin(name, plan.epoch, ())
+        survey = await self._member.survey(name, (), told)
+        await self._settings.merge(name, survey.membership, self._region)
+        await self._check_latest(name, plan.epoch)
+        best = self._best(name, survey)
+        try:
+            if not is_forced:
+                survey.check_lossless(best, best.lineage.epoch.origin)
+        except ForceNeededError as error:
+            raise RegionUnreachableError(f"{plan.epoch} is unfinished: {error}") from error
+        if best.region == self._region or self._tunnels is None:
+            records = transfer.export(self._catalog, name)
+        else:
+            records = transfer.fetch(self._tunnels, best.region, name)
+        async with contextlib.aclosing(records):
+            history = await self._begin(stored, plan.epoch, best, survey, records)
+            while not history.is_whole:
+                body, _ = await anext(records)
+                await appends.write(stored, history, body)
+                if isinstance(body, Open) and not history.is_whole:
+                    raise MalformedMessageError(f"the copy of {best.region} has another checksum")
+        await self._check_latest(name, plan.epoch)
+        return Promotion(plan.epoch, best, survey.unreachable)
+
+    async def _begin(
+        self,
+        stored: StoredLog,
+        epoch: Epoch,
+        best: Copy,
+        survey: Survey,
+        records: transfer.Exported,
+    ) -> History:
+        last, stamp = await anext(records)
+        source, _ = await anext(records)
+        if not isinstance(last, Open) or not isinstance(source, Begin):
+            raise MalformedMessageError(f"the copy of {best.region} begins with other records")
+        if source.lineage != best.lineage or stamp.position < best.position:
+            raise RegionUnreachableError(f"the copy of {best.region} has changed: promote again")
+        taken = Ancestor(source.lineage.epoch, stamp.position, last.end.index)
+        lineage = source.lineage.successor(epoch, taken, (copy.lineage for copy in survey.copies))
+        offset = await appends.write(stored, None, replace(source, lineage=lineage))
+        history = stored.reader.latest
+        if not isinstance(history, History) or history.first_needed_offset != offset:
+            raise TakeoverLostError(f"another node of {self._region} is taking the log over")
+        # A takeover that comes after this check finds our `Begin`, and fences it.
+        await self._check_latest(stored.name, epoch)
+        return history
+
+    async def _check_latest(self, name: str, epoch: Epoch) -> None:
+        await self._settings.catch_up()
+        if (latest := self._settings.membership(name).epoch) > epoch:
+            raise TakeoverLostError(f"{latest} began meanwhile: append there, or promote again")

@@ -1,0 +1,102 @@
+"""The receiving end of a log: adds the mirror rule, and confirms what has arrived.
+
+It confirms by a checksum of what it reads from its own Kafka, so a mirror topic with a gap never
+counts.
+"""
+
+import asyncio
+
+from streams.mirror.mirror import Mirror
+from streams.mirror.protocol.queries import Json
+from streams.mirror.routes.tunnel import Tunnel
+from streams.mirror.rules.rule import Rule
+from streams.service_logs.io.catalog import FRESH_S, LOGS_MAX, topic_of
+from streams.service_logs.io.member import Member
+from streams.service_logs.membership import Membership
+from streams.service_logs.progress import Progress
+from streams.topics import SERVICE_LOGS
+
+
+class Target:
+    """`accepts` says whether peers may send logs here unasked."""
+
+    def __init__(self, member: Member, mirror: Mirror, *, accepts: bool) -> None:
+        self._member = member
+        self._catalog = member.catalog
+        self._mirror = mirror
+        self._accepts = accepts
+
+    async def serve_watch(self, tunnel: Tunnel) -> None:
+        """Push confirmations of one log to a node of its origin, until the tunnel closes."""
+        origin = tunnel.path[0]
+        await self._catalog.settings.catch_up()
+        name = (await self._member.take_notice(await tunnel.receive(), origin)).log
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._push(tunnel, origin, name))
+            while True:
+                if stored := self._catalog.named(name).get(origin):
+                    stored.wake()
+                await self._member.take_notice(await tunnel.receive(), origin)
+
+    async def answer(self, origin: str, query: Json) -> Json:
+        """Answer a survey, or else say what a copy holds and why it is behind."""
+        name = query["log"]
+        topic = topic_of(name)
+        if "membership" in query:
+            told = Membership.model_validate(query["membership"])
+            holding = await self._member.holding(name, told, origin)
+            return {"holding": holding.model_dump(mode="json")}
+        refusal = await self._ensure_rule(origin, topic, may_add=query["subscribe"])
+        reply: Json = {"has_rule": not refusal, "last_index": 0, "checksum": None}
+        await self._catalog.list_topics(FRESH_S if origin in self._catalog.named(name) else 0)
+        if stored := self._catalog.named(name).get(origin):
+            await stored.refresh()
+            index = stored.history.index
+            held = {"last_index": index.last_index, "checksum": index.checksum(query["index"])}
+            progress = await self._member.confirmation(stored)
+            if progress is None:
+                refusal = refusal or self._mirror_trouble(origin, topic)
+                return reply | {"reason": refusal or "its copy is of an epoch that has ended"}
+            reply |= held | {"progress": progress.encode().hex()}
+        if refusal or (reply["checksum"] is not None and reply["last_index"] == query["index"]):
+            return reply | {"reason": refusal}
+        return reply | {"reason": self._mirror_trouble(origin, topic)}
+
+    async def _push(self, tunnel: Tunnel, origin: str, name: str) -> None:
+        changes = self._catalog.changes(name)
+        sent_notice = None
+        seen_progress = None
+        while True:
+            changed = changes.next
+            stored = self._catalog.named(name).get(origin)
+            if stored is None and seen_progress is not None:
+                return tunnel.close()  # the copy was deleted
+            if stored and stored.is_loaded and Progress.of(stored.history) != seen_progress:
+                seen_progress = Progress.of(stored.history)
+                if progress := await self._member.confirmation(stored):
+                    tunnel.send(progress.encode())
+            if (notice := self._member.notice(name)) != sent_notice:
+                tunnel.send(notice.model_dump_json().encode())
+                sent_notice = notice
+            await changed.wait()
+
+    def _mirror_trouble(self, origin: str, topic: str) -> str:
+        troubles = (
+            row["reason"] or f"its mirror is {row['state']}"
+            for row in self._mirror.to_json()
+            if (row["from"], row["topic"]) == (origin, topic) and row["state"] != "up"
+        )
+        return next(troubles, "")
+
+    async def _ensure_rule(self, origin: str, topic: str, *, may_add: bool) -> str:
+        """Return why the topic is not mirrored here; empty if it is."""
+        mirrored = [rule.topic for rule in self._mirror.rules.of(origin)]
+        if topic in mirrored:
+            return ""
+        remedy = f"run `dwcp mirror add {topic} --from {origin} --to {self._catalog.region}`"
+        if not self._accepts:
+            return f"consensus.accept_logs is false there: {remedy}"
+        if not may_add or sum(name.startswith(SERVICE_LOGS) for name in mirrored) >= LOGS_MAX:
+            return f"it does not mirror the log: {remedy}"
+        await self._mirror.rule_store.save([Rule(origin, topic, priority="control")])
+        return ""

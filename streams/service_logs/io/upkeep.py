@@ -1,0 +1,145 @@
+"""What a node does for its logs without a request: it finds, follows, fences and trims them."""
+
+import asyncio
+import contextlib
+import itertools
+from typing import Final
+
+import structlog
+
+from connectors.log import PartitionOffsets, TopicDescription
+from schemas.errors import DwcpError, LogError
+from streams.service_logs.io import appends
+from streams.service_logs.io.member import Member
+from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.records import Mark
+
+log = structlog.get_logger(__name__)
+
+ROUND_S: Final = 1.0
+LISTING_S: Final = 5.0
+SLOW_ROUNDS: Final = 10  # between checks of topic settings, and between retries of a trim
+UNSTAMPED_MAX: Final = 100  # records of stock producers between two places to trim at
+EAGER_RECORDS_MAX: Final = 10_000  # a longer log without failover is read once it is used
+UPGRADED: Final = ""  # in place of a log's name: those of earlier releases are explicit
+
+
+class Upkeep:
+    """Every node does all of it; each step is safe to repeat.
+
+    Attributes:
+        topics: The settings of the logs' topics.
+        wakeup: Starts a round at once.
+    """
+
+    def __init__(self, member: Member) -> None:
+        self.topics: dict[str, TopicDescription | LogError] = {}
+        self.wakeup = asyncio.Event()
+        self._member = member
+        self._catalog = member.catalog
+        self._settings = member.catalog.settings
+        self._offset_watch = member.catalog.log.watch_offsets()
+        self._is_slow_round = True
+        self._end_offsets: dict[StoredLog, int] = {}
+
+    async def run(self) -> None:
+        """Run until cancelled. Each log has its own task, so a stuck one holds up no other."""
+        await self._settings.view.load()
+        busy: dict[StoredLog, asyncio.Task[None]] = {}
+        async with asyncio.TaskGroup() as tasks:
+            for number in itertools.count():
+                self.wakeup.clear()
+                busy = {stored: task for stored, task in busy.items() if not task.done()}
+                self._is_slow_round = number % SLOW_ROUNDS == 0
+                with contextlib.suppress(LogError):  # the node's health shows Kafka's outage
+                    for stored, bounds in (await self._look()).items():
+                        if stored.is_loaded and stored not in busy:
+                            work = self._maintain(stored, bounds)
+                            busy[stored] = tasks.create_task(work)
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(ROUND_S):
+                        await self.wakeup.wait()
+
+    async def _look(self) -> dict[StoredLog, PartitionOffsets]:
+        """Wake the readers that have something to read, and return the bounds of all topics."""
+        await self._note_upgrade()
+        await self._catalog.list_topics(LISTING_S)
+        logs = {(stored.topic, 0): stored for stored in self._catalog.all()}
+        if not logs:
+            return {}
+        offsets = await self._offset_watch.offsets(logs, ())
+        bounds = {logs[tp]: b for tp, b in offsets.items() if isinstance(b, PartitionOffsets)}
+        for stored, its_bounds in bounds.items():
+            if self._is_due(stored, its_bounds):
+                stored.wake()
+        is_new = bool(bounds.keys() - self._end_offsets.keys())
+        self._end_offsets = {stored: b.last_stable_offset for stored, b in bounds.items()}
+        if is_new or self._is_slow_round:
+            self.topics = await self._catalog.log.inspect_topics([topic for topic, _ in logs])
+        return bounds
+
+    def _is_due(self, stored: StoredLog, bounds: PartitionOffsets) -> bool:
+        end = bounds.last_stable_offset
+        if stored.is_loaded or stored.error is not None:
+            return stored.error is not None or end != stored.reader.next_offset
+        name = stored.name
+        targets = self._settings.targets(name)
+        is_subscribed = all(self._settings.is_subscribed(name, region) for region in targets)
+        return (
+            end - bounds.start_offset <= EAGER_RECORDS_MAX
+            or end != self._end_offsets.get(stored, end)
+            or bool(self._settings.membership(name).epoch)
+            or not is_subscribed
+            or self._lacks_targets(stored)
+        )
+
+    async def _maintain(self, stored: StoredLog, bounds: PartitionOffsets) -> None:
+        try:
+            if self._is_slow_round or not stored.trim_error:
+                await stored.trim()
+            await stored.note_start(bounds.start_offset)
+            if stored.origin == self._catalog.region:
+                await self._member.fence(stored.name)
+                await self._add_default_targets(stored)
+                await self._mark(stored)
+        except DwcpError as error:
+            log.warning("service_log.upkeep_failed", topic=stored.topic, error=str(error))
+
+    async def _mark(self, stored: StoredLog) -> None:
+        history = stored.history
+        is_written = history.epoch and not history.fenced_by and history is stored.reader.latest
+        if is_written and history.unstamped_count >= UNSTAMPED_MAX:
+            await appends.write(stored, history, Mark())
+
+    async def _note_upgrade(self) -> None:
+        """Earlier releases kept no trace of `"regions": []`, so their logs stay where they are."""
+        if not self._member.is_supported or UPGRADED in self._settings.explicit:
+            return
+        await self._catalog.list_topics()
+        names = [
+            stored.name
+            for stored in self._catalog.all()
+            if stored.origin == self._catalog.region
+            and (await stored.log.end_offsets(stored.topic, [0]))[0]
+        ]
+        await self._settings.make_explicit([*names, UPGRADED])
+
+    async def _add_default_targets(self, stored: StoredLog) -> None:
+        """A log that is written only through Kafka goes wherever it may."""
+        if stored.history.index.is_empty or not self._lacks_targets(stored):
+            return
+        await self._settings.catch_up()
+        if self._lacks_targets(stored):
+            others = self._member.directory.others()
+            allowed = [r for r in others if not self._catalog.residency.refusal(stored.topic, r)]
+            await self._settings.add_targets(stored.name, allowed)
+
+    def _lacks_targets(self, stored: StoredLog) -> bool:
+        settings = self._settings
+        return (
+            stored.origin == self._catalog.region
+            and self._member.is_supported
+            and UPGRADED in settings.explicit
+            and stored.name not in settings.explicit
+            and not settings.targets(stored.name)
+        )

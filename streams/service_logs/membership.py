@@ -1,0 +1,122 @@
+"""What regions tell each other about a log with failover, and what a takeover makes of it. Pure."""
+
+from collections.abc import Mapping
+
+from pydantic import BaseModel, ConfigDict
+
+from streams.service_logs.epochs import Epoch, Lineage
+from streams.service_logs.errors import ForceNeededError
+from streams.service_logs.history import History
+
+
+class Message(BaseModel):
+    """JSON between regions. Unknown keys are ignored, so later releases can add some."""
+
+    model_config = ConfigDict(frozen=True, defer_build=True)
+
+
+class Membership(Message):
+    """Stored in each region of a log. It only grows, so nodes can merge it in any order.
+
+    Attributes:
+        epoch: The latest that is known. The region confirms nothing of an earlier one.
+        members: The origin and all targets.
+        residency: For each region that is or was the origin, where it lets the log go.
+    """
+
+    epoch: Epoch = Epoch()
+    members: frozenset[str] = frozenset()
+    residency: Mapping[str, frozenset[str] | None] = {}
+
+    def merge(self, other: "Membership") -> "Membership":
+        """Return what both know; the other's residency rules replace ours."""
+        return Membership(
+            epoch=max(self.epoch, other.epoch),
+            members=self.members | other.members,
+            residency={**self.residency, **other.residency},
+        )
+
+    def epoch_of(self, origin: str, history: History) -> Epoch:
+        """Return a history's epoch, also in a copy that the opt-in has not reached yet."""
+        if not history.epoch and not history.index.is_empty and origin in self.residency:
+            return Epoch(1, origin)
+        return history.epoch
+
+
+class Copy(Message):
+    """A whole history that a region holds, in its own topic or a mirror topic."""
+
+    region: str
+    lineage: Lineage
+    position: int
+    last_index: int
+    checksum: str
+    snapshot_index: int | None
+
+    def has_content_of(self, other: "Copy") -> bool:
+        """Tell whether the records between the two positions have changed nothing."""
+        is_same_log = self.lineage == other.lineage and self.checksum == other.checksum
+        return is_same_log and self.snapshot_index == other.snapshot_index
+
+
+class Holding(Message):
+    """One region's answer.
+
+    Attributes:
+        is_supported: Whether all its nodes can read a log with failover.
+        has_plain_log: Whether it writes a log of this name without failover.
+    """
+
+    is_supported: bool
+    has_plain_log: bool
+    membership: Membership
+    copies: tuple[Copy, ...] = ()
+
+
+class Survey(Message):
+    """The answers of a log's regions, and why the others gave none."""
+
+    holdings: Mapping[str, Holding]
+    unreachable: Mapping[str, str]
+
+    @property
+    def membership(self) -> Membership:
+        """All that they know."""
+        merged = Membership()
+        for holding in self.holdings.values():
+            merged = holding.membership.merge(merged)
+        return merged
+
+    @property
+    def copies(self) -> list[Copy]:
+        """Those of all regions."""
+        return [copy for holding in self.holdings.values() for copy in holding.copies]
+
+    def best(self, home: str) -> Copy | None:
+        """Return the copy with the highest epoch and position; of equal ones, that at `home`."""
+        if not self.copies:
+            return None
+        best = max(self.copies, key=lambda copy: (copy.lineage.epoch, copy.position))
+        return next((c for c in self.holdings[home].copies if c.has_content_of(best)), best)
+
+    def conflicts(self, best: Copy) -> list[Epoch]:
+        """Return the takeovers that the best copy does not descend from."""
+        epochs = {copy.lineage.epoch for copy in self.copies}
+        return sorted(filter(best.lineage.conflicts_with, epochs))
+
+    def check_lossless(self, best: Copy, origin: str) -> None:
+        """Raise ForceNeededError unless the best copy has every confirmed entry.
+
+        The origin may be unreachable: it confirms nothing without a target.
+        """
+        remedy = 'send {"force": true} to accept their loss'
+        for region in sorted(self.unreachable.keys() & self.membership.members - {origin}):
+            raise ForceNeededError(
+                f"{region} does not answer ({self.unreachable[region]}), and may hold or still "
+                f"confirm entries: wait for it, or {remedy}"
+            )
+        if conflicts := self.conflicts(best):
+            raise ForceNeededError(
+                f"{best.lineage.epoch} lacks the entries of {conflicts[0]}, a second takeover: "
+                f"read them in {conflicts[0].origin}, then {remedy}"
+            )

@@ -1,0 +1,110 @@
+"""How a log is shown to services and operators. Pure."""
+
+from collections.abc import Iterable, Iterator
+
+from typing_extensions import TypedDict
+
+from connectors.log import KEPT_AS_SHIPPED, TopicInfo
+from streams.service_logs.epochs import Lineage
+from streams.service_logs.history import History
+
+
+class LogSnapshot(TypedDict):
+    """The newest snapshot."""
+
+    index: int
+    term: int
+    bytes: int
+    sha256: str
+
+
+class LogEpoch(TypedDict):
+    """A takeover."""
+
+    epoch: int
+    origin: str
+
+
+class StrandedTail(TypedDict):
+    """Entries that this region accepted as origin, and that the present history lacks."""
+
+    epoch: int
+    first_index: int
+    last_index: int
+
+
+class LogSummary(TypedDict):
+    """A log in this region. Equal logs have equal checksums."""
+
+    log: str
+    origin: str
+    topic: str
+    first_index: int
+    last_index: int
+    last_term: int | None
+    checksum: str
+    ignored_records: int
+    leader_term: int
+    failover: bool
+    epoch: int
+    snapshot: LogSnapshot | None
+    superseded_by: LogEpoch | None
+    """A later takeover, whose history this is not"""
+    stranded: StrandedTail | None
+
+
+class RegionLag(TypedDict):
+    """How far a target is behind, in indexes; null if that is unknown."""
+
+    last_index: int | None
+    lag_entries: int | None
+    reason: str
+
+
+class LogStatus(TypedDict):
+    """A row of a node's status. The numbers are null until the node has read the log."""
+
+    log: str
+    origin: str
+    topic: str
+    failover: bool
+    epoch: int | None
+    last_index: int | None
+    snapshot: LogSnapshot | None
+    superseded_by: LogEpoch | None
+    stranded: StrandedTail | None
+    ignored_records: int | None
+    troubles: list[str]
+    regions: dict[str, RegionLag]
+
+
+def snapshot_of(history: History) -> LogSnapshot | None:
+    """Describe a history's snapshot, if it has one."""
+    if (snapshot := history.snapshot) is None:
+        return None
+    return LogSnapshot(
+        index=snapshot.index, term=snapshot.term, bytes=snapshot.size_bytes, sha256=snapshot.sha256
+    )
+
+
+def stranded_tail(own_histories: Iterable[History], present: Lineage) -> StrandedTail | None:
+    """Return the tail of the first history that has entries which the present one lacks."""
+    for history in own_histories:
+        if history.epoch and history.epoch < present.epoch and (tail := history.stranded(present)):
+            epoch = history.epoch.number
+            return StrandedTail(epoch=epoch, first_index=tail[0], last_index=tail[-1])
+    return None
+
+
+def topic_troubles(topic: TopicInfo) -> Iterator[str]:
+    """Say what about a topic would break its log."""
+    settings = {**KEPT_AS_SHIPPED, **topic.settings}
+    needed = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
+    for name, value in needed.items():
+        if settings[name] != value:
+            yield (
+                f"{topic.name} has {name} = {settings[name]}, so Kafka will delete entries: "
+                f"set it to {value}"
+            )
+    if topic.partition_count > 1:
+        yield f"{topic.name} has {topic.partition_count} partitions, and only partition 0 is read"

@@ -1,0 +1,177 @@
+"""Entries, snapshots, and what other regions hold."""
+
+import asyncio
+import base64
+import contextlib
+from typing import Final
+
+from aiohttp import web
+
+from schemas.errors import DwcpError
+from streams.service_logs.errors import EntriesGoneError, LogNotFoundError
+from streams.service_logs.history import History
+from streams.service_logs.index import checksum_after
+from streams.service_logs.io.reads import read_chunks, read_page
+from streams.service_logs.io.service import ServiceLogs
+from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.membership import Membership
+from streams.web.answers.logs import LogEntry, LogName, LogPage, LogReplica, LogReplicas, Logs
+from streams.web.server.bounds import BODY_S, leave_queue
+from streams.web.server.fields import INTEGER_MAX, known_fields
+from streams.web.server.paging import whole_number
+from streams.web.service_logs import requests
+
+PAGE_ENTRIES: Final = 1_000
+PAGE_ENTRIES_MAX: Final = 10_000
+
+
+class LogReads:
+    """The handlers."""
+
+    def __init__(self, logs: ServiceLogs) -> None:
+        self._logs = logs
+        self._catalog = logs.catalog
+
+    async def list_logs(self, _: web.Request) -> web.Response:
+        """Answer with the logs that this region holds; one with failover has one origin."""
+        catalog = self._catalog
+        await catalog.list_topics()
+        keys = sorted((row["origin"], row["log"]) for row in self._logs.status())
+        return web.json_response(Logs(logs=[LogName(origin=key[0], log=key[1]) for key in keys]))
+
+    async def entries(self, request: web.Request) -> web.Response:
+        """Answer with entries from an index on, after waiting for one if asked."""
+        known_fields("query", dict(request.query), ("from", "limit", "origin", "epoch", "wait_s"))
+        from_index = whole_number(request, "from", 0, INTEGER_MAX)
+        limit = whole_number(request, "limit", PAGE_ENTRIES, PAGE_ENTRIES_MAX)
+        wait_s = requests.wait_s_in_query(request, 0)
+        stored, history = await self._find(request)
+        if wait_s and (history.index.is_empty or from_index > history.index.last_index):
+            leave_queue()
+            await self._wait_for_news(stored, from_index, wait_s)
+            stored, history = await self._find(request)
+        if from_index and history.index.is_gone(from_index) and history.snapshot:
+            snapshot_index = history.snapshot.index
+            error = EntriesGoneError(
+                f"entry {from_index} is gone: load GET /logs/{stored.name}/snapshot, "
+                f"and read from {snapshot_index + 1}"
+            )
+            fields = {**self._catalog.summary(stored, history), "snapshot_index": snapshot_index}
+            return requests.failure(410, error, fields)
+        return web.json_response(await self._page(stored, history, from_index, limit))
+
+    async def snapshot(self, request: web.Request) -> web.StreamResponse:
+        """Stream the newest snapshot."""
+        known_fields("query", dict(request.query), ("origin", "epoch"))
+        stored, history = await self._find(request)
+        if (snapshot := history.snapshot) is None:
+            raise LogNotFoundError(f"{stored.name!r} has no snapshot in {self._catalog.region}")
+        response = web.StreamResponse(
+            headers={
+                "Content-Type": "application/octet-stream",
+                "DWCP-Snapshot-Index": str(snapshot.index),
+                "DWCP-Snapshot-Term": str(snapshot.term),
+                "DWCP-Snapshot-SHA256": snapshot.sha256,
+                "DWCP-Log-Epoch": str(history.epoch.number),
+            }
+        )
+        response.content_length = snapshot.size_bytes
+        if request.method == "HEAD":
+            return response
+        try:
+            async with contextlib.aclosing(read_chunks(stored, history)) as chunks:
+                async for chunk in chunks:
+                    await response.prepare(request)
+                    async with asyncio.timeout(BODY_S):
+                        await response.write(chunk.data)
+        except (DwcpError, ConnectionError, TimeoutError):
+            if not response.prepared:
+                raise
+            if request.transport is not None:
+                request.transport.abort()  # the client sees fewer bytes than were announced
+        return response
+
+    async def compare(self, request: web.Request) -> web.Response:
+        """Answer with what each other region holds of a log."""
+        name = request.match_info["log"]
+        catalog = self._catalog
+        await catalog.settings.catch_up()
+        has_failover = catalog.settings.membership(name).epoch
+        try:
+            stored = await catalog.find(name, "" if has_failover else catalog.region)
+        except LogNotFoundError:
+            raise LogNotFoundError(f"{name!r} is not written here: ask its origin") from None
+        replicas = self._logs.replicas.of(stored)
+        await asyncio.gather(*(replica.ask() for replica in replicas))
+        regions = {
+            replica.region: LogReplica(
+                last_index=replica.progress.last_index if replica.progress else None,
+                holds_all=replica.holds_all if replica.progress else None,
+                reason=replica.trouble,
+            )
+            for replica in replicas
+        }
+        if has_failover and not replicas:
+            regions = await self._surveyed(name)
+        return web.json_response(LogReplicas(**catalog.summary(stored), regions=regions))
+
+    async def _surveyed(self, name: str) -> dict[str, LogReplica]:
+        """Without the origin, the regions are compared with the best copy."""
+        survey = await self._logs.member.survey(name, (), Membership())
+        best = survey.best(self._catalog.region)
+        regions = {
+            region: LogReplica(last_index=None, holds_all=None, reason=reason)
+            for region, reason in survey.unreachable.items()
+        }
+        for region, holding in survey.holdings.items():
+            copy = max(holding.copies, key=lambda copy: copy.lineage.epoch, default=None)
+            regions[region] = LogReplica(
+                last_index=copy.last_index if copy else 0,
+                holds_all=bool(copy and best and copy.has_content_of(best)),
+                reason="",
+            )
+        return regions
+
+    async def _find(self, request: web.Request) -> tuple[StoredLog, History]:
+        name = request.match_info["log"]
+        stored = await self._catalog.find(name, request.query.get("origin", ""))
+        if stored.is_trim_due and not stored.trim_error:
+            await stored.trim()  # so that all nodes agree on what is gone
+        epoch = whole_number(request, "epoch", stored.history.epoch.number, INTEGER_MAX)
+        for history in filter(None, (stored.history, stored.reader.earlier)):
+            if history.epoch.number == epoch:
+                return stored, history
+        raise LogNotFoundError(f"{stored.topic} holds no epoch {epoch}: name its origin")
+
+    async def _wait_for_news(self, stored: StoredLog, from_index: int, wait_s: float) -> None:
+        def state() -> tuple[object, ...]:
+            index = stored.history.index
+            has_entry = not index.is_empty and index.last_index >= from_index
+            latest = self._catalog.latest(stored.name)
+            return has_entry, index.checksum_up_to(from_index - 1), latest
+
+        before = state()
+        await stored.changes.wait_until(lambda: state() != before, wait_s)
+
+    async def _page(
+        self, stored: StoredLog, history: History, from_index: int, limit: int
+    ) -> LogPage:
+        """All but the entries' data is taken before the first wait, so that it fits together."""
+        index = history.index
+        summary = self._catalog.summary(stored, history)
+        first = max(from_index, index.floor.index + 1)
+        previous = index.point_up_to(first - 1) if first - 1 <= index.last_index else None
+        entries = await read_page(stored, history, first, limit)
+        return LogPage(
+            **summary,
+            entries=[
+                LogEntry(
+                    term=e["term"], index=e["index"], data=base64.b64encode(e["data"]).decode()
+                )
+                for e in entries
+            ],
+            previous_term=previous.term if previous else None,
+            previous_checksum=previous.checksum.hex() if previous else None,
+            next_index=entries[-1]["index"] + 1 if entries else first,
+            next_checksum=checksum_after(previous, entries).hex() if previous else None,
+        )
