@@ -153,7 +153,11 @@ class Keys:
 
     async def renew(self, key: str, version: int, ttl_s: float) -> None:
         """Let a key with a lease live longer; see `put`."""
-        await self._write(key, {"renew": version, "ttl_ms": _ttl_ms(ttl_s)})
+        command = {"renew": version, "ttl_ms": _ttl_ms(ttl_s)}
+        answer_s = _ANSWER_S
+        if len(self._urls) > 1:  # a silent node must leave time for another
+            answer_s = min(answer_s, max(ttl_s, 1) / 4)
+        await self._write(key, command, answer_s)
 
     @contextlib.asynccontextmanager
     async def lock(
@@ -245,33 +249,34 @@ class Keys:
             async with asyncio.timeout(ttl_s):
                 await self.put(lock.key, None, expected=lock.fence)
 
-    async def _write(self, key: str, body: dict[str, Any]) -> Found:
+    async def _write(self, key: str, body: dict[str, Any], answer_s: float = _ANSWER_S) -> Found:
         space = key.partition("/")[0]
         async with self._turn:
             self._sequence += 1
             try:
-                return await self._send(space, key, body)
+                return await self._send(space, key, body, answer_s)
             except SessionExpiredError:  # we were silent for long: the command did not happen
                 del self._sessions[space]
-                return await self._send(space, key, body)
+                return await self._send(space, key, body, answer_s)
 
-    async def _send(self, space: str, key: str, body: dict[str, Any]) -> Found:
+    async def _send(self, space: str, key: str, body: dict[str, Any], answer_s: float) -> Found:
         if not space:  # it can have no session; the node says what is wrong with the key
             return _found(await self._ask("POST", _path(key), body))
         if space not in self._sessions:
-            opened = await self._ask("POST", named_path("/sessions", space), {})
+            opened = await self._ask("POST", named_path("/sessions", space), {}, answer_s)
             self._sessions[space] = opened["session"]
         session = {"session": self._sessions[space], "sequence": self._sequence}
-        return _found(await self._ask("POST", _path(key), body | session))
+        return _found(await self._ask("POST", _path(key), body | session, answer_s))
 
-    async def _ask(self, method: str, path: str, body: Any = None) -> dict[str, Any]:
+    async def _ask(
+        self, method: str, path: str, body: Any = None, answer_s: float = _ANSWER_S
+    ) -> dict[str, Any]:
         """Ask until there is an answer: repeats are harmless, by the session."""
         assert self._http is not None, "use `async with`"
         deadline_s = time.monotonic() + self._timeout_s
         last: DwcpError
         is_open = False  # whether an earlier try may have happened
         wait_s = WAIT_S if "?changed_from" in path else 0.0
-        timeout = aiohttp.ClientTimeout(total=_ANSWER_S + wait_s)
         while True:
             url = self._urls[0]
             try:
@@ -279,7 +284,7 @@ class Keys:
                     method,
                     exact_url(url + path),
                     json=body,
-                    timeout=timeout,
+                    timeout=aiohttp.ClientTimeout(total=answer_s + wait_s),
                     headers=self._access.at(url).headers(method) | path_headers(path),
                     ssl=self._ssl.get(url, True),
                 ) as response:
@@ -295,6 +300,8 @@ class Keys:
                 cause = str(error) or type(error).__name__
                 last = UnavailableError(f"{url}: {cause}: is the node running?")
                 is_open |= not isinstance(error, aiohttp.ClientConnectorError)
+                if isinstance(error, TimeoutError):
+                    answer_s = min(2 * answer_s, _ANSWER_S)  # all nodes may just be slow
             is_over = not last.is_retryable or time.monotonic() > deadline_s
             if is_over and is_open and isinstance(last, (SessionExpiredError, UnavailableError)):
                 raise AnswerLostError(str(last)) if method == "POST" else last

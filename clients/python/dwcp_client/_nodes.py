@@ -65,6 +65,7 @@ class Request:
         is_stream: Its answer may go on for ever, but not in silence.
         wait_s: How long the node is asked to wait before it answers.
         answer_s: When to give up on the first node, if another may be asked.
+        turn: Held during each attempt, to limit the connections that such requests take.
     """
 
     path: str
@@ -76,6 +77,7 @@ class Request:
     is_stream: bool = False
     wait_s: float = 0.0
     answer_s: float = _ANSWER_S
+    turn: asyncio.Semaphore | None = None
 
 
 class Backoff:
@@ -169,12 +171,13 @@ class Nodes:
         # Once: the caller may change its document while we wait.
         body = request.body
         content = json.dumps(body).encode() if isinstance(body, dict) else body
+        turn = request.turn or contextlib.nullcontext()
         node, backoff, may_be_applied = self._first, Backoff(self.retry_s), False
         while True:
             try:
                 limit_s = request.wait_s + min(answer_s, self.timeout_s)
                 with _as_unreachable(self.urls[node]):
-                    async with asyncio.timeout(limit_s) as timeout:
+                    async with asyncio.timeout(limit_s) as timeout, turn:
                         data = _payload(content, timeout, limit_s)
                         return await read(await self._send(self.urls[node], request, data))
             except DwcpError as error:

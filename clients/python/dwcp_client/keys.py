@@ -16,6 +16,8 @@ from dwcp_client._values import DwcpError, invalid
 _ANSWER_S: Final = 6.0  # a node looks for a leader for 5 s
 _WAIT_S: Final = 20.0
 _POLL_S: Final = 1.0
+_CALLS_MAX: Final = 90  # of aiohttp's 100 connections; the rest is left to renewals
+_WAITS_MAX: Final = 64  # of those calls; further standbys poll
 
 
 class KeyValue(NamedTuple):
@@ -53,6 +55,8 @@ class Keys:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._may_read = True
+        self._waits = asyncio.Semaphore(_WAITS_MAX)
+        self._calls = asyncio.Semaphore(_CALLS_MAX)
         # A session remembers only its last command, so concurrent writes each take their own.
         self._idle_sessions: defaultdict[str, list[Json]] = defaultdict(list)
 
@@ -79,7 +83,8 @@ class Keys:
         """Let a key expire `ttl_s` from now; raises `Conflict` unless it has this version."""
         # A repeat does no harm, so it needs no session. A silent node must leave time for another.
         answer_s = min(_ANSWER_S, max(ttl_s, 1) / 4)
-        await self._send(key, {"renew": version, "ttl_ms": _ms(ttl_s)}, answer_s)
+        command = {"renew": version, "ttl_ms": _ms(ttl_s)}
+        await self._nodes.ask(Request(_path(key), command, is_idempotent=True, answer_s=answer_s))
 
     async def leader(self, name: str) -> Leader | None:
         """Return who holds a lock now."""
@@ -137,10 +142,12 @@ class Keys:
 
     async def _wait_for_change(self, key: str, version: int, wait_s: float) -> None:
         pause_s = _POLL_S
-        if self._may_read:
+        if self._may_read and not self._waits.locked():
             params = {"changed_from": version, "wait_s": round(wait_s, 3)}
+            request = Request(_path(key), params=params, wait_s=wait_s, turn=self._calls)
             try:
-                await self._nodes.ask(Request(f"/kv/{segment(key)}", params=params, wait_s=wait_s))
+                async with self._waits:
+                    await self._nodes.ask(request)
                 pause_s = 0.05  # a node that lags behind the leader answers at once
             except DwcpError as error:
                 # With only a write token we poll. Nodes count refusals, so we provoke no more.
@@ -177,13 +184,20 @@ class Keys:
                     idle.append(session)
 
     async def _open_session(self, space: str) -> Json:
-        request = Request(f"/sessions/{segment(space)}", {}, is_idempotent=True, answer_s=_ANSWER_S)
-        return {"session": (await self._nodes.ask(request))["session"], "sequence": 0}
+        opened = await self._ask(f"/sessions/{segment(space)}", {})
+        return {"session": opened["session"], "sequence": 0}
 
-    async def _send(self, key: str, command: Json | None, answer_s: float = _ANSWER_S) -> KeyValue:
-        request = Request(f"/kv/{segment(key)}", command, is_idempotent=True, answer_s=answer_s)
-        answer = await self._nodes.ask(request)
+    async def _send(self, key: str, command: Json | None) -> KeyValue:
+        answer = await self._ask(_path(key), command)
         return KeyValue(answer["value"], answer["version"] or 0)
+
+    async def _ask(self, path: str, body: Json | None) -> Json:
+        request = Request(path, body, is_idempotent=True, answer_s=_ANSWER_S, turn=self._calls)
+        return await self._nodes.ask(request)
+
+
+def _path(key: str) -> str:
+    return f"/kv/{segment(key)}"
 
 
 def _lock_key(name: str) -> str:

@@ -8,6 +8,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from dwcp_client import Client, DwcpError, KeyValue, Leader
 
+from dwcp.client.keys import Keys
+
 GONE = "http://127.0.0.1:1"  # on the virtual network
 WRITES = ("/state", "/kv/jobs/n")
 
@@ -19,7 +21,7 @@ class Proxy:
         self.node, self.faults, self.is_silent = node, [], False
 
     async def handle(self, request):
-        if self.is_silent:
+        if self.is_silent or request.path.startswith("/kv/stuck/"):
             await asyncio.sleep(3_600)
         is_write = request.method == "POST" and request.path in WRITES
         fault = self.faults.pop(0) if is_write and self.faults else ""
@@ -142,6 +144,34 @@ async def test_a_leader_outlasts_a_silent_node_and_hands_over(proxy, nodes):
             assert not lock.lost.is_set()
         assert await second.keys.leader("scheduler") is None
         assert await lead(second, wait_s=0) > lock.fence
+
+
+@pytest.mark.parametrize("ttl_s", [2, 10])
+async def test_both_lock_clients_outlast_a_silent_node(proxy, nodes, ttl_s):
+    urls = f"{proxy.url},{nodes[1].url}"
+    async with (
+        Keys(urls) as keys,
+        Client(urls) as dwcp,
+        keys.lock("command", ttl_s=ttl_s) as of_command,
+        dwcp.keys.lock("service", ttl_s=ttl_s) as of_service,
+    ):
+        proxy.is_silent = True
+        await asyncio.sleep(2 * ttl_s)
+        assert (of_command.lost.is_set(), of_service.lost.is_set()) == (False, False)
+
+
+@pytest.mark.parametrize("load", ["standbys", "stuck calls"])
+async def test_other_calls_leave_connections_for_renewals(proxy, nodes, load):
+    url = nodes[0].url if load == "standbys" else proxy.url
+    async with Client(url) as dwcp, dwcp.keys.lock("scheduler", ttl_s=6) as lock:
+        calls = [lead(dwcp) if load == "standbys" else dwcp.keys.get("stuck/n") for _ in range(110)]
+        tasks = [asyncio.create_task(call) for call in calls]
+        await asyncio.sleep(8)
+        assert not lock.lost.is_set()
+        if load == "standbys":
+            await asyncio.wait_for(dwcp.keys.put("jobs/n", 1), 2)
+        assert all(task.cancel() for task in tasks)
+        await asyncio.wait(tasks)
 
 
 async def test_a_leader_that_is_cut_off_is_told_before_its_successor_leads(proxy, nodes):
