@@ -26,6 +26,7 @@ from streams.web.server.forwarding import FORWARDED, REGION
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
+PROBES: Final = frozenset({"/", "/ready"})
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _SCHEME: Final = "dwcp://"
 _CLIENT_PARTS: Final = 4
@@ -266,9 +267,7 @@ def _is_for_all(request: web.Request) -> bool:
     """Tell whether a request is for what holds no secrets, or to log in."""
     if request.method == "POST":
         return request.path == "/login"
-    return request.method == "GET" and (
-        request.path in ("/", "/ready") or request.path.startswith(_SITE)
-    )
+    return request.method == "GET" and (request.path in PROBES or request.path.startswith(_SITE))
 
 
 def _cookie(request: web.Request, right: Right) -> str:

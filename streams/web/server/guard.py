@@ -7,7 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
-from streams.web.server.access import Access, AccessSettings
+from streams.web.server.access import Access, AccessSettings, Handler
 from streams.web.server.bounds import Bounds, WebLimits
 from streams.web.server.site import IDLE_S, BoundedSite
 
@@ -48,6 +48,7 @@ class Guard:
         """Take over the connections of Faust's web driver; before it starts, after all routes."""
         app: web.Application = server.web_app
         Bounds(self._settings.limits).add_to(app)
+        app.middlewares.insert(0, self._check_room)
         self.access.add_to(app)
         # Faust's own runner keeps idle connections for an hour; it offers no setting.
         runner = web.AppRunner(app, access_log=None, keepalive_timeout=IDLE_S)
@@ -61,6 +62,12 @@ class Guard:
             runner, settings.address, settings.limits.connections_max, settings.context
         )
         return self._site
+
+    @web.middleware
+    async def _check_room(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        if self._site is None:
+            return await handler(request)
+        return await self._site.serve_or_refuse(request, handler)
 
     def _let_in(self, request: web.Request) -> None:
         if self._site is not None:

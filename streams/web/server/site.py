@@ -2,7 +2,7 @@
 
 aiohttp bounds neither. A connection waits in the crowd until one of its requests is let in; the
 crowd is small and pushes out the oldest of the busiest address, so silence and wrong tokens keep
-nobody else out.
+nobody else out. At the limit a connection stays in the crowd, where only a probe is answered.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from typing import Any, Final
 import structlog
 from aiohttp import web
 
-from streams.web.server.access import json_error
+from streams.web.server.access import PROBES, READING, Handler, json_error
 from transport.aio.accept_queue import AcceptQueue
 from transport.aio.listening import Listening
 
@@ -82,8 +82,27 @@ class BoundedSite(web.BaseSite):
         await super().stop()
 
     def let_in(self, request: web.Request) -> None:
-        """Note that a connection has rights here."""
-        self._crowd.discard(request.protocol)
+        """Note that a connection has rights here, if there is room for it."""
+        if request.protocol in self._crowd and not self._is_full():
+            self._crowd.discard(request.protocol)
+
+    async def serve_or_refuse(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Answer 503 on a connection for which there is no room; after `let_in`."""
+        if request.protocol not in self._crowd or not self._is_full():
+            return await handler(request)
+        if request.method in READING and request.path in PROBES:
+            response = await handler(request)
+        else:
+            text = f"{self._connections_max} connections are open: try later"
+            response = json_error(503, "TooManyConnections", text)
+            response.headers["Retry-After"] = "1"
+        response.force_close()
+        return response
+
+    def _is_full(self) -> bool:
+        assert self._web_server is not None, "the runner was set up"
+        count = sum(handler not in self._crowd for handler in self._web_server.connections)
+        return count >= self._connections_max
 
     def _connected(self, connection: socket.socket, host: str) -> None:
         task = asyncio.ensure_future(self._serve(connection, host))
@@ -93,9 +112,6 @@ class BoundedSite(web.BaseSite):
     async def _serve(self, connection: socket.socket, host: str) -> None:
         server = self._web_server
         assert isinstance(server, web.Server), "the runner was set up"
-        if len(server.connections) - len(self._crowd) >= self._connections_max:
-            await _turn_away(connection, f"{self._connections_max} connections are open: try later")
-            return
         handler = server()
         self._crowd.add(handler, host, lambda: _hang_up(connection))
         loop = asyncio.get_running_loop()
@@ -122,17 +138,6 @@ def _hang_up(connection: socket.socket) -> None:
     """End a connection whoever reads from it now: that one sees its end."""
     with contextlib.suppress(OSError):  # it is gone already
         connection.shutdown(socket.SHUT_RDWR)
-
-
-async def _turn_away(connection: socket.socket, text: str) -> None:
-    body = json_error(503, "TooManyConnections", text).body
-    assert isinstance(body, bytes), "an error of ours is short"
-    head = (
-        "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\n"
-        f"Content-Length: {len(body)}\r\nRetry-After: 1\r\nConnection: close\r\n\r\n"
-    )
-    with connection, contextlib.suppress(OSError):
-        connection.send(head.encode() + body)  # it fits the kernel's buffer of a new connection
 
 
 def _not_accepted(error: OSError) -> None:

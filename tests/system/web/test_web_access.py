@@ -36,7 +36,7 @@ class Server:
         self.guard, self.url = guard, url
         self.slow, self.waiting = asyncio.Event(), 0
         self.app = web.Application(client_max_size=BODY_BYTES_MAX)
-        for path in ("/state", "/table", "/"):
+        for path in ("/state", "/table", "/", "/ready"):
             self.app.router.add_get(path, self.answer)
         self.app.router.add_post("/state", self.answer)
         self.app.router.add_get("/slow", self.wait)
@@ -289,13 +289,17 @@ async def test_a_connection_that_says_nothing_ends(monkeypatch: pytest.MonkeyPat
         writer.transport.abort()
 
 
-async def test_connections_with_rights_are_bounded() -> None:
+@pytest.mark.parametrize("access", [GUARDED, AccessSettings(CLUSTER, {})], ids=["tokens", "open"])
+async def test_connections_are_bounded_but_probes_pass(access: AccessSettings) -> None:
     limits = WebLimits(connections_max=2)
-    async with serving(GUARDED, limits) as server:
+    async with serving(access, limits) as server:
         held = [asyncio.ensure_future(server.ask("GET", "/slow", READ)) for _ in range(2)]
         await until(lambda: server.waiting == 2, WAIT_S, "the limit")
         status, answer = await server.ask("GET", "/state", READ)
         assert (status, answer["error"]["reason"]) == (503, "TooManyConnections")
+        for _ in range(3):
+            assert (await server.ask("GET", "/ready"))[0] == 200
+            assert (await server.ask("POST", "/state", WRITE))[0] == 503
         server.slow.set()
         await asyncio.gather(*held)
 
