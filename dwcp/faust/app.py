@@ -1,6 +1,6 @@
 """A Faust app that knows DWCP's topics."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
 import faust
@@ -10,7 +10,6 @@ from connectors.kafka.faust_transport import client_settings
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, Log, NewRecord
 from connectors.producer import STATE_TOPIC
-from connectors.records import records_until
 from connectors.regions import visible_partition_count
 from dwcp.faust import exact_json
 from dwcp.faust.agents import Agent, Sensors
@@ -18,12 +17,13 @@ from dwcp.faust.driver import CommittedTransport
 from dwcp.faust.models import Change, MergedEntity, MergedSchema
 from dwcp.faust.once import Derive, OnceAgent
 from dwcp.faust.rebalancing import Assignor, FlowControl
+from dwcp.faust.service_logs import LogFollower, snapshot_chunks
 from dwcp.faust.tables import SIZE_LIMIT, AnyKeyPage, EntityTable, widen_changelog
-from schemas.errors import ConfigError, InvalidChangeError
+from schemas.errors import ConfigError, DwcpError, InvalidChangeError
 from schemas.ids import check_region
 from schemas.partitioning import partition_of
 from streams.service_logs.io.catalog import topic_of
-from streams.service_logs.reader import Accepted, LogReader
+from streams.service_logs.reader import BUFFER_BYTES_MAX, Accepted, StoredSnapshot
 from streams.topics import MERGED
 
 _RAW = {"key_serializer": "raw", "value_serializer": "raw"}
@@ -74,30 +74,46 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         )
         return self.tables.add(table)
 
-    def service_log_topic(self, name: str, *, origin: str = "") -> Any:
-        """Return a service log's topic, for `accepted`; name the origin if it is another region."""
-        prefix = f"{check_region('origin', origin)}." if origin else ""
-        return self.topic(prefix + topic_of(name), **_RAW)
+    def service_log_topic(self, name: str, *, origin: str = "", origins: Sequence[str] = ()) -> Any:
+        """Return a service log's topics, for `accepted`.
 
-    async def accepted(self, stream: Any) -> AsyncIterator[Accepted]:
+        Args:
+            name: Of the log.
+            origin: The region that writes it, if that is another.
+            origins: Instead, for a log with failover: all regions that may ever write it.
+        """
+        if origins and (origin or isinstance(origins, str)):
+            raise ConfigError("origins", origins, "give a list of regions, and no `origin`")
+        prefixes = {f"{check_region('origins', region)}." for region in origins}
+        prefixes.add(f"{check_region('origin', origin)}." if origin else "")
+        return self.topic(*(prefix + topic_of(name) for prefix in sorted(prefixes)), **_RAW)
+
+    async def accepted(
+        self, stream: Any, *, buffer_bytes_max: int = BUFFER_BYTES_MAX
+    ) -> AsyncIterator[Accepted]:
         """Yield what each record of one service log does to it, leaving out the refused ones.
 
         The rules need the whole log, so the records before the group's offset are read first.
+        An error of `LogReader` ends the worker, because Faust would skip the record.
         """
-        reader, generation, identity = LogReader(), None, None
+        topics = set(getattr(stream.channel, "topics", ()))
+        follower = LogFollower(self.consumer, self._kafka(), topics, buffer_bytes_max)
         async for event in stream.events():
-            message = event.message
-            present = self.consumer.identities[message.topic]
-            # Faust went back to the committed offset, or the topic was recreated.
-            if message.offset < reader.next_offset or identity != present:
-                reader, generation, identity = LogReader(), None, present
-            if generation != message.generation_id:  # another worker may have read on meanwhile
-                generation = message.generation_id
-                earlier = {0: reader.next_offset}, {0: message.offset}
-                async for _, record in records_until(self._kafka(), message.topic, *earlier):
-                    reader.apply(record.value, record.offset)
-            if accepted := reader.apply(message.value, message.offset):
-                yield accepted
+            try:
+                async for accepted in follower.changes(event.message):
+                    yield accepted
+            except DwcpError as error:
+                await self.crash(error)
+                raise
+
+    async def snapshot_chunks(self, snapshot: StoredSnapshot) -> AsyncIterator[bytes]:
+        """Yield the bytes of `Accepted.snapshot`; end the worker unless they are whole."""
+        try:
+            async for chunk in snapshot_chunks(self._kafka(), snapshot):
+                yield chunk
+        except DwcpError as error:
+            await self.crash(error)
+            raise
 
     async def write(self, change: Change) -> None:
         """Store a change. An event that Faust delivers again writes it again: see `exactly_once`.

@@ -84,6 +84,15 @@ class Consumer(faust_consumer.Consumer):
         """Wait for Kafka, and return the counts of the topics that exist."""
         return await self._ask(count_partitions, topics)
 
+    def handled_offsets(self, topics: set[str]) -> dict[str, int]:
+        """Return where a successor would start, in the assigned ones of one-partition topics."""
+        self._collect_acks()
+        return {
+            tp.topic: progress.to_commit() or progress.committed or 0
+            for tp, progress in self._progress.items()
+            if tp.topic in topics
+        }
+
     async def perform_seek(self) -> None:
         """Open no partition if a new `dwcp.merged` does not fit an entity table."""
         for table in entity_tables(self.app):

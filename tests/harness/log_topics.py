@@ -72,6 +72,22 @@ class LogTopic:
         self.store(Snapshot(upload, index, 1, len(data), hashlib.sha256(data).hexdigest()))
 
 
+def random_step(topics, chance):
+    """Let some region append, store a snapshot or take over; return the origin's topic."""
+    origin = max(topics, key=lambda topic: topic.history.epoch)
+    topic = chance.choice(topics)  # deposed origins write on
+    index = topic.history.index
+    if topic is not origin and (index.is_empty or chance.random() < 0.15):
+        topic.take_over(origin)
+        return topic
+    if chance.random() < 0.2:
+        first = (index.sealed or index.floor).index + 1
+        topic.snapshot(chance.randint(first, index.last_index + 1), trims=chance.random() < 0.7)
+    else:
+        topic.append(index.last_index + chance.choice([1, 1, 3]))
+    return origin
+
+
 def update(state, accepted, chunks):
     """Do what the manual tells a consumer to do."""
     if accepted.starts_over:

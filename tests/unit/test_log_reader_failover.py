@@ -10,7 +10,7 @@ from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import SecondLogError
 from streams.service_logs.reader import LogReader, chunk_of
 from streams.service_logs.records import PIECE_BYTES, Chunk, Fence, Stamp, encode
-from tests.harness.log_topics import LogTopic, update
+from tests.harness.log_topics import LogTopic, random_step, update
 from tests.harness.log_vectors import batch
 
 
@@ -101,19 +101,9 @@ def test_two_logs_of_one_name_are_not_mixed():
 def test_consumers_at_any_pace_end_with_the_state_of_the_last_origin(east, seed):
     chance = random.Random(seed)
     topics = [east, LogTopic("west"), LogTopic("south")]
-    origin = east
     consumers = {pace: Consumer() for pace in (0, 1, 4, 50)}
     for _ in range(60):
-        topic = chance.choice(topics)  # deposed origins write on
-        index = topic.history.index
-        if topic is not origin and (index.is_empty or chance.random() < 0.15):
-            topic.take_over(origin)
-            origin = topic
-        elif chance.random() < 0.2:
-            first = (index.sealed or index.floor).index + 1
-            topic.snapshot(chance.randint(first, index.last_index + 1), trims=chance.random() < 0.7)
-        else:
-            topic.append(index.last_index + chance.choice([1, 1, 3]))
+        origin = random_step(topics, chance)
         for pace, consumer in consumers.items():
             consumer.read(chance.choice(topics), pace)
 
