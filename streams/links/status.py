@@ -141,7 +141,7 @@ def tier(rtt_ms: float | None) -> dict[str, str]:
 class ReceiverStatus:
     """What is known of one incoming link.
 
-    `cursors` are durable here; `wire_bytes` came on data streams, after TLS.
+    `cursors` are durable here; `wire_bytes` came on all of its connections, after TLS.
     """
 
     peer: str

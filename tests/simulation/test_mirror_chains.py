@@ -68,3 +68,17 @@ async def test_a_consensus_log_needs_every_region_on_its_way_to_be_allowed(allow
 
     assert values(line["c"], "a.dwcp.log") == []
     assert "residency.key_spaces" in row(line["c"], topics.LOG)["reason"]
+
+
+@simulated
+async def test_small_units_and_tunnels_count_as_received_bytes():
+    rules = [Rule("a", topics.LOG, priority="control")]
+    line = await mirroring(LINE[:2], {"b": rules, "c": rules})
+    for seed in range(10):
+        record = NewRecord(None, random.Random(seed).randbytes(10_000))
+        await line["a"].node.log.append(topics.LOG, 0, [record])
+        await line.sleep(0.3)
+
+    for region, peer, copies in (("b", "a", 2), ("c", "b", 1)):
+        (link,) = (s for s in line[region].node.listener.status.values() if s.peer == peer)
+        assert link.wire_bytes == pytest.approx(copies * 105_000, rel=0.05)

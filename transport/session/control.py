@@ -71,6 +71,7 @@ class ControlConnection:
     Attributes:
         long_schemas: Of messages that may take several frames: the one we send, the one we get.
         long_bytes: Their payloads so far, both ways.
+        received_control_bytes: All that has come on the control connection.
         protocol: The highest version that both ends speak; known after the handshake.
         capabilities: What both ends announced; empty before the handshake.
         delays: Of the path, by heartbeats.
@@ -93,6 +94,7 @@ class ControlConnection:
         self._sent, self._received = Differences(), Differences()
         self._out: list[bytes] = []
         self.long_bytes: Counter[FrameType] = Counter()
+        self.received_control_bytes = 0
         self._long_parts = dict.fromkeys(self.long_schemas, b"")
         self._heard_ns = now_ns
         self._beat_ns = now_ns
@@ -197,6 +199,7 @@ class ControlConnection:
     def _control_frames(self, data: bytes, now_ns: int) -> Iterator[Frame]:
         """Yield whole frames one by one: the handshake among them decides how to read the next."""
         frames = self._decoder.feed(data)
+        self.received_control_bytes += len(data)
         self._heard_ns = now_ns
         for frame in frames:
             whole = inflated(frame, self.capabilities)

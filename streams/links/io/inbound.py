@@ -249,7 +249,11 @@ class InboundLink:
             self._listener.refuse(stream.error, self.session.peer_region)
 
     async def _pump(self) -> None:
-        await pump_control(self.session, self._control, self.session.receive_control, self._handle)
+        await pump_control(self.session, self._control, self._receive_control, self._handle)
+
+    def _receive_control(self, data: bytes, now_ns: int, wall_ms: int) -> list[Event]:
+        self.status.wire_bytes += len(data)  # small units and tunnels come this way
+        return self.session.receive_control(data, now_ns, wall_ms)
 
     async def _handle(self, event: Event) -> None:
         match event:

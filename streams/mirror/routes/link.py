@@ -56,7 +56,8 @@ class MirrorReceiver(Channel):
 
     def _watch_arrival(self, upstream: Upstream) -> None:
         """The source learns the rate from commits, so it knows none while one record takes long."""
-        time_s, wire_bytes = now_s(), self._port.status.wire_bytes
+        time_s = now_s()
+        wire_bytes = self._port.status.wire_bytes - self._port.session.received_control_bytes
         looked_s, looked_bytes = self._looked = self._looked or (time_s, wire_bytes)
         if time_s - looked_s >= ARRIVAL_S:
             if wire_bytes - looked_bytes >= ROUND_BYTES_MIN:  # more than other flows' heartbeats
