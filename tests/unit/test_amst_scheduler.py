@@ -315,6 +315,18 @@ def test_shares_must_be_above_0() -> None:
         Shares({Traffic.BULK: 0})
 
 
+@pytest.mark.parametrize("other", SHARED)
+def test_a_backlog_of_control_goes_first_but_leaves_a_fifth(other: Traffic) -> None:
+    made = scheduler(1)
+    made.window.size_bytes = 64 << 20
+    submit(made, *[bytes(20_000)] * 100, traffic=other)
+    submit(made, *[bytes(20_000)] * 100, traffic=Traffic.CONTROL)
+
+    order = [taken(made, 1).traffic for _ in range(100)]
+
+    assert order == [*[Traffic.CONTROL] * 4, other] * 20
+
+
 def test_small_urgent_frames_take_the_control_connection() -> None:
     made = scheduler()
     submit(made, b"state")

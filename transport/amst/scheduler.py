@@ -27,7 +27,7 @@ from transport.amst.limits import (
 )
 from transport.amst.piece import Buffer, Piece
 from transport.amst.ranges import Range, RangeSet
-from transport.amst.traffic import DEFAULT_SHARES, Shares, Traffic
+from transport.amst.traffic import DEFAULT_SHARES, SHARED, Shares, Traffic
 from transport.amst.window import StreamWindow
 from transport.frame import FLAG_LAST
 
@@ -290,6 +290,8 @@ class SendScheduler:
         self._streams[stream].held[piece] = None
         self._streams[stream].held_bytes += size
         self.shares.charge(piece.traffic, size)
+        if piece.traffic is Traffic.CONTROL and any(self.queue_bytes[other] for other in SHARED):
+            self.shares.note_overtaking(size)
         self.counters.sent[piece.traffic] += size
         return piece
 

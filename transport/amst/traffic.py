@@ -1,4 +1,4 @@
-"""Classes of traffic, and which goes first: strict, then by shares."""
+"""Classes of traffic, and which goes first: control, then the others by shares."""
 
 import enum
 from collections.abc import Mapping, Sequence
@@ -19,6 +19,8 @@ SHARED: Final = (Traffic.STATE, Traffic.CATCH_UP, Traffic.BULK)
 DEFAULT_SHARES: Final[Mapping[Traffic, int]] = MappingProxyType(
     {Traffic.STATE: 64, Traffic.CATCH_UP: 32, Traffic.BULK: 1}
 )
+CONTROL_LEAD_BYTES: Final = 64 << 10  # of control that may pass while other classes wait
+CONTROL_WEIGHT: Final = 4  # beyond that, its bytes for each one of theirs
 
 
 class Shares:
@@ -27,6 +29,8 @@ class Shares:
     Each class has a clock that its bytes, divided by its share, move on; the class whose clock is
     furthest behind goes next. A class that was idle begins at the clock of the one served last: it
     saves nothing up.
+
+    Control goes first. But it may carry a gigabyte of a log's snapshot, so its lead is limited.
 
     Args:
         shares: Weights above 0, by class.
@@ -38,6 +42,7 @@ class Shares:
     def __init__(self, shares: Mapping[Traffic, int] = DEFAULT_SHARES) -> None:
         self._clocks = dict.fromkeys(SHARED, 0.0)
         self._now = 0.0
+        self._lead_bytes = 0
         self.shares: dict[Traffic, int] = {}
         self.set(shares)
 
@@ -53,7 +58,13 @@ class Shares:
             return waiting
         shared = [traffic for traffic in waiting if traffic in self._clocks]
         strict = sorted(traffic for traffic in waiting if traffic not in self._clocks)
-        return strict + sorted(shared, key=lambda t: (max(self._clocks[t], self._now), t))
+        shared.sort(key=lambda t: (max(self._clocks[t], self._now), t))
+        return shared + strict if self._lead_bytes > CONTROL_LEAD_BYTES else strict + shared
+
+    def note_overtaking(self, size_bytes: int) -> None:
+        """Count bytes of control that went while another class waited."""
+        if self._lead_bytes <= CONTROL_LEAD_BYTES:  # else the others had their turn, and no room
+            self._lead_bytes += size_bytes
 
     def charge(self, traffic: Traffic, size_bytes: int) -> None:
         """Count bytes that a class was given."""
@@ -61,3 +72,5 @@ class Shares:
             start = max(self._clocks[traffic], self._now)
             self._now = start
             self._clocks[traffic] = start + size_bytes / self.shares[traffic]
+            if self._lead_bytes > 0:
+                self._lead_bytes -= CONTROL_WEIGHT * size_bytes
