@@ -8,6 +8,7 @@ from connectors.memory import MemoryLog, MemoryWriter
 from dwcp.config.mirror import MirrorConfig
 from schemas.errors import LogUnavailableError
 from streams import topics
+from streams.mirror.rules.rule import Rule
 from streams.mirror.target.committer import SUSPECT_GROUPS
 from streams.mirror.target.copier import LOGGED_MAX
 from tests.harness.simulated.mirror import SLOTS
@@ -124,6 +125,24 @@ async def test_thin_traffic_over_many_partitions_is_committed_less_often(mirrors
 
     assert lacking(pair, " ".join("a" * 20)) == []
     assert len(transactions) <= 6  # with few partitions there would be 10
+
+
+async def test_a_service_log_neither_waits_for_other_topics_nor_hurries_them(mirrors, transactions):
+    log = "dwcp.wal.raft"
+    mirrors.east.create(TopicSpec(log, 1))
+    mirrors.source = mirrors.start("east", flush_s=1)
+    mirrors.target = mirrors.start("west", [Rule("east", log, priority="control")], commit_s=0.5)
+    mirrors.connect()
+    await mirror_wide(mirrors, 2)
+    transactions.clear()
+
+    for count in range(1, 41):
+        write_all(mirrors, "a")
+        mirrors.east.write(log, "entry")
+        await pause_s(0.05)
+        assert len(mirrors.west.records(f"east.{log}")) == count
+
+    assert sum(("east.wide", 0) in tps for tps in transactions) <= 4
 
 
 async def test_at_the_pace_for_many_partitions_status_neither_flaps_nor_is_late(pair, monkeypatch):

@@ -126,7 +126,9 @@ class LagReporter:
         if lag is None or (flight is None and position["offset"] != NOTHING):
             return None  # it is about to be read, or the target is about to hear why not
         if shipper is not None and flight is not None and flight.fetching_since_s is not None:
-            fetch, rate = shipper.reader.status(*tp), shipper.reader.slow_bytes_per_s()
+            reader = shipper.reader_of(flight)
+            fetch = reader.status(*tp)
+            rate = reader.slow_bytes_per_s()
             waited_s = now_s() - (fetch.answered_s or flight.fetching_since_s)
             if rate and fetch.error is None and waited_s > WATCH_S:
                 # It waits for its turn, or for a large batch. So may a request for its end.
@@ -147,7 +149,7 @@ def _is_confirmed(
     flight = shipper.flights.get(tp)
     if flight is None or flight.fetching_since_s is None or report["records"] or report["cause"]:
         return False
-    lag, (end, stable, answered_s, error) = flight.lag, shipper.reader.status(*tp)
+    lag, (end, stable, answered_s, error) = flight.lag, shipper.reader_of(flight).status(*tp)
     if error or lag.problem or answered_s is None or loop_s - answered_s > status.FRESH_S:
         return False
     is_same = (

@@ -29,6 +29,7 @@ class Flight:
 
     Attributes:
         bytes_per_s: Limit of the whole topic; 0: none.
+        is_prompt: See `pacing.is_prompt`.
         unsent: Ranges that were read, up to `read_to`; the last one had `bytes_per_offset`.
         sent: Those that the target has not acknowledged; `bytes` counts both.
         failure: The fetch that ended it, kept until all ranges before it are acknowledged.
@@ -39,6 +40,7 @@ class Flight:
     request_id: int
     lag: Lag
     bytes_per_s: int = 0
+    is_prompt: bool = False
     unsent: deque[Range] = field(default_factory=deque)
     read_to: int = 0
     bytes_per_offset: int = 1_000

@@ -1,7 +1,7 @@
 """The source's end of one session: serves whichever partitions the target asks for."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -18,6 +18,7 @@ from schemas.log_trouble import LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
 from streams.mirror.inspection.inspector import bounds_of
 from streams.mirror.inspection.purges import confirm_purges, explanation
+from streams.mirror.model.pacing import is_prompt
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.offset_sync.exchange import GroupSender
 from streams.mirror.offset_sync.group_sync import GroupSync
@@ -142,7 +143,7 @@ class MirrorSource:
                     await self._serve(await self._requests.get())
         finally:
             if self._shipper is not None:
-                await self._shipper.reader.close()
+                await asyncio.gather(*(r.close() for r in self._shipper.readers.values()))
 
     def _problem(self, topic: str) -> Problem:
         if self._settings.transit and not is_control(topic):
@@ -192,12 +193,7 @@ class MirrorSource:
     async def _follow_all(self, positions: Mapping[TopicPartition, Record]) -> None:
         """Start at once where the offset is given; looking up the others may wait for a broker."""
         try:
-            if self._shipper is None:
-                reader, on_failure = await self._log.open_batches(), self._failures.put_nowait
-                self._shipper = Shipper(
-                    self._settings, self._capabilities, reader, self._outlet, on_failure
-                )
-                self._tasks.create_task(self._shipper.run())
+            await self._open_readers(positions.values())
         except LogError as error:
             for tp, position in positions.items():
                 self._fail(tp, position["generation"], error)
@@ -211,6 +207,16 @@ class MirrorSource:
                 self._follow(tp, position, position["offset"], epoch)
         if unresolved:
             self._tasks.create_task(self._look_up_and_follow(unresolved))
+
+    async def _open_readers(self, positions: Iterable[Record]) -> None:
+        if self._shipper is None:
+            on_failure = self._failures.put_nowait
+            self._shipper = Shipper(self._settings, self._capabilities, self._outlet, on_failure)
+            self._tasks.create_task(self._shipper.keep_sending())
+        needed = {is_prompt(position["topic"], position["priority"]) for position in positions}
+        for kind in needed - self._shipper.readers.keys():
+            self._shipper.readers[kind] = await self._log.open_batches()
+            self._tasks.create_task(self._shipper.keep_reading(is_prompt=kind))
 
     async def _look_up_and_follow(self, positions: Mapping[TopicPartition, Record]) -> None:
         for tp, bounds in (await bounds_of(self._log, positions)).items():
@@ -233,6 +239,7 @@ class MirrorSource:
         lag.note_durable(offset)
         traffic = PRIORITIES.get(position["priority"], Traffic.BULK)
         flight = Flight(traffic, position["generation"], lag, position["bytes_per_s"])
+        flight.is_prompt = is_prompt(tp[0], position["priority"])
         # The target stores where "earliest" or "latest" was: tomorrow it may be elsewhere.
         start = Start(offset, position["topic_id"], leader_epoch)
         self._shipper.follow(tp, flight, start, announce=offset != position["offset"])

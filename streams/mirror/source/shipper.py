@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import BatchReader, FetchedBatches, TopicPartition
 from streams.links.control import LinkControl
-from streams.mirror.model.pacing import flush_intervals
+from streams.mirror.model.pacing import PROMPT_FLUSH_S, flush_intervals
 from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.protocol.messages import Start
 from streams.mirror.protocol.units import (
@@ -67,6 +67,7 @@ class Shipper:
         on_failure: Called with the last fetch and the request id of a partition that cannot go on.
 
     Attributes:
+        readers: By `Flight.is_prompt`. The session opens them, and runs `keep_reading` for each.
         shipped_bytes: Size of all batches shipped, as producers compressed them.
     """
 
@@ -74,11 +75,10 @@ class Shipper:
         self,
         settings: Shipping,
         capabilities: frozenset[str],
-        reader: BatchReader,
         outlet: Outlet,
         on_failure: Callable[[tuple[FetchedBatches, int]], None],
     ) -> None:
-        self.reader = reader
+        self.readers: dict[bool, BatchReader] = {}
         self.flights: dict[TopicPartition, Flight] = {}
         self.shipped_bytes = 0
         self._settings = settings
@@ -109,14 +109,14 @@ class Shipper:
             else:
                 self._outlet(flight.traffic, raw_unit([empty], self._capabilities))
         leader_epoch = None if epoch == NO_EPOCH else epoch
-        self.reader.follow(*tp, offset, topic_id=topic_id, leader_epoch=leader_epoch)
+        self.reader_of(flight).follow(*tp, offset, topic_id=topic_id, leader_epoch=leader_epoch)
         flight.fetching_since_s = now_s()
 
     def forget(self, tp: TopicPartition) -> None:
         """Ship no more of a partition; call `resume` afterwards."""
         flight = self.flights.pop(tp, None)
         if flight is not None:
-            self.reader.unfollow(*tp)
+            self.reader_of(flight).unfollow(*tp)
             self._paused.pop(tp, None)
             self._outboxes[flight.traffic].remove(tp, flight)
 
@@ -132,7 +132,7 @@ class Shipper:
     def slow_bytes_per_s(self) -> int:
         """Return the rate of the path from Kafka or to the target, if one is the limit; else 0."""
         onward = sum(box.window.slow_rate.at(now_s()) or 0 for box in self._outboxes.values())
-        return self.reader.slow_bytes_per_s() or onward
+        return sum(reader.slow_bytes_per_s() or 0 for reader in self.readers.values()) or onward
 
     def resume(self) -> None:
         """Send and read on in the partitions that have room again."""
@@ -145,19 +145,22 @@ class Shipper:
             self._sendable.set()
         for tp in [tp for tp in self._paused if not self._is_full(tp)]:
             del self._paused[tp]
-            self.reader.resume(*tp)
+            self.reader_of(self.flights[tp]).resume(*tp)
             self.flights[tp].fetching_since_s = now_s()
 
-    async def run(self) -> None:
-        """Ship until cancelled."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._keep_sending())
-            await self._keep_reading()
+    def reader_of(self, flight: Flight) -> BatchReader:
+        """Return the reader that follows a partition."""
+        return self.readers[flight.is_prompt]
 
-    async def _keep_reading(self) -> None:
+    async def keep_reading(self, *, is_prompt: bool) -> None:
+        """Take what one of the readers fetches, until cancelled."""
+        reader = self.readers[is_prompt]
+        flush_s = self._settings.flush_s
+        if is_prompt:
+            flush_s = min(flush_s, PROMPT_FLUSH_S)
         while True:
             asked_s = now_s()  # records also gather while a distant broker answers
-            fetches = await self.reader.read()
+            fetches = await reader.read()
             failed = [(fetch, self.flights.get(fetch[:2])) for fetch in fetches if fetch.error]
             for traffic, ranges in self._ranges(fetches).items():
                 self._hold(traffic, await self._fitted(ranges))
@@ -167,8 +170,8 @@ class Shipper:
                     self._stop_fetching(fetch[:2])
                     self._report_failure(fetch[:2], flight)
             size = sum(len(batch) for fetch in fetches for batch in fetch.batches)
-            pause_s = self._settings.flush_s * flush_intervals(len(fetches), size)
-            await asyncio.sleep(asked_s + pause_s - self.reader.gathering_s() - now_s())
+            pause_s = flush_s * flush_intervals(len(fetches), size)
+            await asyncio.sleep(asked_s + pause_s - reader.gathering_s() - now_s())
 
     def _hold(self, traffic: Traffic, ranges: Sequence[Range]) -> None:
         for part in ranges:
@@ -177,7 +180,8 @@ class Shipper:
         self._pause(traffic, ranges)
         self._sendable.set()
 
-    async def _keep_sending(self) -> None:
+    async def keep_sending(self) -> None:
+        """Send what was read, until cancelled."""
         while True:
             await (self._sendable.sleep(LIMITED_S) if self._has_unsent() else self._sendable.wait())
             self._sendable.clear()
@@ -192,7 +196,7 @@ class Shipper:
         return any(outbox.waiting for outbox in self._outboxes.values())
 
     def _end_of(self, tp: TopicPartition) -> int:
-        return self.reader.status(*tp).last_stable_offset or 0
+        return self.reader_of(self.flights[tp]).status(*tp).last_stable_offset or 0
 
     def _report_failure(self, tp: TopicPartition, flight: Flight) -> None:
         """A message overtakes units, and the target drops the ranges of a failed request."""
@@ -201,7 +205,7 @@ class Shipper:
             self._on_failure((flight.failure, flight.request_id))
 
     def _stop_fetching(self, tp: TopicPartition) -> None:
-        self.reader.unfollow(*tp)
+        self.reader_of(self.flights[tp]).unfollow(*tp)
         self._paused.pop(tp, None)
         self.flights[tp].fetching_since_s = None
 
@@ -262,7 +266,7 @@ class Shipper:
             flight = self.flights.get(tp)
             if flight is not None and flight.fetching_since_s is not None and self._is_full(tp):
                 self._paused[tp] = flight.fetching_since_s = None
-                self.reader.pause(*tp)
+                self.reader_of(flight).pause(*tp)
 
 
 def _groups(ranges: Sequence[Range], unit_bytes: int) -> list[list[Range]]:

@@ -14,7 +14,7 @@ import structlog
 
 from connectors.log import TopicPartition
 from schemas.errors import LogError, WriterFencedError
-from streams.mirror.model.pacing import commit_intervals
+from streams.mirror.model.pacing import commit_intervals, is_prompt
 from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.positions.slot_contents import PendingWrite, SlotContents
 from streams.mirror.positions.store import PositionStore
@@ -79,6 +79,7 @@ class Committer:
         self._read_rules = read_rules
         self._slots = [*map(_Slot, range(store().duty.slot_count))]
         self._writing = Wakeup()
+        self._hurried = Wakeup()
         self._scheduled: dict[Partition, None] = {}  # in the order of their turns
         self._suspects: dict[Partition, object] = {}  # with the group that each writes in
 
@@ -101,6 +102,8 @@ class Committer:
         """Give a partition a turn in a coming transaction."""
         self._scheduled[partition] = None
         self._writing.set()
+        if is_prompt(partition.topic.name, partition.topic.rule.priority):
+            self._hurried.set()
 
     def committed_s(self, partition: Partition) -> float:
         """Return when the last transaction was committed that a partition could have been in."""
@@ -117,6 +120,7 @@ class Committer:
                     self._writing.clear()
                     await self._writing.sleep(RETRY_S)
                 began_s = now_s()
+                self._hurried.clear()
                 try:
                     pause_s = self._commit_s * await self._write_round()
                 except WriterFencedError as error:
@@ -124,9 +128,11 @@ class Committer:
                     for slot in self._slots:
                         if slot.partitions:
                             self._fail_slot(slot, error)
-                    pause_s = RETRY_S
-                self._router.flush()
-                await asyncio.sleep(began_s + pause_s - now_s())
+                    self._router.flush()
+                    await asyncio.sleep(began_s + RETRY_S - now_s())
+                else:
+                    self._router.flush()
+                    await self._hurried.sleep(began_s + pause_s - now_s())
 
     async def _write_round(self) -> float:
         """Write one transaction, and one for each group of suspects; returns intervals to wait."""
@@ -345,8 +351,9 @@ class Committer:
 
     def _schedule_writing(self, partitions: Iterable[Partition]) -> None:
         for partition in partitions:
-            if partition.has_writes:
-                self.schedule(partition)
+            if partition.has_writes:  # no hurry: a failed write must not be repeated at once
+                self._scheduled[partition] = None
+                self._writing.set()
 
 
 def _load_positions(partitions: Iterable[Partition], contents: SlotContents) -> None:
