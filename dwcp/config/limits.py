@@ -205,6 +205,14 @@ _PLACES: Final = {
         "streams.worker.app:BODY_BYTES_MAX",
         "decompressed request body; a larger one gets 413",
     ),
+    "http.log_body_bytes": (
+        "streams.web.server.bounds:LOG_BODY_BYTES_MAX",
+        "body of an append to a service log; a larger one gets 413",
+    ),
+    "http.snapshot_bytes": (
+        "streams.service_logs.io.appends:SNAPSHOT_BYTES_MAX",
+        "snapshot of a service log; a larger one gets 413",
+    ),
     "http.wait_s": (
         "streams.web.state.freshness:WAIT_S",
         "wait for a read's token or staleness bound; then 503",

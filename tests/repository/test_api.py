@@ -16,13 +16,13 @@ PAGES: Final = {("get", "/"), ("get", "/console/{name}")}  # for browsers
 
 
 def routes() -> Iterator[tuple[str, str]]:
-    """Yield method and path of every `router.add_get("/path", ...)` and `add_post`."""
+    """Yield method and path of every `router.add_get("/path", ...)`, `add_post` and `add_put`."""
     calls = (node for path in python_files("streams") for node in nodes_of(path, "router"))
     for node in calls:
         match node:
             case ast.Call(ast.Attribute(router, name), [ast.Constant(str(path)), *_]):
                 method = name.removeprefix("add_")
-                if method in ("get", "post") and ast.unparse(router).endswith("router"):
+                if method in ("get", "post", "put") and ast.unparse(router).endswith("router"):
                     yield method, re.sub(r":[^}]+}", "}", path)
 
 
@@ -40,4 +40,4 @@ def test_every_reference_resolves_and_every_answer_type_is_used() -> None:
 
     assert not [name for section, name in references if name not in components[section]]
     unused = openapi._TYPES.keys() - components["schemas"].keys()
-    assert {name for name in unused if not name.startswith("_")} == {"MayBeOff"}
+    assert {name for name in unused if not name.startswith("_")} == {"MayBeOff", "LogSummary"}

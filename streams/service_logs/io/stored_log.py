@@ -43,6 +43,10 @@ class StoredLog:
         trim_error: Why the last trim failed.
     """
 
+    start_offset: int
+    _topic_id: str | None
+    _trimmed: Cut | None
+
     def __init__(self, log_: Log, topic: str, origin: str, name: str, changes: Changes) -> None:
         self.log = log_
         self.topic = topic
@@ -261,4 +265,4 @@ class StoredLog:
         self.is_loaded = False
         self.lacks_start = False
         self._topic_id = topic_id
-        self._trimmed: Cut | None = None
+        self._trimmed = None

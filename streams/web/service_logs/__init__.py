@@ -22,14 +22,13 @@ class ServiceLogRoutes:
         """Add the routes."""
         reads = LogReads(self._logs)
         writes = LogWrites(self._logs)
-        path = "/logs/{log:[^/]+}"
         app.router.add_get("/logs", reads.list_logs)
-        app.router.add_get(path, self._answering(reads.entries))
-        app.router.add_post(path, self._answering(writes.append))
-        app.router.add_get(f"{path}/regions", self._answering(reads.compare))
-        app.router.add_get(f"{path}/snapshot", self._answering(reads.snapshot))
-        app.router.add_put(f"{path}/snapshot", self._answering(writes.snapshot))
-        app.router.add_post(f"{path}/promote", self._answering(writes.promote))
+        app.router.add_get("/logs/{log:[^/]+}", self._answering(reads.entries))
+        app.router.add_post("/logs/{log:[^/]+}", self._answering(writes.append))
+        app.router.add_get("/logs/{log:[^/]+}/regions", self._answering(reads.compare))
+        app.router.add_get("/logs/{log:[^/]+}/snapshot", self._answering(reads.snapshot))
+        app.router.add_put("/logs/{log:[^/]+}/snapshot", self._answering(writes.snapshot))
+        app.router.add_post("/logs/{log:[^/]+}/promote", self._answering(writes.promote))
 
     def _answering(self, handler: Handler) -> Handler:
         async def answer(request: web.Request) -> web.StreamResponse:
