@@ -30,6 +30,7 @@ class Logs:
         previous_term: int | None = None,
         previous_index: int | None = None,
         failover: bool = False,
+        epoch: int | None = None,
     ) -> dict[str, Any]:
         """Append entries (term, index, data) to a log and replicate it. Safe to repeat.
 
@@ -43,6 +44,7 @@ class Logs:
             previous_term: The term that the entry before the first must have.
             previous_index: That entry's index, or 0. It allows gaps, and needs failover.
             failover: Allow snapshots, trims and takeovers from now on.
+            epoch: The one that the log must be in; it keeps out a leader from before a failback.
 
         Returns:
             `appended`, `last_index`, `held_by` and `pending`.
@@ -63,6 +65,7 @@ class Logs:
             "leader_term": leader_term,
             "previous_term": previous_term,
             "previous_index": previous_index,
+            "epoch": epoch,
             "failover": failover or None,  # older nodes refuse the field
         }
         given = {name: value for name, value in body.items() if value is not None}
@@ -110,6 +113,7 @@ class Logs:
         *,
         index: int,
         term: int,
+        epoch: int | None = None,
         trim: bool = False,
         wait: Wait = "none",
         wait_s: float = 10.0,
@@ -121,6 +125,7 @@ class Logs:
             data: Up to 1 GiB. A file is streamed from its start.
             index: Of the last entry that it includes, which may lie beyond the log's end.
             term: Of that entry.
+            epoch: As in `append_log`.
             trim: Let every region delete the entries that it includes.
             wait: How many targets must hold it before this returns.
             wait_s: For how long at most.
@@ -132,7 +137,7 @@ class Logs:
             DwcpError: As `append_log`; `StaleSnapshot`; `BadAnswer`: other bytes were stored.
         """
         upload = Upload(data)
-        params = {"index": index, "term": term, "wait": wait, "wait_s": wait_s}
+        params = {"index": index, "term": term, "epoch": epoch, "wait": wait, "wait_s": wait_s}
         if trim:
             params["trim"] = "true"
         request = Request(f"{_path(log)}/snapshot", upload, params, wait_s=wait_s)

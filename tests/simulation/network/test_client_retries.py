@@ -163,10 +163,10 @@ async def test_both_lock_clients_outlast_a_silent_node(proxy, nodes, ttl_s):
 @pytest.mark.parametrize("load", ["standbys", "stuck calls"])
 async def test_other_calls_leave_connections_for_renewals(proxy, nodes, load):
     url = nodes[0].url if load == "standbys" else proxy.url
-    async with Client(url) as dwcp, dwcp.keys.lock("scheduler", ttl_s=6) as lock:
+    async with Client(url) as dwcp, dwcp.keys.lock("scheduler", ttl_s=3) as lock:
         calls = [lead(dwcp) if load == "standbys" else dwcp.keys.get("stuck/n") for _ in range(110)]
         tasks = [asyncio.create_task(call) for call in calls]
-        await asyncio.sleep(8)
+        await asyncio.sleep(4)
         assert not lock.lost.is_set()
         if load == "standbys":
             await asyncio.wait_for(dwcp.keys.put("jobs/n", 1), 2)
