@@ -146,3 +146,8 @@ tests:
     promql_expr_test:
       - {eval_time: 20m, expr: 'count(ALERTS{alertname="DwcpMemoryHigh", alertstate="firing"})', exp_samples: []}
       - {eval_time: 21m, expr: 'count(ALERTS{alertname="DwcpMemoryHigh", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+  - interval: 1m
+    input_series: [{series: dwcp_service_log_lag_entries, values: 5x35}, {series: dwcp_service_log_target_last_index, values: 0+1x19 19x15}]
+    promql_expr_test:
+      - {eval_time: 22m, expr: 'count(ALERTS{alertname="DwcpServiceLogStalled", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 25m, expr: 'count(ALERTS{alertname="DwcpServiceLogStalled", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}

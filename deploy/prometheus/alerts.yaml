@@ -107,3 +107,8 @@ groups:
         expr: dwcp_certificate_expires_seconds < 14 * 86400
         labels: {severity: warning}
         annotations: {summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"}
+      - alert: DwcpServiceLogStalled
+        expr: dwcp_service_log_lag_entries > 0 and changes(dwcp_service_log_target_last_index[2m]) == 0
+        for: 3m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.peer }} gets no entries of the log {{ $labels.log }} from {{ $labels.origin }}"}

@@ -65,6 +65,37 @@ def _show(nodes: list[dict[str, Any]]) -> None:
                 console.print(text.format(**link), style="dim")
         if node.get("origins"):
             console.print(_origin_table(node))
+        if logs := node.get("service_logs"):
+            _show_logs(logs)
+
+
+def _show_logs(logs: list[dict[str, Any]]) -> None:
+    table = Table("service log", "origin", box=None)
+    for name in ("epoch", "snapshot", "last index", "ignored", "lag"):
+        table.add_column(name, justify="right")
+    for row in logs:
+        no_snapshot = "unknown" if row["last_index"] is None else "-"
+        lags = (f"{peer}: {_count(lag['lag_entries'])}" for peer, lag in row["regions"].items())
+        table.add_row(
+            row["log"],
+            row["origin"],
+            "-" if row["epoch"] == 0 else _count(row["epoch"]),
+            _count(row["snapshot"]["index"]) if row["snapshot"] else no_snapshot,
+            _count(row["last_index"]),
+            _count(row["ignored_records"]),
+            "\n".join(lags) or "-",
+        )
+    for column in table.columns:
+        column.overflow = "fold"
+    console.print(table)
+    for row in logs:
+        if tail := row["stranded"]:
+            text = "entries {first_index:,} to {last_index:,} of epoch {epoch} are stranded here"
+            console.print(f"  {row['log']}: {text.format(**tail)}", style="yellow")
+
+
+def _count(number: int | None) -> str:
+    return "unknown" if number is None else f"{number:,}"
 
 
 def _show_rules(rules: dict[str, Any] | None) -> None:
@@ -106,6 +137,11 @@ def _doubts(node: dict[str, Any]) -> Iterator[str]:
         if row["state"] in ("failed", "unknown"):
             text = f"groups of {row['home']} whose offset sync is in the state {row['state']}"
             yield f"{text}: {row['groups']:,}; see `dwcp mirror groups`"
+    for row in node.get("service_logs", ()):
+        if row["last_index"] is None:
+            yield f"the service log {row['log']} is not read yet"
+        elif peers := [peer for peer, lag in row["regions"].items() if lag["lag_entries"] is None]:
+            yield f"the lag of the service log {row['log']} is unknown in {', '.join(peers)}"
 
 
 def _node_table(node: dict[str, Any]) -> Table:

@@ -10,6 +10,7 @@ from schemas.errors import DwcpError, EventError, ProtocolError
 from streams.monitoring.health import STATES
 from streams.web.deprecated import deprecated_metrics
 from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metrics
+from streams.web.service_log_metrics import service_log_metrics
 from streams.web.state.merged_metrics import merged_metrics
 
 _LINK_COUNTERS = {
@@ -131,6 +132,7 @@ class StatusCollector(Collector):
             text = "Lowest merge rules that this node's partitions follow"
             yield GaugeMetricFamily("dwcp_merge_rules", text, in_force)
         yield from merged_metrics(status.get("merged_topic"))
+        yield from service_log_metrics(status.get("service_logs", ()))
         yield from _flows(status)
         yield from deprecated_metrics(status)
         yield from _clear_text(status.get("clear_text", {}))

@@ -12,6 +12,7 @@ from streams.mirror.offset_sync.reports import move_report
 from streams.web.console.merging import join_nodes, join_regions
 from streams.web.console.recorder import Recorder
 from streams.web.mirror.metrics import mirror_metrics
+from streams.web.service_log_metrics import service_log_metrics
 from tests.harness.console import status
 from tests.harness.statuses import STATUS, health
 
@@ -201,3 +202,50 @@ def test_failover_prints_a_group_s_plain_name_on_one_line(monkeypatch, group, pr
     problem, outcome = CliRunner().invoke(main, words).stdout.splitlines()
     assert problem.startswith(f"{printed}: west knows")
     assert outcome == f"{printed} stays in east"
+
+
+UNREAD_LOG = {"log": "raft", "origin": "east", "troubles": [], "regions": {}} | dict.fromkeys(
+    ["epoch", "last_index", "snapshot", "superseded_by", "stranded", "ignored_records"]
+)
+LOG = UNREAD_LOG | {
+    "epoch": 3,
+    "last_index": 90,
+    "snapshot": {"index": 50},
+    "stranded": {"epoch": 1, "first_index": 7, "last_index": 8},
+    "ignored_records": 4,
+    "regions": {"west": {"last_index": 85, "lag_entries": 5}},
+}
+
+
+def log_samples(row):
+    found = (sample for metric in service_log_metrics([row]) for sample in metric.samples)
+    return {sample.name.removeprefix("dwcp_service_log_"): sample.value for sample in found}
+
+
+def test_a_service_log_shows_in_metrics_and_status(monkeypatch):
+    assert log_samples(LOG) == {
+        "epoch": 3,
+        "last_index": 90,
+        "snapshot_index": 50,
+        "stranded_entries": 2,
+        "ignored_records": 4,
+        "troubles": 0,
+        "lag_entries": 5,
+        "target_last_index": 85,
+    }
+    shown = run(monkeypatch, "status", STATUS | {"service_logs": [LOG]}, "status", "--check")
+    assert "raft east 3 50 90 4 west: 5 raft: entries 7 to 8" in " ".join(shown.output.split())
+    assert shown.exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("row", "unknown"),
+    [
+        (UNREAD_LOG, {"epoch", "last_index", "snapshot_index", "stranded_entries"}),
+        (LOG | {"regions": {"west": {"last_index": None, "lag_entries": None}}}, {"lag_entries"}),
+    ],
+)
+def test_what_is_unknown_of_a_service_log_is_not_zero(monkeypatch, row, unknown):
+    assert unknown.isdisjoint(log_samples(row))
+    shown = run(monkeypatch, "status", STATUS | {"service_logs": [row]}, "status", "--check")
+    assert (shown.exit_code, "unknown" in shown.output) == (1, True)

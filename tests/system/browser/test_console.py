@@ -18,6 +18,7 @@ PAGES = {
     "Consumer groups": "No consumer groups are synced yet",
     "State": "Last written in",
     "Locks": "Nobody holds a lock",
+    "Locks and logs": "This region holds no service log",
     "Placement": "No task graphs",
     "Dead letters": "No dead letters in east",
     "Agents": "apply_deltas",
@@ -56,7 +57,9 @@ async def cut_and_heal(browser: Browser) -> None:
 async def test_pages_of_modules_that_are_off_are_not_offered() -> None:
     node = WebNode(MemoryRegion("east"))
     quiet = status(0, 0, other={"links_out": []})
-    node.add_console(quiet, {}, modules_off=("state", "links", "consensus", "placement"))
+    node.add_console(
+        quiet, {}, modules_off=("state", "links", "consensus", "service_logs", "placement")
+    )
     async with node:
         with chromium(node.url) as browser:
             await browser.open("deadletters")

@@ -17,7 +17,7 @@ import {
 const SILENT_S = 4;
 const MODULES_OFF = document.body.dataset.modulesOff.split(" ");
 const SHOWING_OTHERS = ["mirror", "links"]; // the overview links to what other nodes do of these
-const isOff = (page) => MODULES_OFF.includes(page?.module);
+const isOff = (page) => [page?.module, page?.otherModule ?? page?.module].every((name) => MODULES_OFF.includes(name));
 
 /** Read "#/links/us-east/ap-south" as page and arguments. */
 function readAddress() {

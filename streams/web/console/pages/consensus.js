@@ -1,9 +1,11 @@
-// Who leads each group, and who holds which lock.
+// Who leads each group, who holds which lock, and how far the service logs are.
 import { count, Empty, html, Mark, plural, span, useLive } from "../files/kit.js";
+import { ServiceLogs } from "../files/servicelogs.js";
 
-export const title = "Locks";
+export const title = "Locks and logs";
 export const order = 45;
 export const module = "consensus";
+export const otherModule = "service_logs";
 
 const ms = (value) => (value == null ? "–" : `${count(value)} ms`);
 
@@ -22,6 +24,10 @@ function Group({ group }) {
 }
 
 export default function Consensus() {
+  return html`<${Locks} /><${ServiceLogs} />`;
+}
+
+function Locks() {
   const { data, status, error } = useLive("/consensus");
   if (status === 404) return html`<${Empty} title="No locks here">Consensus is switched off.<//>`;
   if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
