@@ -83,9 +83,12 @@ func (c *Client) attempt(ctx context.Context, url string, r request, timeout tim
 func (c *Client) prepare(ctx context.Context, url string, r request) (*http.Request, error) {
 	method, token := http.MethodGet, cmp.Or(c.ReadToken, c.WriteToken)
 	var content bytes.Buffer
+	stream, isUpload := r.body.(upload)
 	if r.body != nil {
 		method, token = http.MethodPost, cmp.Or(c.WriteToken, c.ReadToken)
-		if err := json.NewEncoder(&content).Encode(r.body); err != nil {
+		if isUpload {
+			method = http.MethodPut
+		} else if err := json.NewEncoder(&content).Encode(r.body); err != nil {
 			return nil, err
 		}
 	}
@@ -99,6 +102,9 @@ func (c *Client) prepare(ctx context.Context, url string, r request) (*http.Requ
 	maps.Copy(prepared.Header, r.header)
 	setCheckingHeaders(prepared.Header, r.path)
 	prepared.Header.Set("Content-Type", "application/json")
+	if isUpload {
+		stream.attachTo(prepared)
+	}
 	if token != "" {
 		prepared.Header.Set("Authorization", "Bearer "+token)
 	}

@@ -5,6 +5,7 @@
 package dwcp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,14 @@ type Client struct {
 
 // String returns the URL, so that printing a Client does not show its tokens.
 func (c Client) String() string { return c.URL }
+
+// withoutTimeout is for calls that rightly outlast the Timeout of the caller's HTTP client.
+func (c Client) withoutTimeout() *Client {
+	patient := *cmp.Or(c.HTTP, http.DefaultClient)
+	patient.Timeout = 0
+	c.HTTP = &patient
+	return &c
+}
 
 // ErrOutcomeUnknown matches, with [errors.Is], the error of a write that may have been applied.
 var ErrOutcomeUnknown = errors.New("the write may have been applied")

@@ -27,7 +27,7 @@ var firstNodes sync.Map
 
 type request struct {
 	path   string
-	body   any // nil makes it a GET
+	body   any // nil makes it a GET, and an upload a PUT
 	header http.Header
 
 	isIdempotent bool                       // retry it even if a node may have applied it
@@ -55,6 +55,7 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 	if isRepeatable && c.RetryFor >= 0 {
 		timeout = cmp.Or(r.timeout, answerTimeout)
 	}
+	_, isUpload := r.body.(upload) // can be read only once
 	mayBeApplied := false
 	for {
 		response, failed := c.attempt(ctx, urls[node], r, timeout)
@@ -69,7 +70,7 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 		if errors.Is(failed.err, errSilent) {
 			timeout *= 2 // all nodes may just be slow
 		}
-		isSafe := isRepeatable || hasOthers && failed.isUnsent || Reason(failed.err) == "TooManyRequests"
+		isSafe := isRepeatable || hasOthers && failed.isUnsent || Reason(failed.err) == "TooManyRequests" && !isUpload
 		givesUp := slices.Contains(r.givesUpOn, Reason(failed.err)) && !mayBeApplied
 		if !failed.isTransient || !isSafe || givesUp {
 			return nil, withOutcome(failed.err, mayBeApplied)
