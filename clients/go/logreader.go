@@ -1,183 +1,116 @@
 package dwcp
 
+// Python's reader, which has the nodes' rules, and this one are both tested with the vectors of
+// tests/harness/log_vectors.py.
+
 import (
-	"bytes"
-	"encoding/binary"
+	"cmp"
+	"errors"
 	"fmt"
-	"hash/maphash"
-	"unicode/utf8"
 )
 
-// This file applies the rules of streams/service_logs/index.py. The nodes' reader and this one
-// are both tested with testdata/log-vectors.json.
-
-// Avro's single-object marker and the fingerprint of schemas/avro/history/ServiceLogBatch.1.avsc.
-const logHeader = "\xc3\x01\x4a\xfd\x28\x25\xb6\xa2\x32\x5f"
-
-const logEntriesMax = 10_000_000
-
-var entrySeed = maphash.MakeSeed()
+const defaultLogBufferBytes = 1 << 30
 
 // LogReader turns the records of a service log's topic, or of its mirror topic, into the entries
 // that the log accepted. Give it the committed records, from the topic's first one on. The zero
-// value is ready to use. It keeps 16 bytes for each entry.
+// value is ready to use. It keeps 24 bytes for each entry after the newest snapshot.
 type LogReader struct {
-	IgnoredRecords int // refused, or no append at all
+	IgnoredRecords int // refused, or no record of a log at all
 
-	nextOffset, firstIndex, leaderTerm int64
-	held                               []heldEntry
+	// MaxBufferBytes bounds the entries of one topic that wait, after a trim or a takeover,
+	// until their history is whole. The default is 1 GiB.
+	MaxBufferBytes int
+
+	topics  map[string]*logTopic
+	history *logHistory // whose entries the caller has
 }
 
-// Accepted is what one record did to the log. If it did nothing, Entries is empty.
+// Accepted is what one record did to the log. If it did nothing, this is the zero value.
 type Accepted struct {
-	Entries []LogEntry // consecutive; the log now ends with them
+	Entries []LogEntry // the log now ends with them; with failover their indexes may have gaps
 	Dropped int        // entries that they overwrite: the tail from Entries[0].Index on
+
+	// StartsOver happens only with failover: forget everything, load Snapshot if there is one,
+	// and then add Entries.
+	StartsOver bool
+	Snapshot   *StoredSnapshot
 }
 
-type heldEntry struct {
-	term     int64
-	dataHash uint64
+// StoredSnapshot is in the topic of the record that returned it. Its bytes are the [SnapshotChunk]
+// of the record at each offset.
+type StoredSnapshot struct {
+	LogSnapshot
+	Offsets []int64
 }
 
-type logBatch struct {
-	leaderTerm   int64
-	previousTerm *int64
-	firstIndex   int64
-	entries      []LogEntry
+// SnapshotChunk returns the piece of a snapshot in a record.
+func SnapshotChunk(value []byte) ([]byte, error) {
+	record, _ := decodeLogRecord(value, 0)
+	if piece, _ := record.body.(logPiece); piece.isChunk {
+		return piece.data, nil
+	}
+	return nil, errors.New("dwcp: the record is no chunk of a snapshot")
 }
 
-// Apply takes the next record; one that it has taken before does nothing. An error means a schema
-// that this release does not know: stop, because the entries after it cannot be judged.
+// Apply takes the next record; one that it has taken before does nothing. Stop at an error, such as
+// a schema that this release does not know, because the entries after it cannot be judged.
 func (r *LogReader) Apply(value []byte, offset int64) (Accepted, error) {
-	if offset < r.nextOffset {
+	return r.ApplyFrom("", value, offset)
+}
+
+// ApplyFrom is [LogReader.Apply] for all topics of a log, in any order between the topics. After a
+// takeover the log continues in another one, and the reader starts over with that history.
+func (r *LogReader) ApplyFrom(topic string, value []byte, offset int64) (Accepted, error) {
+	if r.topics == nil {
+		r.topics = map[string]*logTopic{}
+		r.history = &logHistory{}
+	}
+	if r.topics[topic] == nil {
+		r.topics[topic] = newLogTopic()
+	}
+	source := r.topics[topic]
+	if offset < source.nextOffset {
 		return Accepted{}, nil
 	}
-	body, isBatch := bytes.CutPrefix(value, []byte(logHeader))
-	if !isBatch && len(value) >= len(logHeader) && string(value[:2]) == logHeader[:2] {
-		return Accepted{}, fmt.Errorf("dwcp: the record at offset %d has the unknown schema %x: upgrade this module", offset, value[2:len(logHeader)])
+	if limit := cmp.Or(r.MaxBufferBytes, defaultLogBufferBytes); source.heldSize > limit {
+		return Accepted{}, fmt.Errorf("dwcp: MaxBufferBytes = %d: raise it, or store a snapshot with Trim and start again", limit)
 	}
-	r.nextOffset = offset + 1
-	batch, isValid := decodeLogBatch(body)
-	if !isBatch || !isValid {
-		r.IgnoredRecords++
+	record, err := decodeLogRecord(value, offset)
+	if err != nil {
+		return Accepted{}, err
+	}
+	ignoredBefore := source.ignored
+	accepted := source.apply(record)
+	r.IgnoredRecords += source.ignored - ignoredBefore
+	return r.choose(topic, source.history, accepted)
+}
+
+// choose passes a change on if its history has the highest epoch.
+func (r *LogReader) choose(topic string, history *logHistory, accepted Accepted) (Accepted, error) {
+	switch {
+	case history == r.history:
+	case history.epoch.Epoch > 0 && !r.history.epoch.isAfter(history.epoch):
+		isBeginning := r.history.isEmpty() && history.epoch.Epoch == 1 && history.snapshot == nil
+		accepted = Accepted{Entries: accepted.Entries, StartsOver: !isBeginning}
+	case history.epoch.Epoch > 0, history.isEmpty(), r.history.epoch.Epoch > 1:
 		return Accepted{}, nil
+	case r.history.epoch.Epoch > 0, !r.history.isEmpty():
+		return Accepted{}, fmt.Errorf("dwcp: %s holds a second log: read it with a reader of its own", topic)
 	}
-	for len(batch.entries) > 0 && r.holds(batch.firstIndex, batch.entries[0]) {
-		batch.firstIndex, batch.entries, batch.previousTerm = batch.firstIndex+1, batch.entries[1:], nil
-	}
-	if len(batch.entries) == 0 {
-		return Accepted{}, nil
-	}
-	if len(r.held) == 0 {
-		r.firstIndex = batch.firstIndex
-	} else if r.refuses(batch) {
-		r.IgnoredRecords++
-		return Accepted{}, nil
-	}
-	kept := int(batch.firstIndex - r.firstIndex)
-	accepted := Accepted{batch.entries, len(r.held) - kept}
-	r.held, r.leaderTerm = r.held[:kept], batch.leaderTerm
-	for _, entry := range batch.entries {
-		r.held = append(r.held, summarize(entry))
+	r.history = history
+	if accepted.StartsOver {
+		accepted.Snapshot = history.snapshot
 	}
 	return accepted, nil
 }
 
-func summarize(entry LogEntry) heldEntry {
-	return heldEntry{int64(entry.Term), maphash.Bytes(entrySeed, entry.Data)}
-}
-
-func (r *LogReader) at(index int64) (heldEntry, bool) {
-	if place := uint64(index - r.firstIndex); index >= r.firstIndex && place < uint64(len(r.held)) {
-		return r.held[place], true
-	}
-	return heldEntry{}, false
-}
-
-func (r *LogReader) holds(index int64, entry LogEntry) bool {
-	stored, isStored := r.at(index)
-	return isStored && stored == summarize(entry)
-}
-
-// refuses judges a batch whose first entry the log lacks.
-func (r *LogReader) refuses(batch logBatch) bool {
-	index, term := batch.firstIndex, int64(batch.entries[0].Term)
-	stored, isStored := r.at(index)
-	previous, hasPrevious := r.at(index - 1)
-	switch {
-	case batch.leaderTerm < r.leaderTerm, !isStored && !hasPrevious:
-		return true
-	case isStored && (stored.term == term || stored.term == batch.leaderTerm):
-		return true
-	case hasPrevious && previous.term > term:
-		return true
-	case hasPrevious && batch.previousTerm != nil && *batch.previousTerm != previous.term:
-		return true
-	}
-	return index-r.firstIndex+int64(len(batch.entries)) > logEntriesMax
-}
-
-// decodeLogBatch also tells whether the bytes are exactly one batch that could be part of some log.
-func decodeLogBatch(body []byte) (batch logBatch, isValid bool) {
-	in := avroReader{rest: body}
-	if !utf8.Valid(in.bytes()) { // the log's name
-		return batch, false
-	}
-	batch.leaderTerm = in.long()
-	if branch := in.long(); branch == 1 {
-		term := in.long()
-		batch.previousTerm = &term
-	} else if branch != 0 {
-		return batch, false
-	}
-	var lastTerm, lastIndex int64
-	for count := in.blockCount(); count > 0; count = in.blockCount() {
-		for ; count > 0 && !in.isBroken; count-- {
-			term, index := in.long(), in.long()
-			if len(batch.entries) == 0 {
-				batch.firstIndex = index
-			} else if index <= lastIndex || index != lastIndex+1 || term < lastTerm {
-				return batch, false
-			}
-			lastTerm, lastIndex = term, index
-			batch.entries = append(batch.entries, LogEntry{uint64(term), uint64(index), in.bytes()})
+// SupersededBy returns a takeover whose history has not been read yet, or nil. With one, the last
+// entries may be stranded.
+func (r *LogReader) SupersededBy() (latest *LogEpoch) {
+	for _, topic := range r.topics {
+		if epoch := topic.history.fencedBy; epoch.Epoch > 0 && epoch.isAfter(*cmp.Or(latest, &r.history.epoch)) {
+			latest = &epoch
 		}
 	}
-	return batch, !in.isBroken && len(in.rest) == 0 && len(batch.entries) > 0 && batch.leaderTerm >= lastTerm
-}
-
-// avroReader reads zero values once it is broken.
-type avroReader struct {
-	rest     []byte
-	isBroken bool
-}
-
-func (a *avroReader) long() int64 {
-	n, size := binary.Varint(a.rest)
-	if size <= 0 {
-		*a = avroReader{isBroken: true}
-		return 0
-	}
-	a.rest = a.rest[size:]
-	return n
-}
-
-func (a *avroReader) bytes() []byte {
-	size := a.long()
-	if size < 0 || size > int64(len(a.rest)) {
-		*a = avroReader{isBroken: true}
-		return nil
-	}
-	data := bytes.Clone(a.rest[:size])
-	a.rest = a.rest[size:]
-	return data
-}
-
-func (a *avroReader) blockCount() int64 {
-	count := a.long()
-	if count < 0 { // the block's size in bytes follows
-		a.long()
-		return -count
-	}
-	return count
+	return latest
 }

@@ -1,12 +1,13 @@
 """Records of service logs and what each does, for the readers in Python and Go.
 
-python -m tests.harness.log_vectors    # writes the file that Go reads
+python -m tests.harness.log_vectors    # writes the files that Go reads
 """
 
 import json
 
 from schemas.errors import UnknownSchemaError
 from schemas.registry import encode_event
+from tests.harness import failover_vectors
 from tests.harness.repository import ROOT
 
 PATH = ROOT / "clients" / "go" / "testdata" / "log-vectors.json"
@@ -91,3 +92,4 @@ def text():
 
 if __name__ == "__main__":
     PATH.write_text(text())
+    failover_vectors.PATH.write_text(failover_vectors.text(failover_vectors.examples()))
