@@ -104,8 +104,9 @@ class Federation:
         ]
         self._links = {}
 
-    async def heal(self):
-        for source, target in itertools.permutations(self.regions, 2):
+    async def heal(self, without=()):
+        linked = [region for region in self.regions if region not in without]
+        for source, target in itertools.permutations(linked, 2):
             if (source, target) not in self._links:
                 self._links[source, target] = source.spawn(link(source, target))
         await asyncio.sleep(0)

@@ -1,0 +1,166 @@
+// Package dwcpraft copies what a hashicorp/raft cluster commits to other regions, and restores
+// the cluster there.
+//
+// The leader reads commands and snapshots from Raft's own stores. So nothing queues up in memory
+// while DWCP is away, and Raft never waits for it.
+package dwcpraft
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"example.com/dwcp"
+	"github.com/hashicorp/raft"
+)
+
+const (
+	pollPause  = 50 * time.Millisecond // Raft does not announce commits
+	retryPause = 500 * time.Millisecond
+
+	// A cluster that is restored in epoch 2 counts its terms from 2,000,000,000. So Raft itself
+	// stores the epoch and tells new voters, and no election of an older cluster catches up.
+	termsPerEpoch = 1_000_000_000
+)
+
+var (
+	// ErrSuperseded means that a takeover has ended this cluster's epoch.
+	ErrSuperseded = errors.New("dwcpraft: the log was taken over: stop this cluster")
+	// ErrDiverged means that another cluster has written the log.
+	ErrDiverged = errors.New("dwcpraft: the log has entries that this cluster lacks: use Restore, or another log")
+)
+
+// Config needs Client and Log.
+type Config struct {
+	Client  *dwcp.Client // for the nodes of the cluster's own region
+	Log     string
+	Regions []string     // targets; nil means those named before, or else all
+	Wait    dwcp.Wait    // how many of them [Raft.Confirm] waits for; default: one
+	Logger  *slog.Logger // for failures that are retried; default: slog's
+}
+
+// Stores are those of one Raft server.
+type Stores struct {
+	Logs      raft.LogStore
+	Stable    raft.StableStore
+	Snapshots raft.SnapshotStore
+}
+
+// Raft is a Raft server that can ship its log.
+type Raft struct {
+	*raft.Raft
+	config Config
+	source *source
+	wake   chan struct{}
+
+	mutex    sync.Mutex
+	progress progress
+	changed  chan struct{} // closed and replaced with each change of progress
+}
+
+type progress struct {
+	log       dwcp.LogSummary
+	shipped   uint64 // the log has all commands up to this Raft index
+	confirmed uint64 // and enough targets have those up to this one
+	failure   error  // the last one since a confirmation
+	hasEnded  bool
+}
+
+// NewRaft takes the place of [raft.NewRaft]. Run [Raft.Ship] next.
+func NewRaft(config Config, raftConfig *raft.Config, fsm raft.FSM, stores Stores, transport raft.Transport) (*Raft, error) {
+	if err := config.check(); err != nil {
+		return nil, err
+	}
+	config.Wait = cmp.Or(config.Wait, dwcp.WaitOne)
+	config.Logger = cmp.Or(config.Logger, slog.Default()).With("log", config.Log)
+	source, err := newSource(stores)
+	if err != nil {
+		return nil, err
+	}
+	server, err := raft.NewRaft(raftConfig, fsm, stores.Logs, stores.Stable, source, transport)
+	if err != nil {
+		return nil, err
+	}
+	return &Raft{Raft: server, config: config, source: source, wake: make(chan struct{}, 1), changed: make(chan struct{})}, nil
+}
+
+func (c Config) check() error {
+	if c.Client == nil || c.Log == "" {
+		return errors.New("dwcpraft: set Config.Client and Config.Log")
+	}
+	return nil
+}
+
+func (c Config) describe(ctx context.Context) (dwcp.LogSummary, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return c.Client.DescribeLog(ctx, c.Log)
+}
+
+// Ship copies commands and snapshots whenever this server leads. Run it once on every server.
+// It returns [ErrSuperseded], [ErrDiverged], [raft.ErrRaftShutdown] or the error of ctx, and
+// retries after all others.
+func (r *Raft) Ship(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	trimmingEnded := make(chan struct{})
+	go func() {
+		defer close(trimmingEnded)
+		r.keepTrimming(ctx)
+	}()
+	err := (&shipper{server: r}).run(ctx)
+	cancel()
+	<-trimmingEnded
+	return err
+}
+
+// Confirm waits until the targets hold all commands up to an index, such as [raft.ApplyFuture]'s.
+// After an error they may or may not survive a takeover. After [raft.ErrNotLeader], the next leader
+// can confirm the same index.
+func (r *Raft) Confirm(ctx context.Context, index uint64) error {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+	for {
+		now, changed := r.observe()
+		switch {
+		case index <= now.confirmed:
+			return nil
+		case now.hasEnded:
+			return now.failure
+		case r.State() != raft.Leader:
+			return raft.ErrNotLeader
+		case ctx.Err() != nil:
+			return fmt.Errorf("dwcpraft: entry %d is not confirmed: %w", index, errors.Join(ctx.Err(), now.failure))
+		}
+		pause(ctx, retryPause, changed)
+	}
+}
+
+func (r *Raft) epoch() uint64 { return max(1, r.CurrentTerm()/termsPerEpoch) }
+
+func (r *Raft) observe() (progress, <-chan struct{}) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	return r.progress, r.changed
+}
+
+func (r *Raft) publish(now progress) {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	r.progress = now
+	close(r.changed)
+	r.changed = make(chan struct{})
+}
+
+func pause(ctx context.Context, duration time.Duration, wake <-chan struct{}) {
+	select {
+	case <-ctx.Done():
+	case <-wake:
+	case <-time.After(duration):
+	}
+}

@@ -1,0 +1,115 @@
+package dwcpraft
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"example.com/dwcp"
+	"github.com/hashicorp/raft"
+)
+
+// Raft has no call that sets the term, but this key is part of its format on disk.
+const currentTermKey = "CurrentTerm"
+
+var errLogChanged = errors.New("dwcpraft: the log changed during the restore: repeat it with a new FSM")
+
+// Restore takes the place of [raft.BootstrapCluster] after [dwcp.Client.Promote]. Call it on each
+// of the new servers, with empty stores and the same members.
+//
+// It replays the log into an empty FSM and stores that as Raft's snapshot. As with
+// [raft.RecoverCluster], discard this FSM and give [NewRaft] a new one.
+func Restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, transport raft.Transport, members raft.Configuration) error {
+	if err := config.check(); err != nil {
+		return err
+	}
+	if len(members.Servers) == 0 {
+		return errors.New("dwcpraft: members is empty: name the servers of the new cluster")
+	}
+	if hasState, err := raft.HasExistingState(stores.Logs, stores.Stable, stores.Snapshots); err != nil {
+		return err
+	} else if hasState {
+		return fmt.Errorf("dwcpraft: Restore needs empty stores: %w", raft.ErrCantBootstrap)
+	}
+	log, err := describeOwnLog(ctx, config)
+	if err != nil {
+		return err
+	}
+	if err := replay(ctx, config, log, fsm); err != nil {
+		return err
+	}
+	snapshot, err := fsm.Snapshot()
+	if err != nil {
+		return err
+	}
+	defer snapshot.Release()
+	// The term goes first: a snapshot alone would start a cluster in the wrong epoch.
+	if err := stores.Stable.SetUint64([]byte(currentTermKey), max(log.Epoch*termsPerEpoch, log.LeaderTerm)); err != nil {
+		return err
+	}
+	index := max(1, log.LastIndex) // even an empty cluster has its configuration at 1
+	sink, err := stores.Snapshots.Create(raft.SnapshotVersionMax, index, max(1, log.LastTerm), members, index, transport)
+	if err != nil {
+		return err
+	}
+	if err := snapshot.Persist(sink); err != nil {
+		return errors.Join(err, sink.Cancel())
+	}
+	return sink.Close()
+}
+
+func describeOwnLog(ctx context.Context, config Config) (dwcp.LogSummary, error) {
+	federation, err := config.Client.Federation(ctx)
+	if err != nil {
+		return dwcp.LogSummary{}, err
+	}
+	log, err := config.describe(ctx)
+	if err == nil && (log.Origin != federation.Region || log.SupersededBy != nil) {
+		err = fmt.Errorf("dwcpraft: %s is not the origin of %q: call Promote first", federation.Region, config.Log)
+	}
+	return log, err
+}
+
+// replay brings an FSM to the log's LastIndex. Servers that were restored earlier may be adding to it.
+func replay(ctx context.Context, config Config, log dwcp.LogSummary, fsm raft.FSM) error {
+	next := uint64(1)
+	if log.Snapshot != nil {
+		if err := loadSnapshot(ctx, config, *log.Snapshot, fsm); err != nil {
+			return err
+		}
+		next = log.Snapshot.Index + 1
+	}
+	for next <= log.LastIndex {
+		page, err := config.Client.ReadLog(ctx, "", config.Log, next)
+		if err != nil {
+			return err
+		}
+		if page.Epoch != log.Epoch || page.Origin != log.Origin || len(page.Entries) == 0 {
+			return errLogChanged
+		}
+		for _, entry := range page.Entries {
+			if entry.Index <= log.LastIndex {
+				fsm.Apply(&raft.Log{Type: raft.LogCommand, Index: entry.Index, Term: entry.Term, Data: entry.Data})
+			}
+		}
+		next = page.NextIndex
+	}
+	return nil
+}
+
+func loadSnapshot(ctx context.Context, config Config, expected dwcp.LogSnapshot, fsm raft.FSM) error {
+	snapshot, err := config.Client.OpenSnapshot(ctx, config.Log)
+	if err != nil {
+		return err
+	}
+	defer snapshot.Close()
+	if snapshot.Index != expected.Index || snapshot.SHA256 != expected.SHA256 {
+		return errLogChanged
+	}
+	if err := fsm.Restore(io.NopCloser(snapshot)); err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, snapshot) // a decoder may stop before the end, where the hash is checked
+	return err
+}
