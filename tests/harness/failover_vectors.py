@@ -91,7 +91,10 @@ class UnrulyTopic:
             [encode(Append(batch), history.stamp)],
             [encode_event(records.BATCH, plain)],
             [encode_event(records.SPARSE_BATCH, batch)],
-            [Part(upload, 0, False, data[:5]), Part(upload, 1, True, data[5:])],
+            [
+                Part(upload, 0, is_last=False, data=data[:5]),
+                Part(upload, 1, is_last=True, data=data[5:]),
+            ],
         ]
         return iter(choice(forms))
 

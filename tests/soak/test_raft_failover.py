@@ -18,8 +18,7 @@ def test_no_confirmed_command_is_lost(tmp_path):
         async def kill(name):
             cluster.regions[name].kill_node()
             cluster.regions[name].broker.kill()
-            await cluster.regions[name].stop_node()  # reaps them
-            await cluster.regions[name].broker.stop()
+            await cluster.regions[name].stop_node()  # closes its pipes
 
         async def start(name):
             await cluster.regions[name].broker.start()

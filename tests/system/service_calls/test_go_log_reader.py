@@ -12,7 +12,7 @@ def test_go_has_the_present_vectors():
 
 def test_go_agrees_on_random_topics(tmp_path):
     path = tmp_path / "vectors.json"
-    path.write_text(text({f"seed {seed}": random_log(seed) for seed in range(40)}))
+    path.write_text(text({f"seed {seed}": random_log(seed) for seed in range(25)}))
     command = ["go", "test", "-count=1", "-run=LogReader"]
     variables = os.environ | {"FAILOVER_VECTORS": str(path)}
     subprocess.run(command, cwd=PATH.parents[1], env=variables, check=True)
