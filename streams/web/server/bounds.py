@@ -1,9 +1,7 @@
 """How much is served at once, and how long a body may take."""
 
 import asyncio
-import contextlib
 from collections import Counter
-from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Final
 
@@ -11,12 +9,12 @@ from aiohttp import web
 
 from schemas.partitioning import key_space_of
 from streams.web.server.access import READING, Handler, json_error
+from streams.web.server.log_queues import LogQueues
 
 BODY_S: Final = 30.0
 LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
-_WAITING_BYTES_MAX: Final = 1 << 20  # a larger body keeps its place, which bounds memory
 _RENEWAL_BYTES_MAX: Final = 4_096
-_PLACE: Final = ContextVar[contextlib.ExitStack]("place")
+_READ_BY_HANDLER: Final = frozenset({"/logs/{log}", "/logs/{log}/snapshot"})  # large bodies
 _LONG_LIVED: Final = frozenset({"/watch"})  # has a limit of its own, as who waits for a key
 _PROBES: Final = frozenset({"/", "/ready"})  # a refusal would get a busy node restarted
 
@@ -47,7 +45,7 @@ class Bounds:
     def __init__(self, limits: WebLimits) -> None:
         self._limits = {True: limits.reads_max, False: limits.writes_max}
         self._busy: Counter[tuple[bool, str | None]] = Counter()
-        self._queues: dict[object, asyncio.Semaphore] = {}  # by route
+        self._log_queues = LogQueues()
 
     def add_to(self, app: web.Application) -> None:
         """Put it before all that the application has."""
@@ -57,6 +55,7 @@ class Bounds:
             return await self._check(request, handler)
 
         app.middlewares.insert(0, check)
+        app.on_shutdown.append(self._log_queues.stop)
 
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         is_waiting = request.path.startswith("/kv/") and "changed_from" in request.query
@@ -75,7 +74,7 @@ class Bounds:
             return response
         self._busy[kind] += 1
         try:
-            return await _refused_body(request) or await handler(request)
+            return await refused_body(request) or await handler(request)
         finally:
             self._busy[kind] -= 1
             if not self._busy[kind]:
@@ -84,35 +83,11 @@ class Bounds:
     async def _queued(
         self, request: web.Request, handler: Handler, limit: int
     ) -> web.StreamResponse:
-        route = request.match_info.route
-        if route not in self._queues:
-            self._queues[route] = asyncio.Semaphore(limit)
-        await self._queues[route].acquire()
-        with contextlib.ExitStack() as place:
-            place.callback(self._queues[route].release)
-            if request.method != "PUT":  # a snapshot is streamed
-                request = with_large_body(request)
-                if (refusal := await _refused_body(request)) is not None:
-                    return refusal
-                if len(await request.read()) > _WAITING_BYTES_MAX:
-                    return await handler(request)
-            _PLACE.set(place)
-            return await handler(request)
-
-
-def leave_queue() -> None:
-    """Let the next request about a service log in, because this one only waits from now on."""
-    if place := _PLACE.get(None):
-        place.close()
-
-
-def with_large_body(request: web.Request) -> web.Request:
-    """Return a request that may be as large as an append to a service log."""
-    size_bytes = request.content_length
-    is_small = size_bytes is not None and size_bytes < request.client_max_size
-    if is_small or request.client_max_size == LOG_BODY_BYTES_MAX:
-        return request
-    return request.clone(client_max_size=LOG_BODY_BYTES_MAX)
+        resource = request.match_info.route.resource
+        async with self._log_queues.place(request, limit):
+            if resource is not None and resource.canonical in _READ_BY_HANDLER:
+                return await handler(request)
+            return await refused_body(request) or await handler(request)
 
 
 def _key_space(request: web.Request) -> str | None:
@@ -122,7 +97,7 @@ def _key_space(request: web.Request) -> str | None:
     return None
 
 
-async def _refused_body(request: web.Request) -> web.Response | None:
+async def refused_body(request: web.Request) -> web.Response | None:
     """Read the whole body, unpacked, and keep it in the request; or say what is wrong with it."""
     try:
         async with asyncio.timeout(BODY_S):

@@ -16,8 +16,9 @@ from streams.service_logs.io.service import ServiceLogs
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Membership
 from streams.web.answers.logs import LogEntry, LogName, LogPage, LogReplica, LogReplicas, Logs
-from streams.web.server.bounds import BODY_S, leave_queue
+from streams.web.server.bounds import BODY_S
 from streams.web.server.fields import INTEGER_MAX, known_fields
+from streams.web.server.log_queues import outside_queue, queue_again
 from streams.web.server.paging import whole_number
 from streams.web.service_logs import requests
 
@@ -47,8 +48,9 @@ class LogReads:
         wait_s = requests.wait_s_in_query(request, 0)
         stored, history = await self._find(request)
         if wait_s and (history.index.is_empty or from_index > history.index.last_index):
-            leave_queue()
-            await self._wait_for_news(stored, from_index, wait_s)
+            async with outside_queue():
+                await self._wait_for_news(stored, from_index, wait_s)
+            await queue_again()  # one large entry wakes all followers
             stored, history = await self._find(request)
         if from_index and history.index.is_gone(from_index) and history.snapshot:
             snapshot_index = history.snapshot.index

@@ -78,6 +78,15 @@ def regions_of(body: dict[str, Any]) -> list[str] | None:
     return regions
 
 
+def check_whole_body(request: web.Request) -> None:
+    """Refuse what could be only a part of a snapshot: aiohttp accepts a truncated gzip stream."""
+    if (encoding := request.headers.get("Content-Encoding", "identity")) != "identity":
+        remedy = "leave the header out: a snapshot is stored as it is sent, compressed or not"
+        raise InvalidChangeError("Content-Encoding", encoding, remedy)
+    if byte_range := request.headers.get("Content-Range"):
+        raise InvalidChangeError("Content-Range", byte_range, "send the snapshot in one request")
+
+
 def failure(status: int, error: DwcpError, fields: Mapping[str, object]) -> web.Response:
     """Return an error with further fields."""
     described = {"reason": error.reason, "message": str(error)}

@@ -2,20 +2,22 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, NotYetError
 from streams.service_logs.errors import NotOriginError
 from streams.service_logs.io import appends
+from streams.service_logs.io.catalog import topic_of
 from streams.service_logs.io.service import ServiceLogs
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.progress import Progress
 from streams.web.answers.logs import AppendDryRun, Promoted, PromoteDryRun
 from streams.web.server.body import is_dry_run, read_json
-from streams.web.server.bounds import BODY_S, leave_queue, with_large_body
+from streams.web.server.bounds import BODY_S, LOG_BODY_BYTES_MAX, refused_body
 from streams.web.server.fields import INTEGER_MAX, integer, known_fields
+from streams.web.server.log_queues import outside_queue
 from streams.web.server.paging import whole_number
 from streams.web.service_logs import requests
 from streams.web.service_logs.requests import WAIT_S, Wait
@@ -34,6 +36,15 @@ _FIELDS: Final = (
 _FLAGS: Final = {"true": True, "false": False}
 
 
+class _Written(NamedTuple):
+    """All that is kept of a write while it waits for its targets."""
+
+    stored: StoredLog
+    goal: Progress
+    wait: Wait
+    result: Mapping[str, object]
+
+
 class LogWrites:
     """The handlers."""
 
@@ -43,9 +54,17 @@ class LogWrites:
 
     async def append(self, request: web.Request) -> web.Response:
         """Store entries here, then wait for as many target regions as asked."""
+        topic_of(request.match_info["log"])
+        # A request keeps its body, so a clone reads it and is dropped before the wait.
+        outcome = await self._append(request.clone(client_max_size=LOG_BODY_BYTES_MAX))
+        return await self._confirmed(*outcome) if isinstance(outcome, _Written) else outcome
+
+    async def _append(self, request: web.Request) -> _Written | web.Response:
+        if refusal := await refused_body(request):
+            return refusal
         name = request.match_info["log"]
         origin = self._logs.origin
-        body = known_fields("body", await read_json(with_large_body(request)), _FIELDS)
+        body = known_fields("body", await read_json(request), _FIELDS)
         opts_in = requests.flag("failover", body.get("failover", False))
         batch = requests.batch_of(name, body)
         epoch = None if body.get("epoch") is None else integer("epoch", body["epoch"])
@@ -63,8 +82,7 @@ class LogWrites:
         goal = Progress.of(stored.history, batch["entries"][-1]["index"] if batch else None)
         result = {**self._catalog.summary(stored), "appended": appended}
         await self._catalog.settings.add_targets(name, regions)
-        leave_queue()
-        return await self._confirmed(stored, goal, wait, result)
+        return _Written(stored, goal, wait, result)
 
     async def snapshot(self, request: web.Request) -> web.Response:
         """Store the body as the log's snapshot, trim if asked, and wait as an append does."""
@@ -78,6 +96,7 @@ class LogWrites:
         term = whole_number(request, "term", 0, INTEGER_MAX)
         trim = query.get("trim", "false")
         trims = requests.flag("trim", _FLAGS.get(trim, trim))
+        requests.check_whole_body(request)
         appends.check_snapshot_size(request.content_length or 0)
         stored = await self._logs.origin.open_with_failover(name, "a snapshot")
         if "epoch" in query:
@@ -89,7 +108,6 @@ class LogWrites:
         await appends.store_snapshot(stored, index, term, _body(request))
         trim_error = await appends.write_checkpoint(stored, trims=trims)
         result = {**self._catalog.summary(stored), "appended": 0, "trim_error": trim_error}
-        leave_queue()
         return await self._confirmed(stored, Progress.of(stored.history, index), wait, result)
 
     async def promote(self, request: web.Request) -> web.Response:
@@ -120,8 +138,10 @@ class LogWrites:
     ) -> web.Response:
         pending = dict.fromkeys(wait.regions, "not waited for")
         if wait.required:
+            pending = dict.fromkeys(wait.regions, "this node has stopped waiting")
             try:
-                pending = await self._logs.replicas.wait(stored, goal, *wait)
+                async with outside_queue():
+                    pending = await self._logs.replicas.wait(stored, goal, *wait)
             except NotOriginError as error:  # `held_by` tells clients that it was stored
                 return requests.failure(409, error, {**result, "held_by": [], "pending": pending})
         held_by = [region for region in wait.regions if region not in pending]

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from streams.web.server.bounds import LOG_BODY_BYTES_MAX, Bounds, WebLimits, leave_queue
+from streams.web.server.bounds import Bounds, WebLimits
+from streams.web.server.log_queues import outside_queue
 from tests.harness.waiting import until
 
 
@@ -19,7 +20,8 @@ async def server_with_two_places():
     async def handle(request):
         entered.append(len(await request.read()))
         if "leave" in request.query:
-            leave_queue()
+            async with outside_queue():
+                await release.wait()
         if "stuck" in request.query:
             await release.wait()
         return web.Response()
@@ -56,18 +58,12 @@ async def test_a_stuck_key_space_keeps_no_other_from_renewing_its_locks():
 
 async def test_appends_queue_and_give_up_their_place_while_they_wait_for_targets():
     async with server_with_two_places() as server:
-        waiting = asyncio.gather(*(server.post("/logs/a?leave&stuck") for _ in range(10)))
+        waiting = asyncio.gather(*(server.post("/logs/a?leave") for _ in range(10)))
         await until(lambda: len(server.entered) == 10, 10, "all waiting appends")
-        storing = asyncio.gather(*(server.post("/logs/b?stuck") for _ in range(10)))
+        storing = asyncio.gather(*(server.post(f"/logs/b{n}?stuck") for n in range(10)))
         await until(lambda: len(server.entered) >= 12, 10, "two more appends")
 
         assert await server.post("/kv/a/b", 5_000) == 200
         assert len(server.entered) == 13
         server.release.set()
         assert await waiting + await storing == [200] * 20
-
-
-async def test_an_append_may_be_larger_than_other_bodies():
-    async with server_with_two_places() as server:
-        assert await server.post("/logs/a", 12_000_000) == 200
-        assert await server.post("/logs/a", LOG_BODY_BYTES_MAX + 1) == 413

@@ -1,0 +1,128 @@
+"""Requests about logs that wait, are stuck, or bring an unusual body."""
+
+import asyncio
+import base64
+import gzip
+import json
+import random
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from streams.web.routes import errors_as_json
+from streams.web.server.bounds import LOG_BODY_BYTES_MAX, Bounds, WebLimits
+from streams.web.service_logs import ServiceLogRoutes
+from tests.harness.waiting import until
+
+PLACES = 2
+GZIP = {"Content-Encoding": "gzip"}
+SNAPSHOT = "a/snapshot?index=1&term=1&trim=true"
+LONG_POLL = "a?from=2&wait_s=50"
+
+
+class Server:
+    """Like a node and unlike aiohttp's test server, it goes on when a client leaves."""
+
+    def __init__(self, logs):
+        self.requests = []
+        app = web.Application(middlewares=[errors_as_json])
+        ServiceLogRoutes(logs).add_to(app)
+        Bounds(WebLimits(reads_max=PLACES, writes_max=PLACES)).add_to(app)
+        app.middlewares.insert(0, self._count)
+        self.runner = web.AppRunner(app)
+
+    @web.middleware
+    async def _count(self, request, handler):
+        self.requests.append(request.path)
+        try:
+            return await handler(request)
+        finally:
+            self.requests.remove(request.path)
+
+    async def call(self, method, path, **options):
+        url = f"http://127.0.0.1:{self.runner.addresses[0][1]}/logs/{path}"
+        async with asyncio.timeout(30), aiohttp.request(method, url, **options) as response:
+            await response.read()
+            return response.status
+
+    async def append(self, log, index, size_bytes=1, **fields):
+        return await self.call("POST", log, data=chunked(body(index, size_bytes, **fields)))
+
+    async def serves(self, count):
+        await until(lambda: len(self.requests) == count, 15, f"{count} requests")
+
+
+def body(index, size_bytes, **fields):
+    entry = {"term": 1, "index": index, "data": base64.b64encode(bytes(size_bytes)).decode()}
+    return json.dumps({"entries": [entry], **fields}).encode()
+
+
+async def chunked(data, then=None):
+    yield data
+    if then:
+        await then.wait()
+
+
+@pytest.fixture
+async def server(world):
+    server = Server(world.east.logs)
+    await server.runner.setup()
+    await web.TCPSite(server.runner, "127.0.0.1", 0).start()
+    assert await server.append("a", 1, failover=True, regions=[]) == 200
+    yield server
+    await server.runner.cleanup()
+
+
+async def test_a_stuck_log_holds_up_no_other(world, server):
+    async with world.east.logs.catalog.own("a").writing:  # as behind an open transaction
+        stuck = asyncio.gather(*(server.append("a", 2, regions=[]) for _ in range(5)))
+        await server.serves(5)
+
+        assert await server.append("b", 1, regions=[]) == 200
+    assert await stuck == [200] * 5
+
+
+async def test_large_appends_that_wait_for_a_target_hold_up_no_other(world, server):
+    await world.cut(world.east)
+    appends = (server.append("b", 1, 900_000, wait="one", wait_s=50) for _ in range(5))
+    waiting = asyncio.gather(*appends)
+    await server.serves(5)
+
+    assert await server.append("b", 2) == 200
+    await world.heal()
+    assert await waiting == [200] * 5
+
+
+async def test_long_polls_end_with_their_client_and_with_the_server(server):
+    abandoned = [asyncio.create_task(server.call("GET", LONG_POLL)) for _ in range(5)]
+    await server.serves(5)
+    assert await server.call("GET", "a") == 200
+    for poll in abandoned:
+        poll.cancel()
+    await server.serves(0)
+
+    poll = asyncio.create_task(server.call("GET", LONG_POLL))
+    await server.serves(1)
+    await server.runner.cleanup()
+    assert await poll == 200
+
+
+async def test_the_limit_of_an_append_applies_to_its_decompressed_body(server):
+    large = gzip.compress(body(2, 8 << 20, regions=[]))
+    too_large = gzip.compress(bytes(LOG_BODY_BYTES_MAX + 1))
+
+    assert await server.call("POST", "a", data=large, headers=GZIP) == 200
+    assert await server.call("POST", "a", data=too_large, headers=GZIP) == 413
+
+
+async def test_a_part_of_a_snapshot_is_not_stored(server):
+    half = gzip.compress(random.Random(1).randbytes(2_000))[:1_000]
+    for headers in (GZIP, {"Content-Range": "bytes 0-999/2000"}):
+        assert await server.call("PUT", SNAPSHOT, data=half, headers=headers) == 400
+    upload = asyncio.create_task(server.call("PUT", SNAPSHOT, data=chunked(half, asyncio.Event())))
+    await server.serves(1)
+    upload.cancel()
+    await server.serves(0)
+
+    assert await server.call("GET", "a/snapshot") == 404
