@@ -5,6 +5,7 @@ of encryption need real ones.
 """
 
 import asyncio
+import contextlib
 import errno
 import itertools
 import selectors
@@ -122,6 +123,12 @@ def _run_from_thread(coroutine):
 @pytest.fixture
 async def loopback():
     """Give a test in `tests/simulation` sockets and threads; it must close its sockets."""
+    async with on_loopback() as network:
+        yield network
+
+
+@contextlib.asynccontextmanager
+async def on_loopback():
     loop = asyncio.get_running_loop()
     network = Loopback(loop)
     with (

@@ -1,0 +1,131 @@
+"""How a service log gets its targets and failover, and what status says about them."""
+
+import asyncio
+
+import pytest
+
+from connectors.log import TopicSpec
+from streams.ownership.assignment import MIRROR_SHARES, Assignment
+from tests.harness.simulated.service_logs.calls import TOPIC, entries
+from tests.harness.waiting import until
+
+FOR_EVER = {"retention.ms": "-1", "retention.bytes": "-1"}
+
+
+def add_old_node(region):
+    region.nodes[0].logs.assign(Assignment(frozenset(), capabilities=frozenset({MIRROR_SHARES})))
+
+
+def downgrade(region):
+    """Leave only the tunnels and queries of release 0.4.0."""
+    node = region.nodes[0]
+    for name in node.tunnels.services.keys() - {"query", "mirror"}:
+        del node.tunnels.services[name]
+    answer = node.queries.handlers["service-log"]
+
+    async def answer_as_released(origin, query):
+        reply = await answer(origin, {key: query[key] for key in ("log", "index", "subscribe")})
+        return {key: reply[key] for key in ("has_rule", "last_index", "checksum", "reason")}
+
+    node.queries.handlers["service-log"] = answer_as_released
+
+
+async def test_a_hundred_appends_wait_at_once(opted_in):
+    a, *_ = opted_in
+    await opted_in.cut(a)
+    waiting = []
+    for entry in entries(11, 110):
+        waiting.append(asyncio.create_task(a.append([entry], wait="all", wait_s=50)))
+        await asyncio.sleep(0.03)
+
+    await opted_in.heal()
+
+    assert {answer.status for answer in await asyncio.gather(*waiting)} == {200}
+
+
+@pytest.mark.parametrize(
+    ("name", "fault", "reason"),
+    [
+        ("a", add_old_node, "FailoverUnsupported"),
+        ("c", add_old_node, "FailoverUnsupported"),
+        ("c", downgrade, "FailoverUnsupported"),
+        ("c", lambda region: region.stop(), "RegionUnreachable"),
+    ],
+)
+async def test_a_refused_opt_in_changes_nothing(world, name, fault, reason):
+    a, b, _ = world
+    fault(world.regions[name])
+
+    assert (await a.append(entries(1, 3), failover=True)).reason == reason
+
+    await asyncio.sleep(5)
+    assert not [topic for region in world for topic in region.cluster.topics() if TOPIC in topic]
+    assert not (await b.append(entries(1, 3))).ok()["failover"]
+
+
+async def test_an_existing_log_opts_in(world):
+    a, b, c = world
+    (await a.append(entries(1, 10), wait="all")).ok()
+    assert (await b.promote()).reason == "NotOptedIn"
+    assert (await a.store_snapshot(entries(1, 5))).reason == "NotOptedIn"
+
+    (await a.append(failover=True)).ok()
+
+    (await a.store_snapshot(entries(1, 5), trim="true", wait="all")).ok()
+    a.stop()
+    (await b.promote()).ok()
+    (await b.append(entries(11, 11), wait="one")).ok()
+    await c.comes_to_hold(entries(1, 11))
+
+
+async def test_a_target_that_cannot_push_confirms_a_plain_log(world):
+    a, b, _ = world
+    downgrade(b)
+
+    for entry in entries(1, 3):
+        assert (await a.append([entry], wait="all")).ok()["held_by"] == ["b", "c"]
+
+
+async def test_a_log_that_is_written_only_to_kafka_reaches_the_permitted_regions(world):
+    a, b, c = world
+    a.residency.topics[TOPIC] = ["b"]
+    a.cluster.create(TopicSpec(TOPIC, 1, settings=FOR_EVER))
+
+    for entry in entries(1, 10):
+        a.produce([entry])
+
+    await b.comes_to_hold(entries(1, 10))
+    assert (await c.read()).status == 404
+
+
+async def test_a_second_log_is_shown_and_cannot_opt_in(world):
+    a, b, _ = world
+    (await a.append(entries(1, 10), wait="all")).ok()
+
+    (await b.append(entries(11, 12), wait="all")).ok()
+
+    await until(lambda: a.troubles() and b.troubles(), 60, "the troubles")
+    assert (await b.read()).entries == entries(11, 12)
+    assert (await a.append(failover=True)).reason == "SecondLog"
+
+
+async def test_a_log_without_targets_is_shown_and_stays_at_home(world):
+    a, b, _ = world
+
+    (await a.append(entries(1, 10), regions=[])).ok()
+
+    await asyncio.sleep(40)
+    assert "target" in a.troubles()
+    assert not b.records(a)
+
+
+@pytest.mark.parametrize(
+    ("setting", "value"),
+    [("retention.ms", "604800000"), ("retention.bytes", "1000000"), ("cleanup.policy", "compact")],
+)
+async def test_a_setting_that_would_delete_entries_is_shown(opted_in, setting, value):
+    a, *_ = opted_in
+
+    a.cluster.set_settings(TOPIC, FOR_EVER | {setting: value})
+
+    await until(lambda: setting in a.troubles(), 120, "the trouble")
