@@ -115,6 +115,11 @@ class LogIndex:
         """The place of `last_index`."""
         return self.point_up_to(self.last_index)
 
+    @property
+    def inherited_floor(self) -> Point:
+        """Where a takeover begins. It writes the snapshot last, so all entries must fit a log."""
+        return self.sealed if self.sealed and self.entry_count > ENTRIES_MAX else self.floor
+
     def is_gone(self, index: int) -> bool:
         """Tell whether only a snapshot covers an index."""
         return self.floor.term is not None and index <= self.floor.index

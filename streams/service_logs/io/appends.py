@@ -55,10 +55,13 @@ async def check_epoch(stored: StoredLog, expected: int | None) -> None:
         raise NotOriginError(f"the log is in epoch {number}, not {expected}: restore from it first")
 
 
-def bodies_of(batch: Record) -> Sequence[Body]:
-    """Return the records that carry a batch in a log with failover."""
+def bodies_of(batch: Record, *, is_inherited: bool = False) -> Sequence[Body]:
+    """Return the records that carry a batch in a log with failover.
+
+    An inherited entry was within the limit, but its new batch can have a longer header.
+    """
     encoded = records.encode_batch(batch)
-    if len(encoded) > BATCH_BYTES_MAX:
+    if len(encoded) > BATCH_BYTES_MAX and not is_inherited:
         text = f"{len(encoded):,} bytes of entries: append at most {BATCH_BYTES_MAX:,} at once"
         raise RecordTooLargeError(text)
     if len(encoded) <= PIECE_BYTES:

@@ -48,8 +48,8 @@ async def export(catalog: LogCatalog, name: str) -> Exported:
     snapshot = history.snapshot
     end = Open(index.end)
     lineage = replace(history.lineage, epoch=catalog.epoch_of(stored))
-    begin = Begin(lineage, index.floor, index.leader_term)
-    appended = read_entries(stored, history, index.first_index, index.entry_count)
+    begin = Begin(lineage, index.inherited_floor, index.leader_term)
+    appended = read_entries(stored, history, begin.floor.index + 1, index.entry_count)
     chunks = read_chunks(stored, history)
     async with contextlib.aclosing(appended), contextlib.aclosing(chunks):
         yield end, stamp
@@ -57,7 +57,8 @@ async def export(catalog: LogCatalog, name: str) -> Exported:
         batch = {"log": name, "leader_term": begin.leader_term, "previous_term": None}
         previous_index = begin.floor.index
         async for entries in _regrouped(appended):
-            for body in bodies_of({**batch, "previous_index": previous_index, "entries": entries}):
+            inherited = {**batch, "previous_index": previous_index, "entries": entries}
+            for body in bodies_of(inherited, is_inherited=True):
                 yield body, stamp
             previous_index = entries[-1]["index"]
         async for chunk in chunks:
