@@ -52,11 +52,25 @@ class Copy(Message):
     last_index: int
     checksum: str
     snapshot_index: int | None
+    leader_term: int
+    has_opt_in: bool
+
+    @property
+    def is_original(self) -> bool:
+        """Whether it is in its origin's own topic."""
+        return self.region == self.lineage.epoch.origin
+
+    def is_behind(self, other: "Copy") -> bool:
+        """Tell by their content whether another copy of the same epoch has got further."""
+        return self.lineage.epoch == other.lineage.epoch and self._reach() < other._reach()
 
     def has_content_of(self, other: "Copy") -> bool:
         """Tell whether the records between the two positions have changed nothing."""
         is_same_log = self.lineage == other.lineage and self.checksum == other.checksum
         return is_same_log and self.snapshot_index == other.snapshot_index
+
+    def _reach(self) -> tuple[int, ...]:
+        return self.has_opt_in, self.leader_term, self.last_index, self.snapshot_index or 0
 
 
 class Holding(Message):
@@ -94,10 +108,20 @@ class Survey(Message):
 
     def best(self, home: str) -> Copy | None:
         """Return the copy with the highest epoch and position; of equal ones, that at `home`."""
-        if not self.copies:
+        intact = [copy for copy in self.copies if not self._has_lost_records(copy)]
+        if not intact:
             return None
-        best = max(self.copies, key=lambda copy: (copy.lineage.epoch, copy.position))
+        best = max(intact, key=lambda copy: (copy.lineage.epoch, copy.position))
         return next((c for c in self.holdings[home].copies if c.has_content_of(best)), best)
+
+    def has_second_log(self, region: str) -> bool:
+        """Tell whether a region's topic holds another log, such as one begun after its loss."""
+        holding = self.holdings[region]
+        opted_in = {copy.lineage.epoch for copy in self.copies if copy.has_opt_in}
+        return holding.has_plain_log or any(
+            copy.is_original and not copy.has_opt_in and copy.lineage.epoch in opted_in
+            for copy in holding.copies
+        )
 
     def conflicts(self, best: Copy) -> list[Epoch]:
         """Return the takeovers that the best copy does not descend from."""
@@ -120,3 +144,7 @@ class Survey(Message):
                 f"{best.lineage.epoch} lacks the entries of {conflicts[0]}, a second takeover: "
                 f"read them in {conflicts[0].origin}, then {remedy}"
             )
+
+    def _has_lost_records(self, copy: Copy) -> bool:
+        """What the origin has written since then counts in its position, but replaces nothing."""
+        return copy.is_original and any(map(copy.is_behind, self.copies))

@@ -71,7 +71,7 @@ class Member:
             is_supported=self.is_supported,
             has_plain_log=own is not None and is_written_here and not catalog.epoch_of(own),
             membership=self._settings.membership(name),
-            copies=tuple(map(self._copy, filter(catalog.epoch_of, catalog.named(name).values()))),
+            copies=tuple(map(self.copy_of, filter(catalog.epoch_of, catalog.named(name).values()))),
         )
 
     async def fence(self, name: str) -> None:
@@ -117,7 +117,8 @@ class Member:
             return Holding(is_supported=False, has_plain_log=False, membership=Membership())
         return Holding.model_validate(reply["holding"])
 
-    def _copy(self, stored: StoredLog) -> Copy:
+    def copy_of(self, stored: StoredLog) -> Copy:
+        """Describe a topic's history for a takeover."""
         history = stored.history
         return Copy(
             region=self.catalog.region,
@@ -126,4 +127,6 @@ class Member:
             last_index=history.index.last_index,
             checksum=history.index.end.checksum.hex(),
             snapshot_index=history.snapshot.index if history.snapshot else None,
+            leader_term=history.index.leader_term,
+            has_opt_in=bool(history.epoch),
         )

@@ -128,7 +128,11 @@ class Origin:
         survey = await self._ask_all(name, regions, Membership())
         epoch = survey.membership.epoch
         own = self._catalog.own(name)
-        if survey.copies and not (own and self._catalog.epoch_of(own) == epoch):
+        if own is not None:
+            await own.refresh()  # another node may have opted in during the survey
+        is_copied = any(copy.has_opt_in for copy in survey.copies)
+        own_epoch = own and (own.history.epoch if is_copied else self._catalog.epoch_of(own))
+        if survey.copies and own_epoch != epoch:
             await self._settings.merge(name, survey.membership, self._region)
             raise self._not_origin(name, epoch)
         if epoch.origin != self._region:

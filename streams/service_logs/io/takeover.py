@@ -79,6 +79,7 @@ class Takeover:
             and own.reader.latest is own.history
             and own.history.epoch == epoch >= survey.membership.epoch
             and own.history.position >= best.position
+            and not self._member.copy_of(own).is_behind(best)
             and not survey.conflicts(best)
         )
         if not is_forced:
@@ -102,7 +103,7 @@ class Takeover:
             )
         if refusal := self._catalog.residency.inherited_refusal(topic_of(name), self._region):
             raise NotOriginError(refusal)
-        if survey.holdings[self._region].has_plain_log:
+        if survey.has_second_log(self._region):
             raise SecondLogError(
                 f"{topic_of(name)} holds another log of this name: save it, and delete the topic"
             )
