@@ -110,7 +110,7 @@ class Mirror:
 
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
-        copies = Copies(self._tasks)
+        copies = self.copies = Copies(self._tasks)
         self.inspector = Inspector(region, log_, Queries(), self._refusal, self._record_refusal)
         translator = Translator(
             self._workload,

@@ -39,7 +39,7 @@ class ServiceLogs:
         self.origin = Origin(self.member, self.replicas)
         self.takeover = Takeover(self.member, tunnels)
         self.target = Target(self.member, mirror, accepts=accepts)
-        self._upkeep = Upkeep(self.member)
+        self._upkeep = Upkeep(self.member, self.target)
         self.status = StatusRows(self.catalog, self.replicas, self._upkeep).rows
         self._tunnels = tunnels
         queries.handlers[QUERY] = self.target.answer

@@ -5,16 +5,27 @@ counts.
 """
 
 import asyncio
+from dataclasses import replace
+from typing import Final
 
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.problems import Cause
+from streams.mirror.model.timing import wall_ms
 from streams.mirror.protocol.queries import Json
 from streams.mirror.routes.tunnel import Tunnel
 from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import FRESH_S, LOGS_MAX, topic_of
 from streams.service_logs.io.member import Member
+from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Membership
 from streams.service_logs.progress import Progress
 from streams.topics import SERVICE_LOGS
+
+_RESUME_AT: Final[dict[str, str]] = {
+    Cause.TOPIC_RECREATED: "earliest",
+    Cause.RETENTION_OVERRUN: "earliest",
+    Cause.LOG_TRUNCATED: "next",
+}
 
 
 class Target:
@@ -61,6 +72,21 @@ class Target:
         if refusal or (reply["checksum"] is not None and reply["last_index"] == query["index"]):
             return reply | {"reason": refusal}
         return reply | {"reason": self._mirror_trouble(origin, topic)}
+
+    async def resume_after_takeover(self, stored: StoredLog) -> None:
+        """Let the mirror pass a loss at the origin, if that has begun a new epoch since.
+
+        An epoch needs no record of earlier ones, so no operator has to decide.
+        """
+        epoch = self._catalog.settings.membership(stored.name).epoch
+        if epoch.origin != stored.origin or epoch.number <= max(1, stored.history.epoch.number):
+            return
+        topic = topic_of(stored.name)
+        status = self._mirror.copies.get((stored.origin, (topic, 0)))
+        rule = self._mirror.rules.find(stored.origin, topic)
+        if rule and status and (at := _RESUME_AT.get(status.cause)):
+            resumed = replace(rule, resume_at=at, resumed_ms=max(wall_ms(), rule.resumed_ms + 1))
+            await self._mirror.rule_store.save([resumed])
 
     async def _push(self, tunnel: Tunnel, origin: str, name: str) -> None:
         changes = self._catalog.changes(name)

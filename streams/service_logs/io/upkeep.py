@@ -12,6 +12,7 @@ from schemas.errors import DwcpError, LogError
 from streams.service_logs.io import appends
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.io.target import Target
 from streams.service_logs.records import Mark
 
 log = structlog.get_logger(__name__)
@@ -32,10 +33,11 @@ class Upkeep:
         wakeup: Starts a round at once.
     """
 
-    def __init__(self, member: Member) -> None:
+    def __init__(self, member: Member, target: Target) -> None:
         self.topics: dict[str, TopicDescription | LogError] = {}
         self.wakeup = asyncio.Event()
         self._member = member
+        self._target = target
         self._catalog = member.catalog
         self._settings = member.catalog.settings
         self._offset_watch = member.catalog.log.watch_offsets()
@@ -102,6 +104,8 @@ class Upkeep:
                 await self._member.fence(stored.name)
                 await self._add_default_targets(stored)
                 await self._mark(stored)
+            else:
+                await self._target.resume_after_takeover(stored)
         except DwcpError as error:
             log.warning("service_log.upkeep_failed", topic=stored.topic, error=str(error))
 
