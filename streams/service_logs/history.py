@@ -171,17 +171,25 @@ class History:
         parts = self.part_offsets.items()
         self.part_offsets = {last: offsets for last, offsets in parts if last >= cut.offset}
 
-    def stranded(self, successor: Lineage) -> range:
-        """Return the indexes at its end that a later history has not inherited."""
-        taken = successor.ancestor(self.epoch)
-        shared = taken.last_index if taken else successor.last_shared_index(self.lineage)
+    def stranded(self, successor: "History") -> range:
+        """Return the indexes at its end that a later history lacks."""
+        shared = self.index.last_shared_index(successor.index)
+        if shared is None:  # a snapshot has replaced the entries that would tell
+            shared = self._last_inherited_index(successor.lineage)
         first = shared + 1
         if not self.index.is_gone(first):
             first = self.index.index_after(shared) or first
-        if taken and taken.position < self.position:  # later records may have overwritten entries
-            offset = self._offsets[max(0, taken.position - self._first_position)]
-            first = min(first, self.index.first_written_from(offset) or first)
         return range(first, self.index.last_index + 1)
+
+    def _last_inherited_index(self, successor: Lineage) -> int:
+        taken = successor.ancestor(self.epoch)
+        if taken is None:
+            return successor.last_shared_index(self.lineage)
+        if taken.position < self.position:  # later records may have overwritten entries
+            offset = self._offsets[max(0, taken.position - self._first_position)]
+            if (written := self.index.first_written_from(offset)) is not None:
+                return min(taken.last_index, written - 1)
+        return taken.last_index
 
     def _apply(self, record: Parsed, offset: int) -> list[Record]:
         body = record.body

@@ -151,6 +151,18 @@ class LogIndex:
             return None
         return self.point_up_to(index).checksum
 
+    def last_shared_index(self, other: "LogIndex") -> int | None:
+        """Return up to where two logs are equal; None if they part before the entries both hold."""
+
+        def differs_at(index: int) -> bool:
+            return self.point_up_to(index).checksum != other.point_up_to(index).checksum
+
+        first = max(self.floor.index, other.floor.index)
+        if differs_at(first):
+            return None
+        later = range(first + 1, min(self.last_index, other.last_index) + 1)
+        return first + bisect_left(later, x=True, key=differs_at)
+
     def index_after(self, index: int) -> int | None:
         """Return the first entry above an index, if there is one."""
         place = bisect_right(self._indexes, index)

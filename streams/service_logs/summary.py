@@ -5,7 +5,6 @@ from collections.abc import Iterable, Iterator
 from typing_extensions import TypedDict
 
 from connectors.log import KEPT_AS_SHIPPED, TopicInfo
-from streams.service_logs.epochs import Lineage
 from streams.service_logs.history import History
 
 
@@ -87,7 +86,7 @@ def snapshot_of(history: History) -> LogSnapshot | None:
     )
 
 
-def stranded_tail(own_histories: Iterable[History], present: Lineage) -> StrandedTail | None:
+def stranded_tail(own_histories: Iterable[History], present: History) -> StrandedTail | None:
     """Return the tail of the first history that has entries which the present one lacks."""
     for history in own_histories:
         if history.epoch and history.epoch < present.epoch and (tail := history.stranded(present)):

@@ -197,7 +197,7 @@ class LogCatalog:
         if own is None or latest is None:
             return None
         histories = filter(None, (own.history, own.reader.earlier))
-        return stranded_tail(histories, latest.history.lineage)
+        return stranded_tail(histories, latest.history)
 
     def _add(self, topic: str, origin: str, name: str) -> StoredLog:
         origins = self._logs.setdefault(name, {})
