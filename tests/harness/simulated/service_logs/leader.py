@@ -97,7 +97,9 @@ class Leader:
         return self.history[start:], fields
 
     def _note(self, answer, history):
-        self._schedule.note(self.epoch, "ships", history[-1], answer.get("error"), answer.get("held_by"))
+        self._schedule.note(
+            self.epoch, "ships", history[-1], answer.get("error"), answer.get("held_by")
+        )
         is_expected = answer.status in (200, 503) or answer.reason == "NotOrigin"
         require(is_expected, "a correct leader is not refused", self.epoch, answer)
         if "held_by" in answer:

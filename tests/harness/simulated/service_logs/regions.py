@@ -189,6 +189,15 @@ class Region(LogCalls):
         self.stop()
         await self.start()
 
+    def lose_kafka(self):
+        """Leave only the topics that nodes create at their start, empty and with new ids."""
+        self.stop()
+        for topic in self.cluster.topics():
+            if topic.endswith(TOPIC):
+                self.cluster.delete(topic)
+            else:
+                self.cluster.recreate(topic)
+
     def on_write(self, node):
         self.writes_until_crash -= 1
         if self.writes_until_crash == 0:

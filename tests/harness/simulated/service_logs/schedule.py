@@ -14,7 +14,13 @@ from structlog.testing import capture_logs
 
 from schemas.errors import first_error
 from tests.harness.loopback import on_loopback
-from tests.harness.oracles.service_log import BrokenPromiseError, LogModel, Takeover, check_stranded, require
+from tests.harness.oracles.service_log import (
+    BrokenPromiseError,
+    LogModel,
+    Takeover,
+    check_stranded,
+    require,
+)
 from tests.harness.simulated.service_logs.leader import Leader
 from tests.harness.simulated.service_logs.regions import World
 from tests.harness.virtual_time import run

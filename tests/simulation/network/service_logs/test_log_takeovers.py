@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from streams.mirror.rules.rule import Rule
-from tests.harness.memory_region import new_cluster
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
 from tests.harness.waiting import until
 
@@ -75,14 +74,15 @@ async def test_entries_that_were_sent_again_to_the_new_origin_are_not_stranded(o
 
 
 @pytest.mark.parametrize(
-    ("lost", "is_taken_over"), [("kafka", True), ("kafka", False), ("topic", False), ("end", False), ("start", False)]
+    ("lost", "is_taken_over"),
+    [("kafka", True), ("kafka", False), ("topic", False), ("end", False), ("start", False)],
 )
 async def test_an_origin_that_lost_its_data_takes_the_log_back(opted_in, lost, is_taken_over):
     a, b, _ = opted_in
     a.stop()
     match lost:
         case "kafka":
-            a.cluster = new_cluster(1)
+            a.lose_kafka()
         case "topic":
             a.cluster.delete(TOPIC)
         case "end":
@@ -110,14 +110,15 @@ async def test_a_deleted_topic_does_not_begin_again_unnoticed(opted_in):
 
     assert (await a.append(entries(11, 12), failover=True, wait="one")).status != 200
 
-    await until(lambda: "SourceTopicMissing" in str(b.nodes[0].mirror.to_json()), 90, "the trouble")
+    mirror = b.nodes[0].mirror
+    await until(lambda: mirror.to_json()[0]["state"] == "waiting", 60, "the status")
     (await b.promote()).ok()
     await a.comes_to_hold(entries(1, 10))
 
 
 async def test_a_log_that_began_again_in_an_empty_kafka_does_not_replace_the_copies(opted_in):
     a, b, _ = opted_in
-    a.cluster = new_cluster(1)
+    a.lose_kafka()
     await a.restart()
     for entry in entries(11, 20):
         await a.append([entry])

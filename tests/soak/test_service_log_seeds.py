@@ -1,0 +1,63 @@
+"""Failovers of a service log against a model, and bugs that this is known to find."""
+
+import pytest
+
+from tests.harness.mutants.planting import Mutant, killers
+from tests.harness.oracles.service_log import BrokenPromiseError
+from tests.harness.simulated.service_logs.schedule import run_schedule
+
+SEEDS = range(200)
+MUTANTS = (
+    Mutant(
+        "a takeover prefers its own copy to a longer one",
+        "streams.service_logs.membership:Survey.best",
+        "c.has_content_of(best)",
+        "c.lineage == best.lineage",
+    ),
+    Mutant(
+        "a takeover needs no force without a target",
+        "streams.service_logs.membership:Survey.check_lossless",
+        "self.unreachable.keys() &",
+        "set() &",
+    ),
+    Mutant(
+        "a region stores no later epoch of another",
+        "streams.service_logs.io.settings:LogSettings.merge",
+        "told.epoch > known.epoch",
+        "told.epoch > known.epoch and (not known.epoch or sender == self._region)",
+    ),
+    Mutant(
+        "a target confirms entries that it lacks",
+        "streams.service_logs.progress:Progress.covers",
+        "goal.epoch in (0, self.epoch)",
+        "self.last_index + 1 == goal.last_index or goal.epoch in (0, self.epoch)",
+    ),
+    Mutant(
+        "a trim deletes entries above the snapshot",
+        "streams.service_logs.history:History._cut_place",
+        "min(needed)",
+        "needed[0]",
+    ),
+    Mutant(
+        "a stranded tail lacks its last entry",
+        "streams.service_logs.history:History.stranded",
+        "self.index.last_index + 1",
+        "self.index.last_index",
+    ),
+    Mutant(
+        "two takeovers merge silently",
+        "streams.service_logs.epochs:Lineage.conflicts_with",
+        "earlier >= self.epoch",
+        "earlier.number >= self.epoch.number",
+    ),
+)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_promise_is_broken(seed):
+    assert run_schedule(seed)["confirmed"]
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_bug_is_found(mutant):
+    assert killers(mutant, [run_schedule], SEEDS, (BrokenPromiseError,))
