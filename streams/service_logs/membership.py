@@ -62,14 +62,16 @@ class Copy(Message):
 
     def is_behind(self, other: "Copy") -> bool:
         """Tell by their content whether another copy of the same epoch has got further."""
-        return self.lineage.epoch == other.lineage.epoch and self._reach() < other._reach()
+        return self.lineage.epoch == other.lineage.epoch and self.reach < other.reach
 
     def has_content_of(self, other: "Copy") -> bool:
         """Tell whether the records between the two positions have changed nothing."""
         is_same_log = self.lineage == other.lineage and self.checksum == other.checksum
         return is_same_log and self.snapshot_index == other.snapshot_index
 
-    def _reach(self) -> tuple[int, ...]:
+    @property
+    def reach(self) -> tuple[int, ...]:
+        """What only grows while an epoch is written."""
         return self.has_opt_in, self.leader_term, self.last_index, self.snapshot_index or 0
 
 

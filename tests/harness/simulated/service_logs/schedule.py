@@ -49,7 +49,7 @@ class Schedule:
 
     def note(self, *event):
         """Pytest shows these lines if the schedule fails."""
-        print(f"{asyncio.get_running_loop().time():8.3f}", *event)
+        print(f"{asyncio.get_running_loop().time():8.3f}", *event)  # noqa: T201
 
     async def run(self):
         home = self._any_region()
@@ -132,7 +132,8 @@ class Schedule:
                 await asyncio.gather(*(self._promote(rival, force=force) for rival in rivals))
             case "split":
                 await self.world.cut(region, self._any_region())
-                await self._promote(region, force=True)
+                for rival in dict.fromkeys((region, self._any_region())):
+                    await self._promote(rival, force=True)
 
     async def _compact(self):
         leader = self.leader
@@ -162,6 +163,10 @@ class Schedule:
         await self.world.cut(lost)
         if self.dice.random() < 0.3:
             lost.stop()
+        rival = self._any_region(but=heir)
+        if self.dice.random() < 0.3:
+            await self.world.cut(rival)
+            await self._promote(rival, force=self.dice.random() < 0.7)
         await self._move_to(heir)
 
     async def _move_to(self, region):

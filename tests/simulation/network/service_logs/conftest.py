@@ -7,7 +7,7 @@ from tests.harness.simulated.service_logs.regions import World
 
 
 @pytest.fixture
-async def world(loopback):
+async def world():
     async with World() as world:
         yield world
 
