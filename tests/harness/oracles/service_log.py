@@ -104,14 +104,14 @@ class LogModel:
         return [self.takeovers[later] for later in sorted(self.takeovers) if later > epoch]
 
 
-def check_stranded(shown, own, present, first_readable):
+def check_stranded(shown, own, present, snapshot_index):
     """Compare a region's `stranded` with its own last history and the present one."""
     promise = "stranded ranges are exact"
     lacking = [entry.index for entry in own if entry not in present]
     require(bool(shown) == bool(lacking), promise, shown, own, present)
     if lacking:
         firsts = [lacking[0]]
-        if lacking[0] < first_readable:  # nobody knows which indexes a snapshot has skipped
+        if lacking[0] <= snapshot_index:  # nobody knows which indexes a snapshot has skipped
             shared = max((entry.index for entry in own if entry in present), default=-1)
             firsts = range(shared + 1, lacking[0] + 1)
         is_exact = shown["first_index"] in firsts and shown["last_index"] == lacking[-1]

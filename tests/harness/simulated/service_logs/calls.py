@@ -35,6 +35,10 @@ class Answer(dict):
     def entries(self):
         return [Entry(e["term"], e["index"], base64.b64decode(e["data"])) for e in self["entries"]]
 
+    @property
+    def snapshot_index(self):
+        return self["snapshot"]["index"] if self["snapshot"] else 0
+
     def ok(self):
         assert self.status == 200, self
         return self

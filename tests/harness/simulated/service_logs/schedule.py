@@ -210,8 +210,7 @@ class Schedule:
             if all(answer.status == 200 for answer in answers):
                 absent = {name for answer in answers for name in answer["unreachable"]}
             takeover = Takeover(restored.history, everyone - absent, absent if force else set())
-            snapshot = restored.page["snapshot"]
-            self._start_leader(region, epoch, takeover, snapshot["index"] if snapshot else 0)
+            self._start_leader(region, epoch, takeover, restored.page.snapshot_index)
 
     def _start_leader(self, region, epoch, takeover, snapshot_index=0):
         self.note(epoch, takeover)
@@ -273,7 +272,7 @@ class Schedule:
             check_stranded(None, own.history, self.leader.history, 0)
             own = await self._read(region, origin=region.name, epoch=shown["epoch"])
         self.note("stranded", region, own.page)
-        check_stranded(shown, own.history, self.leader.history, own.page["first_index"])
+        check_stranded(shown, own.history, self.leader.history, own.page.snapshot_index)
 
     async def _check_trim(self):
         """A snapshot below the last entries deletes older records, and new nodes read the rest."""
