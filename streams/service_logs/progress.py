@@ -28,7 +28,8 @@ class Progress(NamedTuple):
         if not history.epoch:
             return cls(last_index, checksum)
         snapshot_index = history.snapshot.index if history.snapshot else 0
-        return cls(last_index, checksum, *history.stamp, snapshot_index)
+        epoch = history.epoch.number % 2**32  # any producer can write a number beyond `_LAYOUT`
+        return cls(last_index, checksum, epoch, history.position, snapshot_index)
 
     @classmethod
     def decode(cls, message: bytes) -> "Progress":

@@ -130,6 +130,7 @@ class StoredLog:
             AppendRefusedError: All readers ignore one of them.
             LogError: They may or may not be stored.
         """
+        await self._check_readable()
         reader = self.reader
         read_to = reader.next_offset
         refusals = self._refusals = {}
@@ -139,6 +140,7 @@ class StoredLog:
             try:
                 await self._read_until(offsets[-1] + 1)
             except LogError as error:
+                self._unread_end = offsets[-1] + 1
                 raise OutcomeUnknownError(f"written, but not read back: {error}") from error
         finally:
             self._refusals = None
@@ -182,6 +184,15 @@ class StoredLog:
         for cut in filter(None, (history.trim, history.cut)):
             if history.index.first_written_from(start_offset) != history.index.first_index:
                 history.forget(cut)
+
+    async def _check_readable(self) -> None:
+        """Behind an open transaction, each queued writer would wait `STALL_S` for its verdict."""
+        if self.reader.next_offset < self._unread_end:
+            bounds = (await self.log.partition_offsets([(self.topic, 0)]))[self.topic, 0]
+            if isinstance(bounds, LogError):
+                raise bounds
+            if bounds.last_stable_offset < bounds.high_watermark:
+                raise LogUnavailableError(f"a transaction is open in {self.topic}: try again")
 
     async def _read_until(self, end: int) -> None:
         while not self.is_following or self.reader.next_offset < end:
@@ -264,5 +275,6 @@ class StoredLog:
         self.recent: dict[int, bytes] = {}
         self.is_loaded = False
         self.lacks_start = False
+        self._unread_end = 0  # of the last write that could not be read back
         self._topic_id = topic_id
         self._trimmed = None

@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
-from connectors.log import TopicSpec
+from connectors.log import NewRecord, TopicSpec
 from streams.ownership.assignment import MIRROR_SHARES, Assignment
+from streams.service_logs.epochs import Epoch
+from streams.service_logs.records import OptIn, Stamp, encode
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
 from tests.harness.waiting import until
 
@@ -129,3 +131,27 @@ async def test_a_setting_that_would_delete_entries_is_shown(opted_in, setting, v
     a.cluster.set_settings(TOPIC, FOR_EVER | {setting: value})
 
     await until(lambda: setting in a.troubles(), 120, "the trouble")
+
+
+async def test_a_producers_open_transaction_holds_up_only_the_first_append(opted_in):
+    a, *_ = opted_in
+    a.cluster.open_transactions[TOPIC, 0] = len(a.records(a))
+
+    async with asyncio.timeout(30):
+        answers = await asyncio.gather(*(a.append(entries(11, 11)) for _ in range(3)))
+
+    assert {answer.status for answer in answers} == {503}
+    a.cluster.open_transactions.clear()
+    a.cluster.appended.set()
+    (await a.append(entries(11, 12), wait="all")).ok()
+
+
+async def test_a_producers_record_with_a_huge_epoch_stops_no_node(world):
+    a, *_ = world
+    (await a.append(entries(1, 1), wait="all")).ok()
+
+    a.cluster.append(TOPIC, 0, NewRecord(None, encode(OptIn(Epoch(2**40 + 1, "a")), Stamp(0, 1))))
+    a.cluster.appended.set()
+    await asyncio.sleep(1)
+
+    (await a.append(entries(2, 2), wait="all")).ok()
