@@ -15,7 +15,7 @@ from connectors.batches.record_batch import (
     rebuilt,
 )
 from connectors.log import LogRecord
-from streams.mirror.protocol.units import Range, UnitReader, UnitWriter
+from streams.mirror.protocol.units import Range, UnitReader, UnitWriter, raw_unit
 
 ZSTD = 4
 
@@ -49,6 +49,12 @@ def test_what_does_not_shrink_goes_around_the_window_until_it_does_again() -> No
     ]
     sizes = [send(one) for one in documents]
     assert sizes[-1] < documents[-1][0].size_bytes / 1.5
+
+
+def test_batches_of_zeros_are_not_opened_all_at_once() -> None:
+    ranges = unit_of(bytes(1_000_000)) * 40
+
+    assert UnitWriter(has_window=True).write(ranges) == raw_unit(ranges, frozenset())
 
 
 def batch_of(offsets, codec=ZSTD, epoch=1, time_ms=5):

@@ -12,6 +12,7 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from connectors.batches.batch_queue import compress_joining
+from connectors.batches.decompression import OPEN_BYTES
 from connectors.batches.record_batch import expanded, pieces, read_header
 from connectors.errors import UnreadableBatchError
 from schemas.errors import EventError, LogError, MalformedMessageError
@@ -34,6 +35,8 @@ _SHRINKS: Final = 1.05  # below this ratio the window made a unit no smaller
 _UNSHRUNK_MAX: Final = 2  # such units in a row; then most go around the window
 _PROBE_EVERY: Final = 64  # units: one of them tries the window again
 PLAIN_BYTES_MAX: Final = 128 << 20  # of a unit, decompressed
+# What producers have compressed further gains little, and would take memory at both ends.
+_EXPANSION_MAX: Final = 200
 
 
 class Range(NamedTuple):
@@ -167,7 +170,9 @@ class UnitWriter:
 
 def _expanded(ranges: Sequence[Range]) -> list[Range]:
     """Decompress all batches; raises `UnreadableBatchError` once they exceed a unit's limit."""
-    room, plain_ranges = PLAIN_BYTES_MAX, []
+    worthwhile_bytes = _EXPANSION_MAX * sum(part.size_bytes for part in ranges)
+    room = min(PLAIN_BYTES_MAX, max(OPEN_BYTES, worthwhile_bytes))
+    plain_ranges = []
     for part in ranges:
         batches = []
         for batch in part.batches:
