@@ -143,6 +143,8 @@ async def test_a_service_log_neither_waits_for_other_topics_nor_hurries_them(mir
         assert len(mirrors.west.records(f"east.{log}")) == count
 
     assert sum(("east.wide", 0) in tps for tps in transactions) <= 4
+    assert (await mirrors.settled(log))["lag_records"] == 0
+    assert mirrors.row(log, mirrors.source)["lag_records"] == 0
 
 
 async def test_at_the_pace_for_many_partitions_status_neither_flaps_nor_is_late(pair, monkeypatch):

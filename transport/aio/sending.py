@@ -113,11 +113,18 @@ class SendStreams:
         stream.thread.start()
         return stream
 
-    def submit(self, flow: int, traffic: Traffic, unit: Buffer) -> None:
-        """Queue one unit."""
+    def submit(self, flow: int, traffic: Traffic, unit: Buffer, *, wakes: bool = True) -> None:
+        """Queue one unit. Unless it `wakes` the streams, call `take_urgent` and then `wake`."""
         with self._changed:
             self.scheduler.submit(flow, traffic, unit)
-            self._changed.notify_all()
+            if wakes:
+                self._changed.notify_all()
+
+    def wake(self) -> None:
+        """Let the streams take what is still queued."""
+        with self._changed:
+            if any(self.scheduler.queue_bytes.values()):
+                self._changed.notify_all()
 
     @property
     def bytes_per_s(self) -> float | None:

@@ -149,9 +149,12 @@ class OutboundLink:
 
     def submit(self, flow: int, traffic: Traffic, unit: bytes) -> None:
         """See `OutboundPort`."""
-        self._streams.submit(flow, traffic, unit)
+        is_control = traffic is Traffic.CONTROL  # mostly small, and then it needs no thread
+        self._streams.submit(flow, traffic, unit, wakes=not is_control)
         if traffic <= Traffic.STATE:  # only these may take the control connection
             self.flush()
+        if is_control:
+            self._streams.wake()
 
     async def _open(self, tasks: asyncio.TaskGroup) -> bool:
         """Open the session; not when another one was opened meanwhile, perhaps with this node."""

@@ -17,6 +17,9 @@ INTERVALS_MAX: Final = 5
 THIN_BYTES: Final = 256 << 10  # for each interval
 WORTHWHILE_BYTES: Final = 1 << 20  # next to these, a transaction's own requests cost little
 PROMPT_FLUSH_S: Final = 0.02
+# Acknowledgements only free the source's window, so those of small prompt commits go together.
+LATE_ACK_S: Final = 0.25
+LATE_ACK_BYTES: Final = 16 << 10
 
 
 def is_prompt(topic: str, priority: str) -> bool:

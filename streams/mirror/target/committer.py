@@ -204,7 +204,7 @@ class Committer:
             partition.note_commit(part, outcomes[tp], loaded[slot].positions[tp], time_s, time_ms)
         for slot in loaded:
             slot.committed_s = time_s
-        self._router.acknowledge(current)
+        self._router.acknowledge(current, sum(part.size_bytes for part in parts.values()))
 
     def _look_for_records(
         self, partitions: Iterable[Partition], writes: Iterable[PendingWrite]

@@ -1,5 +1,6 @@
 """Chooses the upstream of each partition, and carries requests and evidence between the two."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Container, Mapping, Sequence
 from hashlib import blake2b
@@ -7,6 +8,7 @@ from hashlib import blake2b
 from connectors.log import TopicPartition
 from schemas.registry import Record
 from streams.mirror.model.copy_status import FRESH_S, CopyStatus
+from streams.mirror.model.pacing import LATE_ACK_BYTES, LATE_ACK_S, is_prompt
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.messages import Listing, Start, state_record
@@ -34,6 +36,9 @@ class Router:
         self._routes: dict[TopicPartition, Upstream] = {}
         self._candidates: list[Upstream] = []
         self._heard_s: float | None = None  # from upstreams that are gone
+        self._unacknowledged: dict[Partition, int] = {}  # with the request id of the commit
+        self._unacknowledged_bytes = 0
+        self._ack_timer: asyncio.TimerHandle | None = None
 
     @property
     def listing(self) -> Listing | None:
@@ -106,8 +111,24 @@ class Router:
                 del self._routes[tp]
         self._send("positions", positions)
 
-    def acknowledge(self, partitions: Sequence[Partition]) -> None:
-        """Say that these partitions' positions are committed."""
+    def acknowledge(self, partitions: Sequence[Partition], size_bytes: int) -> None:
+        """Say that these partitions' positions are committed, with batches of this size."""
+        self._unacknowledged.update((partition, partition.request_id) for partition in partitions)
+        self._unacknowledged_bytes += size_bytes
+        may_wait = all(is_prompt(p.topic.name, p.topic.rule.priority) for p in partitions)
+        if not may_wait or self._unacknowledged_bytes > LATE_ACK_BYTES:
+            self._send_acks()
+        elif self._ack_timer is None:
+            self._ack_timer = asyncio.get_running_loop().call_later(LATE_ACK_S, self._send_acks)
+
+    def _send_acks(self) -> None:
+        if self._ack_timer is not None:
+            self._ack_timer.cancel()
+        self._ack_timer = None
+        waiting = self._unacknowledged
+        partitions = [p for p, request_id in waiting.items() if p.request_id == request_id]
+        self._unacknowledged = {}
+        self._unacknowledged_bytes = 0
         durable: dict[Upstream, list[Record]] = defaultdict(list)
         for partition in partitions:
             upstream = self._routes.get(partition.tp)
