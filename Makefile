@@ -142,6 +142,9 @@ bench-restart: $(VENV)/.dev ## What a restart costs, by entities and by length o
 bench-consensus: $(VENV)/.dev ## Delay of a put and of a linearizable read beside a plain produce.
 	@$(BIN)/python -m benchmarks.consensus_delay $(ARGS)
 
+bench-logs: $(VENV)/.dev ## Appends to a service log beside the last release; ARGS=age or ARGS=snapshot for its size.
+	@$(BIN)/python -m benchmarks.service_logs $(ARGS)
+
 bench-cut: $(VENV)/.dev ## A region cut off for a minute under load: memory, delays, catching up.
 	@$(BIN)/python -m benchmarks.cut $(ARGS)
 

@@ -1,0 +1,1 @@
+"""What a service log costs: for an append, and over years."""
