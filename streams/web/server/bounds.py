@@ -8,7 +8,7 @@ from typing import Final
 from aiohttp import web
 
 from schemas.partitioning import key_space_of
-from streams.web.server.access import READING, Handler, json_error
+from streams.web.server.access import PROBES, READING, Handler, json_error
 from streams.web.server.log_queues import LogQueues
 
 BODY_S: Final = 30.0
@@ -16,7 +16,6 @@ LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
 _RENEWAL_BYTES_MAX: Final = 4_096
 _READ_BY_HANDLER: Final = frozenset({"/logs/{log}", "/logs/{log}/snapshot"})  # large bodies
 _LONG_LIVED: Final = frozenset({"/watch"})  # has a limit of its own, as who waits for a key
-_PROBES: Final = frozenset({"/", "/ready"})  # a refusal would get a busy node restarted
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +58,7 @@ class Bounds:
 
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         is_waiting = request.path.startswith("/kv/") and "changed_from" in request.query
-        if is_waiting or request.path in _LONG_LIVED | _PROBES:
+        if is_waiting or request.path in _LONG_LIVED | PROBES:  # a refused probe restarts a node
             return await handler(request)
         is_reading = request.method in READING
         limit = self._limits[is_reading]

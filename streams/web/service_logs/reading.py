@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import contextlib
+from functools import partial
 from typing import Final
 
 from aiohttp import web
@@ -21,6 +22,7 @@ from streams.web.server.fields import INTEGER_MAX, known_fields
 from streams.web.server.log_queues import outside_queue, queue_again
 from streams.web.server.paging import whole_number
 from streams.web.service_logs import requests
+from streams.web.service_logs.retries import again_if_deleted
 
 PAGE_ENTRIES: Final = 1_000
 PAGE_ENTRIES_MAX: Final = 10_000
@@ -100,7 +102,7 @@ class LogReads:
         await catalog.settings.catch_up()
         has_failover = catalog.settings.membership(name).epoch
         try:
-            stored = await catalog.find(name, "" if has_failover else catalog.region)
+            stored = await self._stored(name, "" if has_failover else catalog.region)
         except LogNotFoundError:
             raise LogNotFoundError(f"{name!r} is not written here: ask its origin") from None
         replicas = self._logs.replicas.of(stored)
@@ -134,9 +136,13 @@ class LogReads:
             )
         return regions
 
+    async def _stored(self, name: str, origin: str) -> StoredLog:
+        find = partial(self._catalog.find, name, origin)
+        return await again_if_deleted(self._catalog, name, find)
+
     async def _find(self, request: web.Request) -> tuple[StoredLog, History]:
         name = request.match_info["log"]
-        stored = await self._catalog.find(name, request.query.get("origin", ""))
+        stored = await self._stored(name, request.query.get("origin", ""))
         if stored.is_trim_due and not stored.trim_error:
             await stored.trim()  # so that all nodes agree on what is gone
         epoch = whole_number(request, "epoch", stored.history.epoch.number, INTEGER_MAX)

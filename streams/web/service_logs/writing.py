@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from aiohttp import web
@@ -10,6 +11,7 @@ from schemas.errors import InvalidChangeError, NotYetError
 from streams.service_logs.errors import NotOriginError
 from streams.service_logs.io import appends
 from streams.service_logs.io.catalog import topic_of
+from streams.service_logs.io.replicas import LINKING_S
 from streams.service_logs.io.service import ServiceLogs
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.progress import Progress
@@ -21,6 +23,7 @@ from streams.web.server.log_queues import outside_queue
 from streams.web.server.paging import whole_number
 from streams.web.service_logs import requests
 from streams.web.service_logs.requests import WAIT_S, Wait
+from streams.web.service_logs.retries import again_if_deleted, until_reachable
 
 _FIELDS: Final = (
     "entries",
@@ -55,14 +58,18 @@ class LogWrites:
     async def append(self, request: web.Request) -> web.Response:
         """Store entries here, then wait for as many target regions as asked."""
         topic_of(request.match_info["log"])
-        # A request keeps its body, so a clone reads it and is dropped before the wait.
-        outcome = await self._append(request.clone(client_max_size=LOG_BODY_BYTES_MAX))
+        outcome = await self._read_and_append(request)
         return await self._confirmed(*outcome) if isinstance(outcome, _Written) else outcome
 
-    async def _append(self, request: web.Request) -> _Written | web.Response:
-        if refusal := await refused_body(request):
+    async def _read_and_append(self, request: web.Request) -> _Written | web.Response:
+        """A request keeps its body, so a clone reads it and is dropped before the wait."""
+        clone = request.clone(client_max_size=LOG_BODY_BYTES_MAX)
+        if refusal := await refused_body(clone):
             return refusal
         name = request.match_info["log"]
+        return await again_if_deleted(self._catalog, name, partial(self._append, name, clone))
+
+    async def _append(self, name: str, request: web.Request) -> _Written | web.Response:
         origin = self._logs.origin
         body = known_fields("body", await read_json(request), _FIELDS)
         opts_in = requests.flag("failover", body.get("failover", False))
@@ -74,7 +81,10 @@ class LogWrites:
             return web.json_response(AppendDryRun(log=name, regions=regions, dry_run=True))
         if batch and "previous_index" in batch and not opts_in:
             await origin.open_with_failover(name, "previous_index")
-        stored = await origin.open(name, regions, opts_in=opts_in)
+        open_log = partial(origin.open, name, regions, opts_in=opts_in)
+        stored = await until_reachable(
+            open_log, min(wait.seconds, LINKING_S) if wait.required else 0
+        )
         await appends.check_epoch(stored, epoch)
         if batch is None:
             await stored.refresh()

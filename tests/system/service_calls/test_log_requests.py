@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import contextlib
 import gzip
 import json
 import random
@@ -10,6 +11,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from schemas.errors import LogError
 from streams.web.routes import errors_as_json
 from streams.web.server.bounds import LOG_BODY_BYTES_MAX, Bounds, WebLimits
 from streams.web.service_logs import ServiceLogRoutes
@@ -126,3 +128,28 @@ async def test_a_part_of_a_snapshot_is_not_stored(server):
     await server.serves(0)
 
     assert await server.call("GET", "a/snapshot") == 404
+
+
+async def test_a_deleted_log_is_gone_before_its_reader_notices(world, server, monkeypatch):
+    tail = world.east.log.tail
+
+    async def patient_tail(*arguments, **options):  # on Kafka it looks for the topic for seconds
+        with contextlib.suppress(LogError):
+            async for ranges in tail(*arguments, **options):
+                yield ranges
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(world.east.log, "tail", patient_tail)
+    for index in (7, 8, 1):
+        assert await server.append("b", index, regions=[]) == 200
+        world.east.cluster.delete("dwcp.wal.b")
+    assert await server.call("GET", "b") == 404
+
+
+async def test_an_opt_in_that_may_wait_outlasts_a_reconnection(world, server):
+    await world.cut(world.east)
+    opt_in = asyncio.create_task(server.append("b", 1, failover=True, wait="one", wait_s=50))
+    assert await server.append("c", 1, failover=True, wait="one", wait_s=0.3) == 503
+
+    await world.heal()
+    assert await opt_in == 200
