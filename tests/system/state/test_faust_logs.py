@@ -88,10 +88,17 @@ async def test_an_agent_passes_a_trimmed_commit_and_drops_a_stranded_tail(region
     west.take_over(east)
     east.append(5, 7)
     await region.store(east)
-    await region.worker()
+    worker = await region.worker()
     await region.expect(east)
 
     await region.store(west)
 
     await region.expect(west)
     assert region.changes[1].snapshot.index == 2
+
+    west.values.append(b"\xc3\x01" + bytes(9))  # of a later release
+    await region.store(west)
+    await until(lambda: worker.crashed, 60, "the worker's end")
+    await worker.stop()
+    commits = region.kafka.stock.committed(region.kafka.group, region.name_of(west))
+    assert all(commit.offset < len(west.values) for commit in commits.values())

@@ -15,7 +15,7 @@ function lagOf(row) {
   const lags = Object.entries(row.regions).map(
     ([region, lag]) => html`<div title=${lag.reason}>${labelled("lag of", region)}: ${known(lag.lag_entries)}</div>`,
   );
-  return lags.length ? lags : "–";
+  return lags.length ? lags : html`<span class="less">–</span>`;
 }
 
 const strandedText = (tail) =>
