@@ -4,7 +4,6 @@ A topic also holds appends that lost a race, and entries that a later leader rep
 consumers tell them apart with this class, by the nodes' rules; so does clients/go/logreader.go.
 """
 
-from bisect import bisect_left
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import partial
@@ -167,15 +166,7 @@ def _last_shared_index(held: LogIndex, new: LogIndex) -> int | None:
     """Return up to where two logs are equal; None if the entries of `new` cannot make them so."""
     if held.is_empty:
         return new.floor.index if new.floor.term is None else None
-
-    def differs_at(index: int) -> bool:
-        return held.point_up_to(index).checksum != new.point_up_to(index).checksum
-
-    first = max(held.floor.index, new.floor.index)
-    if differs_at(first):
-        return None
-    later = range(first + 1, min(held.last_index, new.last_index) + 1)
-    return first + bisect_left(later, x=True, key=differs_at)
+    return held.last_shared_index(new)
 
 
 def _after(shared_index: int, entries: list[Entry], held: range) -> Accepted | None:

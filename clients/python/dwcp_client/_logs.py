@@ -137,7 +137,13 @@ class Logs:
             DwcpError: As `append_log`; `StaleSnapshot`; `BadAnswer`: other bytes were stored.
         """
         upload = Upload(data)
-        params = {"index": index, "term": term, "epoch": epoch, "wait": wait, "wait_s": wait_s}
+        params: Json = {
+            "index": index,
+            "term": term,
+            "epoch": epoch,
+            "wait": wait,
+            "wait_s": wait_s,
+        }
         if trim:
             params["trim"] = "true"
         request = Request(f"{_path(log)}/snapshot", upload, params, wait_s=wait_s)

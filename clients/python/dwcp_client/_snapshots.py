@@ -24,7 +24,7 @@ class Upload:
 
     def __init__(self, data: bytes | IO[bytes]) -> None:
         file = io.BytesIO(data) if isinstance(data, bytes | bytearray | memoryview) else data
-        if isinstance(file, io.TextIOBase) or not hasattr(file, "seekable") or not file.seekable():
+        if not (hasattr(file, "seekable") and file.seekable() and file.read(0) == b""):
             raise invalid("data", data, "give bytes, or a binary file that can seek")
         self._file = file
         self._reading = threading.Lock()  # the thread of a failed attempt may still be at it
