@@ -77,6 +77,7 @@ async def outside_queue() -> AsyncIterator[None]:
     place.release()
     loop = asyncio.get_running_loop()
     deadline = asyncio.timeout(None)
+    timer: asyncio.TimerHandle
 
     def check() -> None:  # aiohttp does not tell a handler that its connection has closed
         nonlocal timer
