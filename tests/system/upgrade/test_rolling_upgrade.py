@@ -2,13 +2,17 @@
 
 import asyncio
 import contextlib
+import itertools
 import os
+from functools import partial
 from unittest.mock import patch
 
+import pytest
 from confluent_kafka import TopicPartition
 
 import dwcp
 from dwcp.client.http import get_json, post_json
+from schemas.errors import NodeError
 from tests.harness.asking import eventually
 from tests.harness.regions import Regions, running
 from tests.harness.releases import FIFTH, FOURTH, SECOND, THIRD, unpack_release
@@ -92,6 +96,25 @@ async def check_group(load, home, step):
     await eventually(lambda: asyncio.to_thread(is_synced), f"{step}: {group} in {load.name}")
 
 
+async def check_service_log(region, indexes):
+    """Each node appends to its region's log, and the other region confirms."""
+    for node in region.nodes:
+        body = {"entries": [{"term": 1, "index": next(indexes)}], "wait": "all"}
+        append = partial(post_json, node.url, f"/logs/of-{region.name}", body)
+        await eventually(append, f"a confirmed append at {node.name}")
+
+
+async def check_service_logs(east, west, indexes):
+    statuses = [await get_json(node.url, "/status") for node in (*east.nodes, *west.nodes)]
+    versions = {status["version"] for status in statuses}
+    if versions not in ({NEW}, {NEW, "0.4.0"}):
+        return
+    await asyncio.gather(*(check_service_log(region, indexes[region]) for region in (east, west)))
+    if versions != {NEW}:
+        with pytest.raises(NodeError, match="on every node of west"):
+            await post_json(west.nodes[1].url, "/logs/of-west", {"failover": True})
+
+
 async def restart(region, number, version):
     await region.nodes[number].stop()
     await region.start_node(number)
@@ -112,10 +135,12 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
         TopicLoad(west, east, {"payments": 4}),
     ]
     loads = [*topics, *(StateLoad(r, cluster.urls.values()) for r in regions), KeyLoad(west)]
+    indexes = {region: itertools.count(1) for region in regions}
 
     async def check(step):
         await asyncio.gather(*(load.check(step) for load in loads))
         await asyncio.gather(*(check_group(t, home, step) for t in topics for home in regions))
+        await check_service_logs(east, west, indexes)
 
     async with contextlib.AsyncExitStack() as stack:
         with patch.dict(os.environ, environments[OLD]):
