@@ -54,6 +54,8 @@ class LogCatalog:
         self._changes: WeakValueDictionary[str, Changes] = WeakValueDictionary()
         self._listing = asyncio.Lock()
         self._listed_s = -math.inf
+        self._listing_error: LogError | None = None
+        self._creating: list[str] = []
 
     def all(self) -> list[StoredLog]:
         """Return all topics of logs."""
@@ -74,11 +76,18 @@ class LogCatalog:
     async def list_topics(self, age_s_max: float = 0.0) -> None:
         """Ask Kafka for its topics, unless a listing began that recently; raises LogError."""
         oldest_s = now_s() - age_s_max
+        earlier_error = self._listing_error
         async with self._listing:
             if self._listed_s > oldest_s:
                 return
+            if self._listing_error and self._listing_error is not earlier_error:
+                raise self._listing_error  # else the timeouts of all who queue would add up
             began_s = now_s()
-            topics = set(await self.log.list_topics())
+            try:
+                topics = set(await self.log.list_topics())
+            except LogError as error:
+                self._listing_error = error
+                raise
             for match in filter(None, map(_TOPIC.fullmatch, sorted(topics))):
                 self._add(match[0], match[1] or self.region, match[2])
             for stored in self.all():
@@ -88,14 +97,7 @@ class LogCatalog:
 
     async def create(self, name: str) -> StoredLog:
         """Return this region's topic of a name, read to its end; it is created if needed."""
-        topic = topic_of(name)
-        async with self._listing:
-            if self.own(name) is None:
-                if sum(stored.origin == self.region for stored in self.all()) >= LOGS_MAX:
-                    remedy = f"a region has at most {LOGS_MAX} logs: delete the topic of an old one"
-                    raise InvalidChangeError("log", name, remedy)
-                await self.log.create_topics([service_log_spec(topic, self._replication_factor())])
-            stored = self._add(topic, self.region, name)
+        stored = self.own(name) or await self._create(name)
         await stored.refresh()
         return stored
 
@@ -175,6 +177,19 @@ class LogCatalog:
     async def close(self) -> None:
         """Stop all readers."""
         await asyncio.gather(*(stored.stop() for stored in self.all()))
+
+    async def _create(self, name: str) -> StoredLog:
+        topic = topic_of(name)
+        if len({name, *self._creating, *filter(self.own, self._logs)}) > LOGS_MAX:
+            remedy = f"a region has at most {LOGS_MAX} logs: delete the topic of an old one"
+            raise InvalidChangeError("log", name, remedy)
+        self._creating.append(name)
+        try:
+            await self.log.create_topics([service_log_spec(topic, self._replication_factor())])
+            async with self._listing:  # one that began earlier would remove the topic again
+                return self._add(topic, self.region, name)
+        finally:
+            self._creating.remove(name)
 
     async def _select(self, name: str, origin: str) -> StoredLog | None:
         topics = self.named(name)

@@ -5,6 +5,7 @@ counts.
 """
 
 import asyncio
+import math
 from dataclasses import replace
 from typing import Final
 
@@ -15,12 +16,14 @@ from streams.mirror.protocol.queries import Json
 from streams.mirror.routes.tunnel import Tunnel
 from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import FRESH_S, LOGS_MAX, topic_of
+from streams.service_logs.io.changes import now_s
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Membership
 from streams.service_logs.progress import Progress
 from streams.topics import SERVICE_LOGS
 
+ARRIVING_S: Final = 0.1  # how old a list of topics may be while a copy is expected
 _RESUME_AT: Final[dict[str, str]] = {
     Cause.TOPIC_RECREATED: "earliest",
     Cause.RETENTION_OVERRUN: "earliest",
@@ -36,6 +39,8 @@ class Target:
         self._catalog = member.catalog
         self._mirror = mirror
         self._accepts = accepts
+        self._troubles: dict[tuple[str, str], str] = {}  # by origin and topic
+        self._troubles_s = -math.inf
 
     async def serve_watch(self, tunnel: Tunnel) -> None:
         """Push confirmations of one log to a node of its origin, until the tunnel closes."""
@@ -59,7 +64,8 @@ class Target:
             return {"holding": holding.model_dump(mode="json")}
         refusal = await self._ensure_rule(origin, topic, may_add=query["subscribe"])
         reply: Json = {"has_rule": not refusal, "last_index": 0, "checksum": None}
-        await self._catalog.list_topics(FRESH_S if origin in self._catalog.named(name) else 0)
+        is_arriving = not refusal and origin not in self._catalog.named(name)
+        await self._catalog.list_topics(ARRIVING_S if is_arriving else FRESH_S)
         if stored := self._catalog.named(name).get(origin):
             await stored.refresh()
             index = stored.history.index
@@ -107,12 +113,14 @@ class Target:
             await changed.wait()
 
     def _mirror_trouble(self, origin: str, topic: str) -> str:
-        troubles = (
-            row["reason"] or f"its mirror is {row['state']}"
-            for row in self._mirror.to_json()
-            if (row["from"], row["topic"]) == (origin, topic) and row["state"] != "up"
-        )
-        return next(troubles, "")
+        if now_s() - self._troubles_s > FRESH_S:  # the mirror describes all its topics at once
+            self._troubles = {
+                (row["from"], row["topic"]): row["reason"] or f"its mirror is {row['state']}"
+                for row in self._mirror.to_json()
+                if row["state"] != "up"
+            }
+            self._troubles_s = now_s()
+        return self._troubles.get((origin, topic), "")
 
     async def _ensure_rule(self, origin: str, topic: str, *, may_add: bool) -> str:
         """Return why the topic is not mirrored here; empty if it is."""

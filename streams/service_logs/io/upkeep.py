@@ -74,10 +74,12 @@ class Upkeep:
         for stored, its_bounds in bounds.items():
             if self._is_due(stored, its_bounds):
                 stored.wake()
-        is_new = bool(bounds.keys() - self._end_offsets.keys())
+        new_topics = [stored.topic for stored in bounds if stored not in self._end_offsets]
         self._end_offsets = {stored: b.last_stable_offset for stored, b in bounds.items()}
-        if is_new or self._is_slow_round:
+        if self._is_slow_round:
             self.topics = await self._catalog.log.inspect_topics([topic for topic, _ in logs])
+        elif new_topics:
+            self.topics |= await self._catalog.log.inspect_topics(new_topics)
         return bounds
 
     def _is_due(self, stored: StoredLog, bounds: PartitionOffsets) -> bool:

@@ -98,7 +98,9 @@ class Node:
         self.name = region.name
         self.is_up = True
         others = [name for name in world.regions if name != self.name]
-        settings = MirrorSettings(self.name, others, world.node_count, residency=region.residency)
+        settings = MirrorSettings(
+            self.name, others, world.node_count, has_window=False, residency=region.residency
+        )
         self.mirror = Mirror(settings, NodeLog(self))
         self.mirror.federation = lambda: {name: world.regions[name].residency for name in others}
         self.mirror.hold(frozenset({slot}))

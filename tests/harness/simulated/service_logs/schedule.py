@@ -131,9 +131,12 @@ class Schedule:
                 force = self.dice.random() < 0.3
                 await asyncio.gather(*(self._promote(rival, force=force) for rival in rivals))
             case "split":
-                await self.world.cut(region, self._any_region())
-                for rival in dict.fromkeys((region, self._any_region())):
-                    await self._promote(rival, force=True)
+                await self._split(region)
+
+    async def _split(self, region):
+        await self.world.cut(region, self._any_region())
+        for rival in dict.fromkeys((region, self._any_region())):
+            await self._promote(rival, force=True)
 
     async def _compact(self):
         leader = self.leader

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
+from schemas.errors import LogUnavailableError
 from streams.ownership.assignment import MIRROR_SHARES, Assignment
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.records import OptIn, Stamp, encode
@@ -155,3 +156,18 @@ async def test_a_producers_record_with_a_huge_epoch_stops_no_node(world):
     await asyncio.sleep(1)
 
     (await a.append(entries(2, 2), wait="all")).ok()
+
+
+async def test_requests_behind_a_hanging_broker_fail_together(world):
+    a, *_ = world
+
+    async def hang():
+        await asyncio.sleep(2)
+        raise LogUnavailableError("no broker answers")
+
+    a.nodes[0].mirror.log.list_topics = hang
+
+    async with asyncio.timeout(5):
+        answers = await asyncio.gather(*(a.read() for _ in range(5)))
+
+    assert {answer.status for answer in answers} == {503}
