@@ -1,22 +1,25 @@
 """Do a log's offsets, disk, memory and start time follow its tail, or its age?"""
 
 import asyncio
-import base64
 import random
 import sys
 import time
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from benchmarks.service_logs.site import WAIT_S, Site, memory_mb, running
+from benchmarks.service_logs.site import WAIT_S, Site, command, memory_mb, running
 from connectors.kafka.log import KafkaLog
+from connectors.log import NewRecord
 from dwcp.demo.cluster import DemoRegion
+from schemas.registry import encode_event
 from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.records import BATCH
 from streams.topics import SERVICE_LOGS
 
 LOG: Final = "aging"
-BATCH_ENTRIES: Final = 2_000
+TOPIC: Final = SERVICE_LOGS + LOG
+BATCH_ENTRIES: Final = 10_000
 ENTRY_BYTES: Final = 24  # random, so that segments fill
 SNAPSHOT_ENTRIES: Final = 250_000  # between two snapshots
 TAIL_ENTRIES: Final = 50_000  # after each snapshot when it is stored
@@ -56,20 +59,17 @@ async def measure(entry_count: int) -> list[Size]:
 async def grow(site: Site, from_count: int, to_count: int) -> list[Size]:
     """Append, store snapshots and trim; then measure both regions."""
     dice = random.Random(from_count)
-    for written in range(from_count, to_count, BATCH_ENTRIES):
-        entries = [
-            base64.b64encode(dice.randbytes(ENTRY_BYTES)).decode() for _ in range(BATCH_ENTRIES)
-        ]
-        await site.append(LOG, written + 1, entries, failover=True)
-        if (last_index := written + BATCH_ENTRIES) % SNAPSHOT_ENTRIES == 0:
-            query = f"index={last_index - TAIL_ENTRIES}&term=1&trim=true&wait=all&wait_s={WAIT_S}"
-            url = f"{site.origin.url}/logs/{LOG}/snapshot?{query}"
-            await site.call("PUT", url, data=dice.randbytes(SNAPSHOT_BYTES))
+    async with KafkaLog({"bootstrap_servers": site.origin.broker.bootstrap}) as kafka:
+        for written in range(from_count, to_count, TAIL_ENTRIES):
+            await _append_tail(site, kafka, written + 1, dice)
+            if (written + TAIL_ENTRIES) % SNAPSHOT_ENTRIES == 0:
+                query = f"index={written}&term=1&trim=true&wait=all&wait_s={WAIT_S}"
+                url = f"{site.origin.url}/logs/{LOG}/snapshot?{query}"
+                await site.call("PUT", url, data=dice.randbytes(SNAPSHOT_BYTES))
     await asyncio.sleep(SETTLE_S)
-    topic = SERVICE_LOGS + LOG
     return [
-        await _size(site.origin, topic),
-        await _size(site.target, f"{site.origin.name}.{topic}"),
+        await _size(site.origin, TOPIC),
+        await _size(site.target, f"{site.origin.name}.{TOPIC}"),
     ]
 
 
@@ -81,6 +81,19 @@ def faults(sizes: Sequence[Size]) -> Iterator[str]:
         for name, growth_max in GROWTH_MAX.items():
             if getattr(size, name) - getattr(first, name) > growth_max:
                 yield f"{name} has grown in {size.region}, at {size.entries:,} entries"
+
+
+async def _append_tail(site: Site, kafka: KafkaLog, first_index: int, dice: random.Random) -> None:
+    """Only the first entry goes over HTTP, because JSON would take most of the time."""
+    await site.append(LOG, first_index, [command(dice)], failover=True)
+    indexes = range(first_index + 1, first_index + TAIL_ENTRIES)
+    for start in range(0, len(indexes), BATCH_ENTRIES):
+        entries = [
+            {"term": 1, "index": index, "data": dice.randbytes(ENTRY_BYTES)}
+            for index in indexes[start : start + BATCH_ENTRIES]
+        ]
+        batch = {"log": LOG, "leader_term": 1, "previous_term": 1, "entries": entries}
+        await kafka.append(TOPIC, 0, [NewRecord(LOG.encode(), encode_event(BATCH, batch))])
 
 
 async def _size(region: DemoRegion, topic: str) -> Size:
