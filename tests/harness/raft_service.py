@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import signal
 
 from aiohttp import web
 from aiohttp.test_utils import TestServer
@@ -32,5 +33,11 @@ async def run_raft_tests(urls, isolate, **faults):
             *("go", "test", "-tags=live", "-count=1", "-parallel=8", "-failfast", "-v"),
             cwd=ROOT / "clients" / "go" / "raft",
             env=os.environ | variables | {"FAULTS_URL": str(server.make_url(""))},
+            process_group=0,
         )
-        assert await tests.wait() == 0
+        try:
+            assert await tests.wait() == 0
+        finally:
+            if tests.returncode is None:
+                os.killpg(tests.pid, signal.SIGKILL)
+                await tests.wait()

@@ -175,7 +175,7 @@ func (c *cluster) stop() {
 		check(c.t, v.Shutdown().Error())
 	}
 	for _, v := range c.voters {
-		<-v.shipping.Done()
+		eventually(c.t, "the end of Ship", func() bool { return v.shipping.Err() != nil })
 	}
 }
 

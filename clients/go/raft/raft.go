@@ -57,6 +57,10 @@ type Raft struct {
 	source *source
 	wake   chan struct{}
 
+	// Raft's State cannot tell of a shutdown: a last message may make it a follower again.
+	running context.Context
+	stop    context.CancelFunc
+
 	mutex    sync.Mutex
 	progress progress
 	changed  chan struct{} // closed and replaced with each change of progress
@@ -85,7 +89,15 @@ func NewRaft(config Config, raftConfig *raft.Config, fsm raft.FSM, stores Stores
 	if err != nil {
 		return nil, err
 	}
-	return &Raft{Raft: server, config: config, source: source, wake: make(chan struct{}, 1), changed: make(chan struct{})}, nil
+	r := &Raft{Raft: server, config: config, source: source, wake: make(chan struct{}, 1), changed: make(chan struct{})}
+	r.running, r.stop = context.WithCancel(context.Background())
+	return r, nil
+}
+
+// Shutdown stops Raft and ends [Raft.Ship].
+func (r *Raft) Shutdown() raft.Future {
+	r.stop()
+	return r.Raft.Shutdown()
 }
 
 func (c Config) check() error {
@@ -105,14 +117,15 @@ func (c Config) describe(ctx context.Context) (dwcp.LogSummary, error) {
 // It returns [ErrSuperseded], [ErrDiverged], [raft.ErrRaftShutdown] or the error of ctx, and
 // retries after all others.
 func (r *Raft) Ship(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer context.AfterFunc(r.running, func() { cancel(raft.ErrRaftShutdown) })()
 	trimmingEnded := make(chan struct{})
 	go func() {
 		defer close(trimmingEnded)
 		r.keepTrimming(ctx)
 	}()
 	err := (&shipper{server: r}).run(ctx)
-	cancel()
+	cancel(nil)
 	<-trimmingEnded
 	return err
 }

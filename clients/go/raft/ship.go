@@ -35,7 +35,7 @@ func (s *shipper) run(ctx context.Context) error {
 			err = fmt.Errorf("%w: %w", ErrSuperseded, err)
 		}
 		s.hasEnded = ctx.Err() != nil || isFinal(err)
-		s.failure = cmp.Or(ctx.Err(), err, s.failure)
+		s.failure = cmp.Or(context.Cause(ctx), err, s.failure)
 		s.server.publish(s.progress)
 		switch {
 		case s.hasEnded:
@@ -61,7 +61,7 @@ func (s *shipper) step(ctx context.Context) error {
 	state := s.server.State()
 	s.isAligned = s.isAligned && state == raft.Leader
 	switch {
-	case state == raft.Shutdown:
+	case state == raft.Shutdown: // as after its removal from the cluster
 		return raft.ErrRaftShutdown
 	case state == raft.Leader && !s.isAligned:
 		return s.align(ctx)
