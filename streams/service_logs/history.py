@@ -176,6 +176,9 @@ class History:
         shared = self.index.last_shared_index(successor.index)
         if shared is None:  # a snapshot has replaced the entries that would tell
             shared = self._last_inherited_index(successor.lineage)
+            floor = self.index.floor
+            if successor.index.term(floor.index) not in (None, floor.term):
+                shared = min(shared, floor.index - 1)
         first = shared + 1
         if not self.index.is_gone(first):
             first = self.index.index_after(shared) or first

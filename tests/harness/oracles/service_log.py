@@ -113,6 +113,9 @@ def check_stranded(shown, own, present, snapshot_index):
         firsts = [lacking[0]]
         if lacking[0] <= snapshot_index:  # nobody knows which indexes a snapshot has skipped
             shared = max((entry.index for entry in own if entry in present), default=-1)
-            firsts = range(shared + 1, lacking[0] + 1)
+            # Nor which of them a later leader had overwritten, once the topic is trimmed.
+            ours = next(entry for entry in own if entry.index == lacking[0])
+            overwrote = any(e.index == ours.index and e.term < ours.term for e in present)
+            firsts = range(shared + 1, (snapshot_index if overwrote else lacking[0]) + 1)
         is_exact = shown["first_index"] in firsts and shown["last_index"] == lacking[-1]
         require(is_exact, promise, shown, own, present)

@@ -171,3 +171,16 @@ async def test_the_first_origins_residency_holds_for_regions_on_the_way(world, m
     assert ((await b.append(entries(11, 11), wait="all")).status == 200) == may_pass
     (await b.append(entries(12, 12))).ok()
     assert ((await a.promote()).get("last_index") == 12) == may_pass
+
+
+async def test_a_snapshot_of_entries_that_the_new_origin_lacks_is_stranded(opted_in):
+    a, b, _ = opted_in
+    await opted_in.cut(a)
+    (await a.append(entries(10, 10, term=2))).ok()
+    (await a.store_snapshot(entries(1, 9) + entries(10, 10, term=2), trim="true")).ok()
+    (await b.promote()).ok()
+    await opted_in.heal()
+
+    await a.comes_to_hold(entries(1, 10))
+
+    assert (await a.read())["stranded"] == {"epoch": 1, "first_index": 10, "last_index": 10}
