@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestAFollowerMeetsAnOverwriteAndASnapshot(t *testing.T) {
+func TestALogIsOverwrittenBridgedAndTakenOver(t *testing.T) {
 	const log = "go-followed"
 	ctx := t.Context()
 	options := LogOptions{Failover: true, Regions: []string{"west"}, Wait: WaitAll, Timeout: 50 * time.Second}
@@ -36,4 +36,8 @@ func TestAFollowerMeetsAnOverwriteAndASnapshot(t *testing.T) {
 	defer snapshot.Close()
 	equal(t, snapshot.LogSnapshot, *page.Snapshot)
 	equal(t, string(must(io.ReadAll(snapshot))), "state")
+
+	equal(t, must(west.Promote(ctx, log, PromoteOptions{})).Epoch, 2)
+	equal(t, must(west.DescribeLog(ctx, log)).Origin, "west")
+	equal(t, must(east.ReadStranded(ctx, LogEpoch{Epoch: 1, Origin: "east"}, log, 0)).LastIndex, 9)
 }
