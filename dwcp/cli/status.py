@@ -83,7 +83,7 @@ def _show_logs(logs: list[dict[str, Any]]) -> None:
             _count(row["snapshot"]["index"]) if row["snapshot"] else no_snapshot,
             _count(row["last_index"]),
             _count(row["ignored_records"]),
-            "\n".join(lags) or "-",
+            ", ".join(lags) or "-",
         )
     for column in table.columns:
         column.overflow = "fold"
@@ -138,7 +138,7 @@ def _doubts(node: dict[str, Any]) -> Iterator[str]:
             text = f"groups of {row['home']} whose offset sync is in the state {row['state']}"
             yield f"{text}: {row['groups']:,}; see `dwcp mirror groups`"
     for row in node.get("service_logs", ()):
-        if row["last_index"] is None:
+        if row["last_index"] is None and row["failover"]:  # others may wait for their first use
             yield f"the service log {row['log']} is not read yet"
         elif peers := [peer for peer, lag in row["regions"].items() if lag["lag_entries"] is None]:
             yield f"the lag of the service log {row['log']} is unknown in {', '.join(peers)}"

@@ -59,6 +59,7 @@ class StatusRows:
         summary = self._catalog.summary(stored)
         is_arriving = stored.history.index.is_empty and stored.reader.latest is not stored.history
         is_known = stored.is_loaded and not is_arriving
+        has_members = bool(self._catalog.settings.membership(stored.name).members)
         replicas = self._replicas.of(stored) if is_known else []
         troubles = [text for topic in topics for text in self._topic_troubles(topic)]
         troubles += self._log_troubles(stored)
@@ -74,7 +75,7 @@ class StatusRows:
             log=stored.name,
             origin=stored.origin,
             topic=stored.topic,
-            failover=summary["failover"],
+            failover=summary["failover"] if is_known else has_members,
             epoch=summary["epoch"] if is_known else None,
             last_index=summary["last_index"] if is_known else None,
             snapshot=summary["snapshot"],

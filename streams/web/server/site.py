@@ -21,7 +21,7 @@ from transport.aio.listening import Listening
 
 log = structlog.get_logger(__name__)
 
-WAITING_MAX: Final = 64
+WAITING_MAX: Final = 256  # a service may open all of its connections at once
 WAITING_S: Final = 10.0
 IDLE_S: Final = 75.0
 

@@ -149,7 +149,9 @@ class LogReads:
         for history in filter(None, (stored.history, stored.reader.earlier)):
             if history.epoch.number == epoch:
                 return stored, history
-        raise LogNotFoundError(f"{stored.topic} holds no epoch {epoch}: name its origin")
+        raise LogNotFoundError(
+            f"{stored.topic} holds no epoch {epoch}: it was trimmed, or had another origin"
+        )
 
     async def _wait_for_news(self, stored: StoredLog, from_index: int, wait_s: float) -> None:
         def state() -> tuple[object, ...]:

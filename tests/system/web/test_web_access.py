@@ -376,3 +376,16 @@ async def test_behind_a_proxy_only_the_page_that_logged_in_may_write() -> None:
             as_reader = await log_in(server, READ, {"Origin": other})
             assert await write(other, {**cookies, **as_reader}) in (401, 403)
         assert await write("null", await log_in(server, WRITE, {"Origin": "null"})) == 401
+
+
+async def test_connections_that_are_opened_at_once_are_all_answered():
+    async with serving(AccessSettings()) as server:
+        host, port = server.address.split(":")
+        connections = [await asyncio.open_connection(host, int(port)) for _ in range(200)]
+        try:
+            for reader, writer in connections:
+                writer.write(f"GET /state HTTP/1.1\r\nHost: {server.address}\r\n\r\n".encode())
+                assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
+        finally:
+            for _, writer in connections:
+                writer.close()
