@@ -379,7 +379,7 @@ async def test_behind_a_proxy_only_the_page_that_logged_in_may_write() -> None:
 
 
 async def test_connections_that_are_opened_at_once_are_all_answered():
-    async with serving(AccessSettings()) as server:
+    async with serving(AccessSettings(CLUSTER, {})) as server:
         host, port = server.address.split(":")
         connections = [await asyncio.open_connection(host, int(port)) for _ in range(200)]
         try:
