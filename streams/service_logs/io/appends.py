@@ -83,7 +83,7 @@ async def store_snapshot(
     history = stored.history
     history.index.keeps_entries(index, term)  # a refusal comes before the upload
     # A retry must not queue the same bytes on the links again.
-    existing = history.snapshot if history.snapshot and history.snapshot.index == index else None
+    existing = _snapshot_at(history, index)
     upload = secrets.randbits(63)
     digest = hashlib.sha256()
     size_bytes = 0
@@ -94,6 +94,7 @@ async def store_snapshot(
         digest.update(piece)
         if existing is None:
             await write(stored, history, chunk)
+    existing = existing or _snapshot_at(history, index)  # another upload may have ended meanwhile
     if existing is None:
         await write(stored, history, Snapshot(upload, index, term, size_bytes, digest.hexdigest()))
     elif existing.sha256 != digest.hexdigest():
@@ -129,6 +130,10 @@ async def _new_entries(stored: StoredLog, batch: Record) -> list[Record]:
             return entries
     await stored.refresh()
     return _judge(stored.history, batch)
+
+
+def _snapshot_at(history: History, index: int) -> Snapshot | None:
+    return history.snapshot if history.snapshot and history.snapshot.index == index else None
 
 
 def _judge(history: History, batch: Record) -> list[Record]:

@@ -115,3 +115,15 @@ async def test_a_long_poll_ends_when_what_it_read_is_overwritten(opted_in):
     (await a.append(entries(9, 10, term=2), wait="all")).ok()
 
     assert (await asyncio.wait_for(polling, 2))["previous_checksum"] != checksum
+
+
+async def test_a_slow_upload_does_not_replace_another_snapshot_of_its_index(opted_in):
+    a, *_ = opted_in
+    await opted_in.cut(a)
+    before = a.records(a)
+    first = asyncio.create_task(a.store_snapshot(entries(1, 10), padding=4_000_000))
+    await until(lambda: a.records(a) != before, 1, "the first chunk")
+
+    second = await a.store_snapshot(entries(1, 10), padding=5_000_000)
+
+    assert ((await first).status, second.reason) == (200, "EntryMismatch")
