@@ -214,6 +214,13 @@ def calls_of_services(silent_address):
             {"entries": entries, "regions": ["north"], "wait": "all", "wait_s": 0.1},
         ),
         (200, "/logs/api/regions"),
+        (409, "/logs/api/promote", {}),
+        (200, "/logs/api-failover", {"entries": entries, "failover": True, "regions": []}),
+        (404, "/logs/api-failover/snapshot"),
+        (200, "/logs/api-failover/snapshot?index=1&term=1&trim=true", "state", None, "PUT"),
+        (410, "/logs/api-failover?from=1"),
+        (200, "/logs/api-failover/promote?dry_run=true", {}),
+        (200, "/logs/api-failover/promote", {}),
         (200, "/moves", {"path": "disk.img", "to": "north"}),
         *((200, f"/{name}") for name in (*lists.split(), "forecasts", "placements")),
         (200, "/federation/leave", {"region": "north"}),
@@ -227,8 +234,8 @@ async def test_answers_match_the_openapi_description(regions):
     (images / "disk.img").write_bytes(b"disk" * 1_024)
     description = Description(await get_json(url, "/openapi.json", ACCESS))
 
-    async def check(status, path, body=None, headers=None):
-        method, text = "GET" if body is None else "POST", ""
+    async def check(status, path, body=None, headers=None, write_method="POST"):
+        method, text = "GET" if body is None else write_method, ""
         headers = ACCESS.headers(method) | (headers or {})
         async with aiohttp.request(method, url + path, json=body, headers=headers) as answer:
             async for line in answer.content.iter_any():
