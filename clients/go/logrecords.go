@@ -11,7 +11,7 @@ import (
 const (
 	logHeader       = "\xc3\x01\x4a\xfd\x28\x25\xb6\xa2\x32\x5f" // ServiceLogBatch.1
 	sparseLogHeader = "\xc3\x01\xb0\x0c\x79\x18\xed\x05\xd2\x6a" // ServiceLogSparseBatch.1
-	logRecordHeader = "\xc3\x01\x44\xf6\xb2\xe7\x96\x8f\x1e\x94" // ServiceLogRecord.1
+	logRecordHeader = "\xc3\x01\x75\x7b\x17\x6b\x19\xd8\x9b\x60" // ServiceLogRecord.1
 )
 
 type logRecord struct {
@@ -193,7 +193,7 @@ func (in *logDecoder) lineage() LogEpoch {
 func (in *logDecoder) point() logPoint {
 	point := logPoint{index: in.long()}
 	in.optionalTerm(&point)
-	in.fixed(8) // checking the checksum would need XXH3, and so another module
+	in.require(len(in.bytes()) == 8) // checking the checksum would need XXH3, and so another module
 	return point
 }
 

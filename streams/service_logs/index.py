@@ -10,9 +10,10 @@ import itertools
 from array import array
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
 
 import xxhash
+from pydantic import Field
 
 from schemas.errors import InvalidChangeError
 from schemas.registry import Record
@@ -33,7 +34,7 @@ class Point:
 
     index: int = 0
     term: int | None = None
-    checksum: bytes = bytes(8)
+    checksum: Annotated[bytes, Field(min_length=8, max_length=8)] = bytes(8)
 
 
 START: Final = Point()

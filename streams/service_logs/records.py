@@ -8,7 +8,7 @@ from dataclasses import asdict, dataclass
 from functools import cache
 from typing import Final, NamedTuple
 
-from pydantic import TypeAdapter
+from pydantic import TypeAdapter, ValidationError
 
 from schemas.errors import InvalidChangeError, MalformedEventError
 from schemas.registry import Record, decode_bare, decode_event, encode_bare, encode_event
@@ -208,7 +208,10 @@ def _body_of(event: Record) -> Body | Unreadable:
         return Append(event["append"])
     for kind, name in _FIELDS.items():
         if event[name] is not None:
-            body = _adapters()[kind].validate_python(event[name])
+            try:
+                body = _adapters()[kind].validate_python(event[name])
+            except ValidationError:
+                return Unreadable("a checksum does not have 8 bytes")
             if isinstance(body, Chunk) and body != Chunk.of(body.upload, body.number, body.data):
                 return Unreadable("a snapshot's chunk does not match its checksum")
             return body

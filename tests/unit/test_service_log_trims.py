@@ -8,6 +8,7 @@ import pytest
 from schemas.registry import encode_event
 from streams.service_logs import records
 from streams.service_logs.epochs import Epoch
+from streams.service_logs.index import Point
 from streams.service_logs.records import Append, Chunk, Mark, OptIn, Snapshot, encode, parse
 from streams.service_logs.topic_reader import TopicReader
 
@@ -115,3 +116,9 @@ def test_a_copy_with_a_damaged_chunk_has_no_snapshot_and_does_not_trim(start_off
 
     history = read(writers.values, start_offset).history
     assert (history.snapshot, history.trim) == (None, None)
+
+
+def test_a_checksum_of_another_length_makes_a_record_unreadable():
+    value = encode(records.Open(Point(1, 1, bytes(9))), records.Stamp(1, 0))
+
+    assert isinstance(parse(value).body, records.Unreadable)

@@ -241,7 +241,10 @@ def test_a_service_log_shows_in_metrics_and_status(monkeypatch):
 @pytest.mark.parametrize(
     ("row", "unknown"),
     [
-        (UNREAD_LOG, {"epoch", "last_index", "snapshot_index", "stranded_entries"}),
+        (
+            UNREAD_LOG | {"failover": True},
+            {"epoch", "last_index", "snapshot_index", "stranded_entries"},
+        ),
         (LOG | {"regions": {"west": {"last_index": None, "lag_entries": None}}}, {"lag_entries"}),
     ],
 )
