@@ -21,6 +21,7 @@ from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.records import BATCH_BYTES_MAX, PIECE_BYTES, Append, Body, Chunk, Snapshot
 
 PLAIN_BYTES_MAX: Final = 1_000_000  # of an append without failover, which has to fit one record
+ENTRY_OVERHEAD_BYTES: Final = 64  # also bounds the number of entries in a record
 SNAPSHOT_BYTES_MAX: Final = 1 << 30
 
 
@@ -55,17 +56,22 @@ async def check_epoch(stored: StoredLog, expected: int | None) -> None:
         raise NotOriginError(f"the log is in epoch {number}, not {expected}: restore from it first")
 
 
+def entry_bytes_max(entry: Record) -> int:
+    """Return the most that an entry takes in a batch."""
+    return len(entry["data"]) + ENTRY_OVERHEAD_BYTES
+
+
 def bodies_of(batch: Record, *, is_inherited: bool = False) -> Sequence[Body]:
     """Return the records that carry a batch in a log with failover.
 
     An inherited entry was within the limit, but its new batch can have a longer header.
     """
+    if sum(map(entry_bytes_max, batch["entries"])) <= PIECE_BYTES:
+        return [Append(batch)]
     encoded = records.encode_batch(batch)
     if len(encoded) > BATCH_BYTES_MAX and not is_inherited:
         text = f"{len(encoded):,} bytes of entries: append at most {BATCH_BYTES_MAX:,} at once"
         raise RecordTooLargeError(text)
-    if len(encoded) <= PIECE_BYTES:
-        return [Append(batch)]
     return records.split(encoded, secrets.randbits(63))
 
 

@@ -10,7 +10,7 @@ from schemas.errors import LinkClosedError, ResidencyError
 from schemas.registry import Record
 from streams.mirror.routes.tunnel import Tunnel
 from streams.service_logs.errors import LogNotFoundError, RegionUnreachableError
-from streams.service_logs.io.appends import bodies_of
+from streams.service_logs.io.appends import bodies_of, entry_bytes_max
 from streams.service_logs.io.catalog import LogCatalog, topic_of
 from streams.service_logs.io.reads import read_chunks, read_entries
 from streams.service_logs.io.regions import TRANSFER, Tunnels
@@ -27,7 +27,6 @@ from streams.service_logs.records import (
 
 WINDOW: Final = 2  # records; tunnels share the connection that carries heartbeats
 STALL_S: Final = 60.0
-ENTRY_OVERHEAD_BYTES: Final = 64  # also bounds the number of entries in a batch
 
 Exported = AsyncGenerator[tuple[Body, Stamp], None]
 
@@ -116,7 +115,7 @@ async def _regrouped(
     size_bytes = 0
     async for entries in appended:
         for entry in entries:
-            entry_bytes = len(entry["data"]) + ENTRY_OVERHEAD_BYTES
+            entry_bytes = entry_bytes_max(entry)
             if group and size_bytes + entry_bytes > PIECE_BYTES:
                 yield group
                 group = []

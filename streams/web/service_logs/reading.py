@@ -8,7 +8,7 @@ from typing import Final
 
 from aiohttp import web
 
-from schemas.errors import DwcpError
+from schemas.errors import DwcpError, LogUnavailableError
 from streams.service_logs.errors import EntriesGoneError, LogNotFoundError
 from streams.service_logs.history import History
 from streams.service_logs.index import checksum_after
@@ -54,6 +54,17 @@ class LogReads:
                 await self._wait_for_news(stored, from_index, wait_s)
             await queue_again()  # one large entry wakes all followers
             stored, history = await self._find(request)
+        floor = history.index.floor
+        try:
+            return await self._answer(stored, history, from_index, limit)
+        except LogUnavailableError:
+            if history.index.floor == floor:
+                raise
+        return await self._answer(stored, history, from_index, limit)  # a trim came in between
+
+    async def _answer(
+        self, stored: StoredLog, history: History, from_index: int, limit: int
+    ) -> web.Response:
         if from_index and history.index.is_gone(from_index) and history.snapshot:
             snapshot_index = history.snapshot.index
             error = EntriesGoneError(

@@ -269,7 +269,9 @@ class Schedule:
         own = await self._read(region, origin=region.name, epoch=leader.epoch.number)
         is_kept = own and own.history[: leader.shipped] == leader.history[: leader.shipped]
         require(is_kept, "an old origin keeps what it acknowledged", leader.epoch, own)
-        shown = (await region.read(limit=1))["stranded"]
+        page = await region.read(limit=1)
+        require("stranded" in page, "a healed region answers", page)
+        shown = page["stranded"]
         self.counts["stranded"] += bool(shown)
         if shown and shown["epoch"] < leader.epoch.number:
             check_stranded(None, own.history, self.leader.history, 0)
