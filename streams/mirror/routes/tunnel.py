@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 
@@ -16,6 +16,7 @@ from schemas.errors import DwcpError, MalformedMessageError
 from schemas.registry import Record, decode_bare, encode_bare
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
+from streams.mirror.protocol.tunnel import Tunnel
 from streams.mirror.rules.naming import is_control
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream
@@ -30,25 +31,6 @@ PIECE_BYTES: Final = 1 << 18
 WATCH_S: Final = 1.0
 _MESSAGES: Final = 0  # in place of a flow
 _TRAFFIC_OF: Final = {flow: traffic for traffic, flow in MIRROR_FLOWS.items()}
-
-
-class Tunnel(Protocol):
-    """Ordered messages to and from another region.
-
-    Attributes:
-        path: The regions from the target to the source.
-    """
-
-    path: tuple[str, ...]
-
-    def send(self, body: bytes) -> None:
-        """Send a message."""
-
-    async def receive(self) -> bytes:
-        """Wait for a message; raises `DwcpError` when the tunnel has closed."""
-
-    def close(self) -> None:
-        """Close both ends."""
 
 
 async def serve(mirror: Mirror, tunnel: Tunnel) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, Protocol
 
-from streams.mirror.routes.tunnel import Tunnel
+from streams.mirror.protocol.tunnel import Tunnel
 
 # One kind serves all releases: an older node ignores the keys that it does not know.
 QUERY: Final = "service-log"

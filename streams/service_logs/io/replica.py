@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from schemas.errors import DwcpError, LogError, first_error
-from streams.mirror.routes.tunnel import Tunnel
+from streams.mirror.protocol.tunnel import Tunnel
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.io.changes import now_s
 from streams.service_logs.io.member import Member

@@ -13,7 +13,7 @@ from streams.mirror.mirror import Mirror
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.protocol.queries import Json
-from streams.mirror.routes.tunnel import Tunnel
+from streams.mirror.protocol.tunnel import Tunnel
 from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import FRESH_S, LOGS_MAX, topic_of
 from streams.service_logs.io.changes import now_s

@@ -8,7 +8,7 @@ from typing import Final
 
 from schemas.errors import LinkClosedError, ResidencyError
 from schemas.registry import Record
-from streams.mirror.routes.tunnel import Tunnel
+from streams.mirror.protocol.tunnel import Tunnel
 from streams.service_logs.errors import LogNotFoundError, RegionUnreachableError
 from streams.service_logs.io.appends import bodies_of, entry_bytes_max
 from streams.service_logs.io.catalog import LogCatalog, topic_of
