@@ -193,6 +193,6 @@ class LogReads:
             ],
             previous_term=previous.term if previous else None,
             previous_checksum=previous.checksum.hex() if previous else None,
-            next_index=entries[-1]["index"] + 1 if entries else first,
             next_checksum=checksum_after(previous, entries).hex() if previous else None,
+            next_index=entries[-1]["index"] + 1 if entries else first,
         )
