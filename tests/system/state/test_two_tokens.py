@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import inspect
+import io
 import json
 import shlex
 import socket
@@ -173,8 +174,15 @@ CALLS = {
         "metrics": lambda client, _: client.metrics(),
         "refresh_baseline": lambda client, _: client.refresh_baseline(),
         "propagate_baseline": lambda client, _: client.propagate_baseline("vms", b"power on"),
-        "append_log": lambda client, _: client.append_log("raft", [(1, 1, b"")], regions=[]),
+        "append_log": lambda client, _: client.append_log(
+            "raft", [(1, 1, b"")], regions=[], failover=True
+        ),
         "read_log": lambda client, _: first(client.read_log("raft")),
+        "follow_log": lambda client, _: first(client.follow_log("raft")),
+        "describe_log": lambda client, _: client.describe_log("raft"),
+        "put_log_snapshot": lambda client, _: client.put_log_snapshot("raft", b"", index=1, term=1),
+        "get_log_snapshot": lambda client, _: client.get_log_snapshot("raft", io.BytesIO()),
+        "promote_log": lambda client, _: client.promote_log("raft"),
         "offer": lambda client, _: client.offer("cpu", 9),
         "request": lambda client, _: client.request("cpu", 1),
         "grant": grant,
