@@ -6,6 +6,7 @@ import pytest
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
+from schemas.amendments import SWITCH
 from schemas.errors import ConfigError
 from schemas.field_writes import set_field
 from schemas.registry import decode_event
@@ -251,3 +252,28 @@ async def test_a_log_that_was_replaced_is_switched_again():
     await write_array(log)
     await federation.sleep(2)
     assert region.node.manager.view.store.get("e").materialise() == {"disks": [2]}
+
+
+@pytest.mark.parametrize("is_legacy", [False, True])
+@simulated
+async def test_an_old_release_gets_nothing_from_a_switch_on_until_its_upgrade(is_legacy):
+    """It gets b's log by link, a's forwarded or polled, and d's, which has not switched."""
+    federation = Federation(["ab", "bc", "cd"])
+    peers = federation["b"].peers
+    federation["b"].peers = Peers("b", {"a": ()})
+    start(federation, a=2, b=2)
+    await federation.sleep(5)
+    federation["b"].peers = peers
+    federation["c"].is_legacy = is_legacy
+    start(federation, b=2, c=OLD, d=OLD)
+    await federation.write_everywhere()
+    await federation.sleep(15)
+    await federation["c"].node.verifier.verify()
+    await federation["b"].node.verifier.verify()
+    assert {entity[3] for entity in federation["c"].entities()} == {"c", "d"}
+    assert SWITCH not in {record.value for record in federation["c"].records(topics.REPLICA)}
+    assert federation["a"].entities() == federation.written
+
+    federation["c"].is_legacy = False
+    start(federation, c=2, d=2)
+    await federation.converge(within_s=30)

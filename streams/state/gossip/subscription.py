@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import NamedTuple, Self
 
 from connectors.log import LogRecord, RecordRange
+from schemas.amendments import SWITCH
 from schemas.changes import WITHHELD, is_withheld
 from schemas.errors import EventError, MissingOriginError
 from schemas.state_records import changes_of
@@ -21,6 +22,7 @@ class Obstacle(enum.Enum):
     MISSING = "does not have these records in its log"
     FORKED = "has another history of this log"
     WITHHELD = "may not hold some of these changes (residency.key_spaces)"
+    OUTDATED = "holds back changes under merge rules 2 until this region is upgraded"
 
 
 class Policy(NamedTuple):
@@ -56,6 +58,7 @@ class Subscription:
         position: The next offset of our replica topic to look at.
         obstacle: Set when it cannot go on.
         last: The neighbour's last record, if it names one, until ours has been compared with it.
+        reads_switches: False for a release that would pause all origins at a switch of rules.
     """
 
     origin: str
@@ -65,6 +68,7 @@ class Subscription:
     position: int = 0
     obstacle: Obstacle | None = None
     last: LastRecord | None = None
+    reads_switches: bool = True
     _is_forked: bool = False
 
     @property
@@ -85,6 +89,8 @@ class Subscription:
                 self.obstacle = Obstacle.FORKED
             elif copy.covers_from > self.offset:
                 self.obstacle = Obstacle.MISSING
+            elif not self.reads_switches and copy.record.value == SWITCH:
+                self.obstacle = Obstacle.OUTDATED
             elif not policy.passes_withheld and _has_withheld(copy.record):
                 self.obstacle = Obstacle.WITHHELD
             if self.obstacle is not None:
@@ -94,6 +100,14 @@ class Subscription:
             self.offset, self.last = copy.record.offset + 1, None
         self.position = max(self.position, end)
         return RecordRange(self.alias, first, self.offset, records)
+
+
+def before_switch(part: RecordRange) -> RecordRange:
+    """Return a range up to its switch of merge rules; the same object if it has none."""
+    for index, record in enumerate(part.records):
+        if record.value == SWITCH:
+            return part._replace(to_offset=record.offset, records=part.records[:index])
+    return part
 
 
 def by_origin(records: Iterable[LogRecord]) -> dict[str, list[Copied]]:

@@ -74,6 +74,7 @@ class StateReceiver(Channel):
         if self._subscriber.kind is Kind.POLLED:
             jobs.append(self._relay.run())
         else:
+            self._introduce()
             jobs += [self._subscriber.keep_subscribed(), self._subscriber.confirm_entries()]
         helpers = [asyncio.ensure_future(job) for job in jobs]
         try:
@@ -124,6 +125,12 @@ class StateReceiver(Channel):
             self._exchange.wake()
         self._tunnels.close()
         self._taker.close()
+
+    def _introduce(self) -> None:
+        """Send our directory entry: a new region needs it even if we do not dial that one yet."""
+        own = self._exchange.directory.updates.get(self._exchange.region)
+        if own and self._port.partitions:
+            self._port.send(FrameType.GOSSIP, {"entries": [own._asdict()]})
 
     def _ask_bucket(self, partition: int, bucket: int) -> None:
         self._port.session.want_bucket(partition, bucket)

@@ -82,6 +82,7 @@ class RelaySource:
                     copies.append(copy)
                     room -= copy.record.size_bytes
             subscription = Subscription(origin, partition, partition, offsets[partition], place)
+            subscription.reads_switches = False  # every release that polls is older
             part = subscription.take(copies, end, policy)
             places[partition] = subscription.position
             ranges += [part] if part.records else []

@@ -10,21 +10,21 @@ import structlog
 
 from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
 from connectors.log import Log, RecordRange
-from schemas.errors import DwcpError, LogError, MalformedMessageError
+from schemas.errors import DwcpError, LogError, MalformedMessageError, OutdatedPeerError
 from schemas.log_trouble import LogForkedError, LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
 from streams import topics
 from streams.links.channel import Channel, OutboundPort
 from streams.links.control import STATE
 from streams.state.crdt.store import Digest
-from streams.state.gossip.directory import REGIONS_MAX
+from streams.state.gossip.directory import REGIONS_MAX, Update
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.forks import ForkCheck
 from streams.state.gossip.receiving.relay import RelaySource
 from streams.state.gossip.sending.announcer import Announcer
 from streams.state.gossip.sending.forwarder import Forwarder
 from streams.state.gossip.sending.outbox import FULL_BYTES, Outbox
-from streams.state.gossip.subscription import Obstacle, Subscription
+from streams.state.gossip.subscription import Obstacle, Subscription, before_switch
 from streams.state.gossip.timed_encoding import encode_timed
 from streams.state.gossip.tunnels import Tunnel, TunnelTable
 from streams.state.records.conversion import without_originals
@@ -75,7 +75,10 @@ class StateSender(Channel):
         self._opened_tunnels: asyncio.Queue[Tunnel] = asyncio.Queue()
         self._reset_readers()
         submit = partial(port.submit, BUCKET_FLOW, Traffic.CATCH_UP)
-        on_unreadable = None if RULES_SWITCH in port.session.capabilities else self._note_trouble
+        self._reads_switches = RULES_SWITCH in port.session.capabilities
+        if port.partitions:
+            exchange.reads_switches[port.peer] = self._reads_switches
+        on_unreadable = None if self._reads_switches else self._note_trouble
         self._giver = StateGiver(exchange.partitions, submit, on_unreadable)
         self._next_offsets: dict[int, int] = {}
         self._end_offsets: dict[int, int] = {}
@@ -118,6 +121,9 @@ class StateSender(Channel):
         self._forks.on_message(record)
         if self._announcer is not None:
             self._announcer.on_stored(record["stored"])
+        for entry in record["entries"]:
+            update = Update(entry["region"], entry["stamp"], entry["entry"])
+            self._exchange.hear_entry(self._port.peer, update)
         for alias in record["unsubscribe"]:
             self._forwarder.unsubscribe(alias)
         for wanted in record["subscribe"]:
@@ -170,6 +176,7 @@ class StateSender(Channel):
         subscription = Subscription(
             wanted["origin"], wanted["partition"], wanted["alias"], wanted["offset"]
         )
+        subscription.reads_switches = self._reads_switches
         if wanted.get("last_offset", -1) >= 0:
             subscription.last = LastRecord(wanted["last_offset"], wanted["last_time_ms"])
         count = self._exchange.view.store.partition_count
@@ -228,15 +235,19 @@ class StateSender(Channel):
                     async for ranges in tail:
                         await self._forks.shared.follow(ranges)
                         offsets.update((part.partition, part.to_offset) for part in ranges)
+                        readable = self._stop_at_switches(ranges, offsets)
                         allowed, withheld = self._settings.residency.withhold(
-                            ranges, self._port.peer
+                            readable, self._port.peer
                         )
                         self._status.withheld += withheld
                         is_backlog = any(
                             r.to_offset < self._end_offsets[r.partition] for r in ranges
                         )
-                        outbox.add(allowed, is_backlog=is_backlog)
-                        await outbox.room()
+                        if allowed:
+                            outbox.add(allowed, is_backlog=is_backlog)
+                            await outbox.room()
+                        if any(part.partition not in offsets for part in ranges):
+                            break
             except LogForkedError as error:
                 del offsets[error.partition]
                 self._note_trouble(error.partition, error)
@@ -251,6 +262,21 @@ class StateSender(Channel):
                 for partition in offsets:
                     self._note_trouble(partition, error)
                 await asyncio.sleep(RETRY_S)
+
+    def _stop_at_switches(
+        self, ranges: list[RecordRange], offsets: dict[int, int]
+    ) -> list[RecordRange]:
+        """Return what the peer can read, and drop the partitions in which it can read no more."""
+        if self._reads_switches:
+            return ranges
+        readable = []
+        for part in ranges:
+            if part.partition in offsets:
+                readable.append(before_switch(part))
+                if readable[-1] is not part:
+                    del offsets[part.partition]
+                    self._note_trouble(part.partition, OutdatedPeerError(part.partition))
+        return [part for part in readable if part.from_offset < part.to_offset]
 
     async def _exclude_unreadable(self, offsets: dict[int, int]) -> None:
         """Drop partitions of which the peer wants an offset that our log does not have."""
